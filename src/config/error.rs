@@ -267,7 +267,7 @@ pub enum TlsFault {
     },
     /// The certificate contains no role and name.
     #[error(
-        "the certificate {cert} names no agent: it needs one URI leasehold://ROLE/NAME as alternative name; issue one with `leasehold certs issue NAME`"
+        "the certificate {cert} names no agent: it needs one URI leasehold://ROLE/NAME as alternative name; issue one with `leasehold certs issue NAME --dir FOLDER`"
     )]
     NoIdentity {
         /// The path of the certificate.
@@ -275,7 +275,7 @@ pub enum TlsFault {
     },
     /// The certificate belongs to another process.
     #[error(
-        "the certificate {cert} belongs to the {found_role} {found_name}, but this is the {role} {name}; issue one with `leasehold certs issue {name} --role {role}`, or use the name in the certificate"
+        "the certificate {cert} belongs to the {found_role} {found_name}, but this is the {role} {name}; issue one with `leasehold certs issue {name} --role {role} --dir FOLDER`, or use the name in the certificate"
     )]
     WrongIdentity {
         /// The path of the certificate.

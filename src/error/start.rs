@@ -34,7 +34,7 @@ pub enum StartError {
     },
     /// The data directory was copied or moved to another disk, and no majority of the cluster lives without this agent.
     #[error(
-        "the data directory {dir} was copied or moved since its agent last used it, and no majority of the other members answers. An old copy can grant a lease twice. If a majority can run, start it first: then this agent comes back as a new member. If this is the newest state of the agent, and no agent uses the original, confirm it with `leasehold disaster-recovery accept-copy --data-dir {dir}`"
+        "the data directory {dir} was copied or moved since its agent last used it, and no majority of the other members answers. An old copy can grant a lease twice. If a majority can run, start it first: then this agent comes back as a new member. If this is the newest state of the agent, and no agent uses the original, confirm it with `leasehold disaster-recovery accept-copy --data-dir {dir}`. If the newest state of a majority is lost for good, use `leasehold disaster-recovery recover`"
     )]
     CopiedDirectory {
         /// The data directory.

@@ -147,7 +147,11 @@ impl ClusterHandle {
 
     async fn watch_filtered(&self, filter: Filter) -> Result<Watch, ReadError> {
         let index = self.requester().applied_index(READ_TIMEOUT).await?;
-        Ok(Watch::new(self.requester().clone(), filter, index))
+        // A watch repeats what fails. Without this request, one that is refused would never report anything.
+        match self.read(Request::Watch { filter: filter.clone(), after: Some(index), timeout_ms: 0 }).await {
+            Response::Changes(_) => Ok(Watch::new(self.requester().clone(), filter, index)),
+            other => Err(other.into()),
+        }
     }
 
     /// The name that others see as the holder of this process's leases.

@@ -484,7 +484,7 @@ impl ReferenceModel {
         let started_delay = self.lock_delays.iter().any(|(_, delay)| delay.lease_id == a.lease_id);
         let state = self.final_state(a.lease_id).or(started_delay.then_some(FinalState::Expired));
         let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, wall);
-        let ran = self.last_run(&a.name).filter(|_| !can_run);
+        let ran = self.run_in_the_way(&a.name, a.period_ms).filter(|_| !can_run);
         match (state, ran.map(|run| Outcome::AlreadyRan(Box::new(run))).or_else(|| self.obstacle(&a.name))) {
             (Some(FinalState::Refused), Some(outcome)) => return outcome,
             (Some(state), _) => return Outcome::AlreadyEnded { state },
@@ -516,7 +516,7 @@ impl ReferenceModel {
         } else if self.last_token.is_none() {
             Some(Outcome::Refused(CommandError::NotBootstrapped))
         } else if !can_run {
-            Some(Outcome::AlreadyRan(Box::new(self.last_run(&a.name).unwrap())))
+            Some(Outcome::AlreadyRan(Box::new(self.run_in_the_way(&a.name, a.period_ms).unwrap())))
         } else if !free && !a.wait {
             self.obstacle(&a.name)
         } else if full {

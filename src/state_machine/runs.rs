@@ -103,7 +103,7 @@ impl LeaseTable {
         }
     }
 
-    /// The run because of which another one can't start now.
+    /// The run because of which another one can't start now, with the time at which one with this period can.
     pub(super) fn run_in_the_way(
         &self,
         now_unix_ms: u64,
@@ -114,7 +114,7 @@ impl LeaseTable {
         let last = if period_ms > 0 { self.latest_run(name) } else { None }?;
         let is_due = now_unix_ms >= last.next_unix_ms(period_ms);
         let can_run = is_due || retry_failed && last.exit_code != Some(0);
-        (!can_run).then(|| last.info())
+        (!can_run).then(|| RunInfo { next: time_of(last.next_unix_ms(period_ms)), ..last.info() })
     }
 
     /// Forgets old runs, and corrects those that lie in the future, because a wall clock was wrong.

@@ -176,7 +176,7 @@ impl NotSentReason {
 pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, ClusterId)) -> String {
     let outdated = |(agent, old): (&str, ClusterId), new: ClusterId| {
         format!(
-            "{agent} belongs to generation {} of cluster {new}, which was recovered by force as generation {}; an older generation can't rejoin: to make an agent a member of the recovered cluster, move its data directory away and start it with an empty one",
+            "{agent} belongs to generation {} of its cluster ({old}), which was recovered by force as generation {} ({new}); an older generation can't rejoin: to make an agent a member of the recovered cluster, move its data directory away and start it with an empty one",
             old.generation(),
             new.generation()
         )

@@ -104,9 +104,14 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
 }
 
 impl Entry {
-    fn leases(&self) -> Result<LeasePermissions, leasehold::NameError> {
-        let parse =
-            |names: &[String]| names.iter().map(|name| name.parse()).collect::<Result<Vec<NamePattern>, _>>();
+    fn leases(&self) -> Result<LeasePermissions, String> {
+        let parse_one = |name: &String| match name.find('*') {
+            Some(at) if at + 1 < name.len() => {
+                Err(format!("{name:?}: an asterisk stands for the rest of a name, so it must be at the end"))
+            }
+            _ => name.parse::<NamePattern>().map_err(|error| error.to_string()),
+        };
+        let parse = |names: &[String]| names.iter().map(parse_one).collect::<Result<Vec<_>, _>>();
         Ok(LeasePermissions {
             acquire: parse(&self.acquire)?,
             revoke: parse(&self.revoke)?,

@@ -52,6 +52,12 @@ impl ReferenceModel {
         holder.map(|lease| self.run_of(lease)).or_else(|| self.runs.iter().find(|r| r.name == *name).cloned())
     }
 
+    /// The last run, with the time at which one with this period can start.
+    pub(super) fn run_in_the_way(&self, name: &Name, period_ms: u64) -> Option<RunInfo> {
+        let next = time(next_run(self.latest_run(name)?.period_start, period_ms));
+        Some(RunInfo { next, ..self.last_run(name)? })
+    }
+
     pub(in crate::state_machine) fn last_run(&self, name: &Name) -> Option<RunInfo> {
         let run = self.latest_run(name)?;
         Some(RunInfo {

@@ -74,6 +74,16 @@ fn next_run_can_start_after_nine_tenths_of_the_period() {
 }
 
 #[test]
+fn refusal_has_the_time_for_the_period_that_was_asked_for() {
+    let mut scenario = Scenario::new();
+    scenario.acquire_at(START, Acquire { period_ms: HOUR, ..run(1) });
+    scenario.end_run_at(START + 1, 1, Some(0));
+    let refused = scenario.acquire_at(START + 2 * HOUR, run(2));
+    let Outcome::AlreadyRan(ran) = refused else { panic!("{refused:?}") };
+    assert_eq!((ran.next - ran.started).to_std().unwrap(), Duration::from_millis(DAY / 10 * 9));
+}
+
+#[test]
 fn failed_run_is_repeated_only_if_wanted_and_does_not_start_a_period() {
     let mut scenario = Scenario::new();
     scenario.acquire_at(START, run(1));

@@ -43,7 +43,8 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
                 Some(ago) if ago < Duration::from_secs(1) => format!("{} ms ago", ago.as_millis()),
                 Some(ago) => format!("{} ago", output::format_span(ago)),
             },
-            member.behind.to_string(),
+            // A new leader doesn't know what a silent member has.
+            last_contact.map_or("?".to_owned(), |_| member.behind.to_string()),
             member.node.to_string(),
         ]);
     }

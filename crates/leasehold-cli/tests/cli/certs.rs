@@ -211,6 +211,9 @@ fn permissions_are_read_again_at_sighup() {
     }
     let refused = run("jobs");
     assert!(refused.code == 1 && refused.stderr.contains("may not acquire \"jobs\""), "{refused:?}");
+    // It once waited for ever.
+    let refused = cluster.output_as("worker", &["watch", "jobs"]);
+    assert!(refused.code == 1 && refused.stderr.contains("may not read \"jobs\""), "{refused:?}");
     assert_eq!(cluster.output_as("other", &["leases"]).code, 0);
     let refused = cluster.output_as("monitor", &["leases"]);
     assert!(refused.code == 1 && refused.stderr.contains("--permissions"), "{refused:?}");
@@ -242,6 +245,7 @@ fn mistakes_in_the_permissions_are_explained() {
     for (text, expected) in [
         ("[client.a]\naquire = []", "aquire"),
         ("[client.a]\nacquire = [\"\"]", "[client.a]"),
+        ("[client.a]\nacquire = [\"*/orders\"]", "an asterisk"),
         ("[client.a]\nfile = \"x\"", "only a token"),
         ("[reader.a]\nacquire = [\"x\"]", "can only have `read`"),
         ("[token.a]\nread = [\"*\"]", "needs `file`"),

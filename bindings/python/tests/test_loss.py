@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import threading
 
 import leasehold
@@ -81,6 +83,20 @@ def test_lease_ends_without_the_cluster(mortal_agents: Agents, name: str) -> Non
     mortal_agents.stop()
     assert lease.lost.wait(timeout=20)
     assert "no renewal was answered" in str(lease.lost.reason)
+
+
+def test_release_without_an_answer_has_an_unknown_effect(mortal_agents: Agents, name: str) -> None:
+    with leasehold.connect(mortal_agents.addresses) as client:
+        lease = client.lock(name, ttl=60).acquire()
+        assert isinstance(lease, Lease)
+        for program in mortal_agents.programs:
+            os.kill(program.pid, signal.SIGSTOP)
+            os.waitpid(program.pid, os.WUNTRACED)
+        with pytest.raises(leasehold.UnknownEffect, match="the name is free within"):
+            lease.release()
+        assert not lease.owned()
+        for program in mortal_agents.programs:
+            os.kill(program.pid, signal.SIGCONT)
 
 
 def test_lease_survives_the_death_of_an_agent(mortal_agents: Agents, name: str) -> None:

@@ -19,7 +19,7 @@ from mcp import Client, StdioServerParameters
 
 
 class AiAgent:
-    """What a language model does with the tools."""
+    """A client that calls the tools as a language model does."""
 
     def __init__(self, client: Client) -> None:
         self.client = client

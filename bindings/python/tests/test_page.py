@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from conftest import command_line, free_addresses
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium")
 TIMEOUT_MS = 30_000
@@ -23,6 +23,12 @@ def program(*args: str) -> Iterator[subprocess.Popen[str]]:
             yield process
         finally:
             process.kill()
+
+
+def brightness(page: Page, css_property: str) -> float:
+    """The brightness of a color of the page's body, from 0 to 255."""
+    color = page.evaluate("name => getComputedStyle(document.body).getPropertyValue(name)", css_property)
+    return sum(int(part) for part in re.findall(r"\d+", color)[:3]) / 3
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
@@ -63,6 +69,11 @@ def test_page_shows_holders_waiters_events_and_a_dead_member() -> None:
         expect(lane.get_by_text("ada")).to_be_visible()
         expect(lane.locator(".waiting")).to_have_attribute("title", "bob waits")
         expect(page.get_by_text("bob waits for orders")).to_be_visible()
+
+        # The page follows the system's colors. The rest of the test runs in dark mode.
+        assert brightness(page, "color") < 64 and brightness(page, "background-color") > 192
+        page.emulate_media(color_scheme="dark")
+        assert brightness(page, "color") > 192 and brightness(page, "background-color") < 64
 
         # With the keyboard alone: filter, and show the queue.
         page.keyboard.press("/")

@@ -1,4 +1,4 @@
-"""What happens to agents, clients and fences when a process ends or forks."""
+"""The cleanup of agents, clients and fences when a process ends or forks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What agents and clients report about leases. `src/reports.rs` has the same fields."""
+"""The reports of agents and clients about leases. `src/reports.rs` has the same fields."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class Change:
     index: int
     """Increases with each change in the cluster. To continue after it, call `watch(..., since=index)`."""
     kind: ChangeKind
-    """What happened. The first change can be `current_leases`, and also a later one after a long interruption."""
+    """The kind of change. The first can be `current_leases`, and also a later one after a long interruption."""
     name: str | None
     """The name that changed. `None` for `current_leases`."""
     agent: str | None

@@ -280,7 +280,8 @@ impl Cluster {
         (0..3).for_each(|index| self.wait_ready(index));
     }
 
-    fn spawn_agent(&mut self, index: usize) {
+    /// Starts an agent, and doesn't wait until it is ready.
+    pub(crate) fn spawn_agent(&mut self, index: usize) {
         let data_dir = self.dir.path().join(index.to_string());
         let name = format!("agent-{index}");
         let founders = self.addresses.join(",");

@@ -4,8 +4,11 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     net::TcpStream,
+    os::unix::net::UnixDatagram,
     path::Path,
 };
+
+use rustix::process::Signal;
 
 use crate::harness::{Process, free_addresses, leasehold, wait_for};
 
@@ -31,6 +34,12 @@ fn get(address: &str, path: &str) -> (u16, String) {
     (header.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
+/// The current value of a metric, given with its labels and without `leasehold_`.
+fn metric(address: &str, name: &str) -> Option<f64> {
+    let start = format!("leasehold_{name} ");
+    get(address, "/metrics").1.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
+}
+
 #[test]
 fn starting_agent_is_alive_but_not_ready() {
     let [address, missing] = free_addresses();
@@ -39,6 +48,26 @@ fn starting_agent_is_alive_but_not_ready() {
     assert_eq!(get(&http, "/livez").0, 200);
     let (status, reason) = get(&http, "/readyz");
     assert!(status == 503 && reason.contains("majority"), "{status} {reason}");
+}
+
+/// Otherwise systemd would end the first agent of a cluster while it waits for the others.
+#[test]
+fn systemd_is_notified_before_there_is_a_majority() {
+    let [address, missing] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let founders = format!("{address},{missing}");
+    let mut agent = leasehold(&["agent", "--name", "a", "--listen", &address, "--founder", &founders]);
+    let agent =
+        Process::spawn(agent.arg("--data-dir").arg(dir.path().join("data")).env("NOTIFY_SOCKET", socket));
+    let mut message = [0; 256];
+    let length = wait_for("a notification", || systemd.recv(&mut message).ok());
+    let message = String::from_utf8_lossy(&message[..length]);
+    assert!(message.lines().any(|line| line == "READY=1"), "{message}");
+    assert_eq!(agent.stdout(), "", "the agent can't serve yet");
+    TcpStream::connect(&address).expect("the port is open");
 }
 
 #[test]
@@ -62,6 +91,41 @@ fn metrics_have_the_documented_gauges() {
     ] {
         assert!(metrics.contains(line), "{line:?} is missing in {metrics}");
     }
+}
+
+#[test]
+fn metrics_follow_a_holder_a_waiter_and_an_expiry() {
+    let [address] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let (agent, http) = start(&address, &address, &dir.path().join("data"));
+    wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
+    let value = |name| metric(&http, name).expect(name);
+    let wait_for_value =
+        |name, value| wait_for((name, value), || metric(&http, name).filter(|now| *now == value));
+    let waiters = "queue_waiters{prefix=\"jobs\"}";
+    let longest_wait = "longest_wait_seconds{prefix=\"jobs\"}";
+    let remaining = "shortest_remaining_seconds{agent=\"a\"}";
+    assert_eq!((value(remaining), value("expired_total")), (f64::INFINITY, 0.0));
+
+    let run = ["run", "jobs/nightly", "--connect", &address, "--ttl", "5s", "--", "sh", "-c"];
+    let holder = Process::spawn(leasehold(&run).arg("echo held; sleep 600"));
+    wait_for("the holder", || holder.stdout().contains("held").then_some(()));
+    let waiter = Process::spawn(leasehold(&run).arg("true"));
+    wait_for_value(waiters, 1.0);
+    let waited = value(longest_wait);
+    wait_for("a longer wait", || (value(longest_wait) > waited).then_some(()));
+    wait_for("less than the ttl", || (1.0..5.0).contains(&value(remaining)).then_some(()));
+
+    // A stopped holder can neither renew nor release.
+    holder.signal(Signal::STOP);
+    assert_eq!(waiter.wait().code, 0);
+    wait_for_value("expired_total", 1.0);
+    wait_for_value(remaining, f64::INFINITY);
+    assert_eq!((value(waiters), value(longest_wait)), (0.0, 0.0));
+    // Each process counts its own late renewals, and the agent holds no lease.
+    assert_eq!(value("late_renewals_total"), 0.0);
+    let used = value("disk_used_bytes{agent=\"a\"}");
+    assert!((1e3..1e9).contains(&used), "{used}");
 }
 
 #[test]

@@ -12,6 +12,7 @@
 mod certs;
 mod cluster;
 mod config_file;
+mod copied_directories;
 mod crashed_holder;
 mod disaster_recovery;
 mod documented_commands;

@@ -1,6 +1,6 @@
 //! Five hosts with TLS, watched as an operator does it, from a healthy host: with `leasehold status`, with the metrics, and
 //! with the list of members, which the page shows. One agent is killed, one host is cut off, and one certificate expires.
-//! Each of them shows it, and the lists say what to do.
+//! Each of them shows it, and the lists say what to do. `leasehold history` names the agent whose events are missing.
 
 use std::{
     process::Command,
@@ -118,10 +118,14 @@ impl Fixture {
         member["problem"].as_str().map(str::to_owned)
     }
 
+    fn query(&self, subcommand: &str) -> Output {
+        let mut query = leasehold(&[subcommand, "--connect", &agent_address(0)]);
+        query.args(self.tls_flags("monitor"));
+        Process::spawn(&mut self.network.on_host(0, &query)).wait()
+    }
+
     fn status(&self) -> Output {
-        let mut status = leasehold(&["status", "--connect", &agent_address(0)]);
-        status.args(self.tls_flags("monitor"));
-        Process::spawn(&mut self.network.on_host(0, &status)).wait()
+        self.query("status")
     }
 
     /// Waits until all views show that something is wrong with this host, and what to do.
@@ -138,6 +142,12 @@ impl Fixture {
         let elapsed = start.elapsed();
         println!("{what}: visible after {elapsed:?}\n  page:   {problem}\n  status: {line}");
         assert!(!cfg!(extended_tests) || elapsed < VISIBLE_WITHIN, "{what}: visible only after {elapsed:?}");
+        let silent = format!("agent agent-{host} at {} didn't answer", agent_address(host));
+        wait_for(&silent, || {
+            let Output { code, stderr, .. } = self.query("history");
+            (code == 0 && stderr.contains(&silent) && stderr.matches("didn't answer").count() == 1)
+                .then_some(())
+        });
     }
 }
 

@@ -1,0 +1,41 @@
+# Tests of alerts.yml, for `promtool test rules`. Each series has one value per minute.
+rule_files: [alerts.yml]
+tests:
+  - name: a healthy agent raises no alert, and each fault raises its own
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_ready{agent="a"}', values: 1x10 0x10 }
+      - { series: 'leasehold_leader{agent="a"}', values: 1x21 }
+      - { series: 'leasehold_silent_members{agent="a"}', values: 0x10 2x10 }
+      - { series: 'leasehold_term{agent="a"}', values: 1x10 2+1x10 }
+      - { series: 'leasehold_behind{agent="a"}', values: 0x10 5000x10 }
+      - { series: 'leasehold_memory_used_bytes{agent="a"}', values: 70x10 90x10 }
+      - { series: 'leasehold_memory_budget_bytes{agent="a"}', values: 100x21 }
+      - { series: 'leasehold_disk_used_bytes{agent="a"}', values: 1000000x21 }
+      - { series: 'leasehold_disk_free_bytes{agent="a"}', values: 2000000000x10 500000000x10 }
+      # 14 days and 15 minutes after the start.
+      - { series: 'leasehold_certificate_expiry_timestamp_seconds{agent="a"}', values: 1210500x21 }
+      - { series: leasehold_expired_total, values: 0x10 1x10 }
+      - { series: 'leasehold_ended_total{reason="renewal_timeout"}', values: 0x18 1x2 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 10m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="LeaseholdAgentNotReady"}', value: 1 }
+          - { labels: '{alertname="LeaseholdNoLeader"}', value: 1 }
+          - { labels: '{alertname="LeaseholdMemberSilent"}', value: 1 }
+          - { labels: '{alertname="LeaseholdFrequentElections"}', value: 1 }
+          - { labels: '{alertname="LeaseholdAgentBehind"}', value: 1 }
+          - { labels: '{alertname="LeaseholdMemoryLow"}', value: 1 }
+          - { labels: '{alertname="LeaseholdDiskFull"}', value: 1 }
+          - { labels: '{alertname="LeaseholdCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="LeaseholdLeaseExpired"}', value: 1 }
+          - { labels: '{alertname="LeaseholdLeaseLost"}', value: 1 }
+  - name: a cluster without any metrics has no leader
+    interval: 1m
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="LeaseholdNoLeader"}', value: 1 }

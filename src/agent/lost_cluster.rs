@@ -13,7 +13,12 @@ use super::{
     bootstrap::{BootstrapRequest, BootstrapResponse, send_request},
     node::Node,
 };
-use crate::{codec, runtime, transport::CallError, types::NodeId};
+use crate::{
+    codec,
+    runtime::{self, injected_bug::injected},
+    transport::CallError,
+    types::NodeId,
+};
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
 pub(super) const SILENT_ELECTIONS: u32 = 4;
@@ -64,6 +69,7 @@ impl Node {
     /// new cluster, only the founder that forms it counts. Otherwise it has nothing to lose, and can look for a cluster
     /// again.
     async fn is_cluster_lost(&self) -> bool {
+        injected!(LostClusterNotNoticed => return false);
         let members = self.consensus.membership().members;
         let mut voters: BTreeMap<NodeId, (String, String)> = members
             .iter()

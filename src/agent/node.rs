@@ -306,6 +306,7 @@ impl Node {
             }
             Ok(leases.len())
         };
+        injected!(LastStartNotExpired => return);
         injected!(LateExpiryOfLastStart => self.expire_leases_late());
         match expired.await {
             Ok(0) => {}

@@ -24,7 +24,7 @@ use crate::{
     lease::{Requester as _, membership_result, try_ask_once},
     raft::{Member, Membership},
     rpc::{Request, RequestError, Response},
-    runtime,
+    runtime::{self, injected_bug::injected},
     transport::{CallError, NotSentReason},
     types::{AgentName, NodeId},
 };
@@ -109,6 +109,7 @@ impl Node {
     /// Waits until this agent has taken the place of its former self, whose data it doesn't have. That one never comes back.
     /// While it counts as a voter, the next restart or replacement of an agent could cost the majority. Cancel-safe.
     pub(super) async fn take_place(&self, voters_max: usize, progress: &ProgressLog) {
+        injected!(ReadyWithoutVote => return);
         while !self.is_founder && !self.member.learner_only && !self.is_closing() {
             let membership = self.consensus.membership();
             let voters = || membership.members.iter().filter(|(_, (_, is_voter))| *is_voter);
@@ -213,6 +214,7 @@ impl Node {
                 )));
             }
         }
+        injected!(DuplicateNameAccepted => return Ok(()));
         let namesakes = members.iter().filter(|(other, (member, _))| {
             listed.is_none() && **other != node && member.agent == agent.as_str()
         });

@@ -288,6 +288,11 @@ impl Sim {
         self.cluster().set_missing_founders(agent, missing.into_iter().collect());
     }
 
+    /// Gives the agent the name of another one, from its next start on, as if its machine replaced the other's.
+    pub fn copy_name(&self, agent: usize, from: usize) {
+        self.cluster().copy_name(agent, from);
+    }
+
     /// Resolves when the [fault time](SimBuilder::fault_time) is over and all faults are undone. Cancel-safe.
     pub async fn healed(&self) {
         let mut healed = self.shared.healed.subscribe();

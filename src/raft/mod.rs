@@ -290,6 +290,7 @@ impl Consensus {
 
     /// Remembers the address that a member announces. The membership may still have the old one.
     pub(crate) fn remember_address(&self, node: NodeId, address: &str) {
+        injected!(NewAddressIgnored => return);
         self.addresses.announce(node, address);
     }
 

@@ -115,6 +115,20 @@ mod switch {
         LateExpiryOfLastStart,
         /// NTP changes the speed of the clock for leases.
         ClockFollowsNtp,
+        /// An agent in memory doesn't notice that a majority of its cluster has ended.
+        LostClusterNotNoticed,
+        /// A restarted agent in memory is ready before it has its vote again.
+        ReadyWithoutVote,
+        /// A restarted agent waits for the ttl of the leases of its last start.
+        LastStartNotExpired,
+        /// Members ignore the new address that another member announces.
+        NewAddressIgnored,
+        /// A new member may have the name of a running member.
+        DuplicateNameAccepted,
+        /// Founders wait for a founder that an operator has declared missing.
+        MissingFounderAwaited,
+        /// Leases are granted beyond the memory budget.
+        MemoryBudgetIgnored,
     }
 
     thread_local! {

@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     Acquire, LeaseTable, Outcome, Owner, apply::ApplyContext, outcome::CommandError, runs::RUN_MEMORY,
 };
-use crate::types::{AgentName, Name, NodeId, limits::MEMORY_BUDGET_DEFAULT};
+use crate::{
+    runtime::injected_bug::injected,
+    types::{AgentName, Name, NodeId, limits::MEMORY_BUDGET_DEFAULT},
+};
 
 /// The bytes that a lease, a waiter or a lock delay counts, besides its texts and its metadata.
 pub(super) const ENTRY_MEMORY: u64 = 1_024;
@@ -102,6 +105,7 @@ impl LeaseTable {
     /// # Errors
     /// [`CommandError::MemoryUsedUp`].
     pub(crate) fn check_memory(&self, acquire: &Acquire) -> Result<(), CommandError> {
+        injected!(MemoryBudgetIgnored => return Ok(()));
         let run = if acquire.period_ms > 0 { RUN_MEMORY } else { 0 };
         let needed = run + entry_memory(&acquire.name, &acquire.owner.agent, acquire.metadata.len());
         let (used, budget) = (self.usage.memory, self.memory_budget.bytes);

@@ -183,3 +183,21 @@ impl IdentityFile {
         Ok(file)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_process_has_certainly_ended_only_in_the_same_boot_of_the_same_machine() {
+        let identity = StoredIdentity::new(NodeId::from_bits(1), &AgentName::new("a").unwrap());
+        let file = FileId { created_ns: Some(1), inode: Some(2) };
+        let has_ended = |stored: Option<&str>, present| {
+            let content = IdentityFile { file: file.clone(), ..IdentityFile::new(identity.clone()) };
+            content.next_start(stored.map(str::to_owned)).last_start(&file, present).has_ended
+        };
+        assert!(has_ended(Some("one"), Some("one")));
+        assert!(!has_ended(Some("one"), Some("other")));
+        assert!(!has_ended(None, None));
+    }
+}

@@ -14,7 +14,7 @@ use leasehold::{
     },
 };
 
-use crate::{MS, S, redeployment, slow_links, swarm};
+use crate::{MS, S, deployment, redeployment, slow_links, swarm};
 
 /// Each bug must be found with this many seeds.
 pub(crate) const SEEDS_MAX: u64 = 200;
@@ -69,6 +69,10 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if bug == InjectedBug::RenewalAfterExpiry {
         return confirm_a_grant_late(seed, is_injected.then_some(bug)).map(drop);
+    }
+    if deployment::BUGS.contains(&bug) {
+        deployment::run(seed, bug, is_injected).unwrap();
+        return Ok(());
     }
     if bug == InjectedBug::NewClusterGrantsAtOnce {
         // This panics when two agents hold a lease.

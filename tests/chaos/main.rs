@@ -7,6 +7,7 @@
 //! | `bootstrap.rs` | agents found one cluster, even with faults |
 //! | `membership.rs` | members join, leave and come back |
 //! | `copied_disks.rs` | agents recognize copied disks |
+//! | `deployment.rs` | restarts, new addresses, replaced and missing machines, and a client that takes all memory |
 //! | `redeployment.rs` | clusters without data directories survive restarts |
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
 //! | `slow_links.rs` | an agent catches up over a slow link |
@@ -30,6 +31,7 @@ use std::time::Duration;
 mod bootstrap;
 mod cluster;
 mod copied_disks;
+mod deployment;
 mod failpoints;
 mod injected_bugs;
 #[cfg(extended_tests)]

@@ -72,6 +72,8 @@ struct AgentSlot {
     founders: Option<Vec<usize>>,
     /// The founders that are missing according to its configuration.
     missing_founders: Vec<usize>,
+    /// The agent whose name it has. `None`: its own.
+    name_of: Option<usize>,
 }
 
 struct Shared {
@@ -194,6 +196,13 @@ impl SimCluster {
     pub(crate) fn set_missing_founders(&self, agent: usize, missing: Vec<usize>) {
         if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
             slot.missing_founders = missing;
+        }
+    }
+
+    /// Gives the agent the name of another one, from its next start on.
+    pub(crate) fn copy_name(&self, agent: usize, from: usize) {
+        if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
+            slot.name_of = Some(from);
         }
     }
 
@@ -412,7 +421,9 @@ impl SimCluster {
         }
         injected!(NoDriftMargin => timing.clock_drift_max = Drift::from_ppm(0).unwrap_or(timing.clock_drift_max));
         let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
-        let builder = Agent::builder(format!("agent-{agent}"))
+        injected!(MissingFounderAwaited => let missing = Vec::new());
+        let name_of = self.0.slots.borrow()[agent].name_of.unwrap_or(agent);
+        let builder = Agent::builder(format!("agent-{name_of}"))
             .listen(&address)
             .timing(timing)
             .voters_max(config.voters_max)

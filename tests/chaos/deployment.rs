@@ -1,0 +1,153 @@
+//! Ordinary events of a deployment. Each one once broke a cluster, and an injected bug puts that defect back.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::future::{Either, select};
+use leasehold::chaos::{InjectedBug, NemesisOp, Sim};
+
+use crate::{
+    MS, S,
+    seeds::{run_seeds, seeds},
+};
+
+const FOUNDERS: usize = 3;
+const SPARE: usize = FOUNDERS;
+/// No script takes this long, unless it waits for ever.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The bugs that have a script here.
+pub(crate) const BUGS: [InjectedBug; 7] = [
+    InjectedBug::LostClusterNotNoticed,
+    InjectedBug::ReadyWithoutVote,
+    InjectedBug::LastStartNotExpired,
+    InjectedBug::NewAddressIgnored,
+    InjectedBug::DuplicateNameAccepted,
+    InjectedBug::MissingFounderAwaited,
+    InjectedBug::MemoryBudgetIgnored,
+];
+
+/// Runs the script that finds this bug, with or without the bug.
+pub(crate) fn run(seed: u64, bug: InjectedBug, is_injected: bool) -> Result<(), String> {
+    let sim = Sim::builder().seed(seed).agents(FOUNDERS).spares(1);
+    let sim = if is_injected { sim.inject_bug(bug) } else { sim };
+    let report = match bug {
+        InjectedBug::LostClusterNotNoticed => sim.in_memory().run(|sim| in_time(sim, restart_a_majority)),
+        InjectedBug::ReadyWithoutVote => sim.in_memory().run(|sim| in_time(sim, restart_in_turn)),
+        InjectedBug::LastStartNotExpired => sim.run(|sim| in_time(sim, restart_a_holder)),
+        InjectedBug::NewAddressIgnored => sim.run(|sim| in_time(sim, change_all_addresses)),
+        InjectedBug::DuplicateNameAccepted => {
+            sim.in_memory().run(|sim| in_time(sim, bring_back_a_replaced_machine))
+        }
+        InjectedBug::MissingFounderAwaited => {
+            sim.start_no_agents().run(|sim| in_time(sim, start_without_a_founder))
+        }
+        InjectedBug::MemoryBudgetIgnored => {
+            sim.snapshot_after(20, 2).run(|sim| in_time(sim, fill_the_memory))
+        }
+        _ => unreachable!("{bug:?} has no script"),
+    };
+    let has_ended = report.map_err(|error| format!("{bug:?}: {error}"))?.value;
+    if has_ended { Ok(()) } else { Err(format!("{bug:?}: the script waits for ever")) }
+}
+
+/// Runs a script with the founders in a random order. Returns whether it has ended in time.
+async fn in_time(sim: Sim, script: impl AsyncFn(&Sim, [usize; FOUNDERS])) -> bool {
+    let first = sim.random_below(FOUNDERS as u64) as usize;
+    let script = pin!(script(&sim, [0, 1, 2].map(|n| (first + n) % FOUNDERS)));
+    matches!(select(script, pin!(sim.sleep(SCRIPT_TIMEOUT))).await, Either::Left(_))
+}
+
+async fn restart_a_majority(sim: &Sim, [a, b, _]: [usize; FOUNDERS]) {
+    sim.nemesis(NemesisOp::Restart(a));
+    sim.nemesis(NemesisOp::Restart(b));
+    sim.ready(a).await.acquire("orders.db").await.unwrap();
+}
+
+async fn restart_in_turn(sim: &Sim, [a, b, holder]: [usize; FOUNDERS]) {
+    let lease = sim.ready(holder).await.acquire("orders.db").await.unwrap();
+    for agent in [a, b] {
+        sim.nemesis(NemesisOp::Restart(agent));
+        sim.ready(agent).await;
+    }
+    lease.check().unwrap();
+}
+
+/// The ttl is longer than the script may take.
+async fn restart_a_holder(sim: &Sim, [holder, next, _]: [usize; FOUNDERS]) {
+    let request = sim.ready(holder).await.lease("orders.db").ttl(2 * SCRIPT_TIMEOUT);
+    let old = request.acquire().await.unwrap();
+    sim.nemesis(NemesisOp::Crash(holder));
+    sim.sleep(sim.random_duration(MS, 2 * S)).await;
+    sim.nemesis(NemesisOp::Restart(holder));
+    assert!(sim.ready(next).await.acquire("orders.db").await.unwrap().token() > old.token());
+}
+
+async fn change_all_addresses(sim: &Sim, [a, b, c]: [usize; FOUNDERS]) {
+    sim.nemesis(NemesisOp::SwapAddresses(a, b));
+    sim.nemesis(NemesisOp::SwapAddresses(b, c));
+    for agent in [a, b, c] {
+        sim.nemesis(NemesisOp::Restart(agent));
+        sim.sleep(sim.random_duration(MS, S)).await;
+    }
+    for agent in [a, b, c] {
+        sim.ready(agent).await.acquire("orders.db").await.unwrap();
+    }
+}
+
+async fn bring_back_a_replaced_machine(sim: &Sim, [old, other, _]: [usize; FOUNDERS]) {
+    sim.nemesis(NemesisOp::Isolate(old));
+    sim.copy_name(SPARE, old);
+    sim.nemesis(NemesisOp::Join { agent: SPARE, learner_only: false });
+    sim.ready(SPARE).await;
+    sim.sleep(sim.random_duration(15 * S, 20 * S)).await;
+    let members = async || {
+        let members = sim.ready(other).await.members().await.unwrap();
+        members.iter().map(|member| member.node).collect::<Vec<_>>()
+    };
+    let before = members().await;
+    sim.nemesis(NemesisOp::Rejoin(old));
+    for _ in 0..30 {
+        sim.sleep(500 * MS).await;
+        assert_eq!(members().await, before);
+    }
+}
+
+async fn start_without_a_founder(sim: &Sim, [a, b, missing]: [usize; FOUNDERS]) {
+    for agent in [a, b] {
+        sim.set_missing_founders(agent, [missing]);
+        sim.nemesis(NemesisOp::Restart(agent));
+    }
+    sim.ready(a).await.acquire("orders.db").await.unwrap();
+}
+
+/// The budget also holds after changes of the leader, and in tables that were loaded from snapshots.
+async fn fill_the_memory(sim: &Sim, agents: [usize; FOUNDERS]) {
+    const BUDGET: usize = 1024 * 1024;
+    const METADATA: usize = 4_000;
+    sim.nemesis(NemesisOp::Join { agent: SPARE, learner_only: true });
+    let client = sim.ready(SPARE).await;
+    client.set_memory_budget(BUDGET as u64).await.unwrap();
+    let mut leases = Vec::new();
+    for agent in agents {
+        let refusal = loop {
+            let request = client.lease(&format!("orders/{}", leases.len())).ttl(2 * SCRIPT_TIMEOUT);
+            match request.metadata(vec![0; METADATA]).acquire().await {
+                Ok(lease) => leases.push(lease),
+                Err(error) => break error.to_string(),
+            }
+            assert!(leases.len() * METADATA <= BUDGET);
+        };
+        assert!(refusal.contains("memory budget"), "{refusal}");
+        sim.nemesis(NemesisOp::PowerLoss(agent));
+        sim.nemesis(NemesisOp::Restart(agent));
+        sim.ready(agent).await;
+    }
+    leases.pop().unwrap().release().await.unwrap();
+    client.lease("a").metadata(vec![0; METADATA]).acquire().await.unwrap();
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/run runs it"]
+fn cluster_survives_the_events_of_a_deployment() {
+    run_seeds(seeds(3, 30), |seed| BUGS.into_iter().try_for_each(|bug| run(seed, bug, false)));
+}

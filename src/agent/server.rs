@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -20,7 +19,7 @@ use crate::{
     lease::{FinalResponse, Requester as _},
     raft::{self, ConsensusError},
     rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, Request, RequestError, Response, TimedRequest, code},
-    runtime::{self, Either, clock},
+    runtime::{self, BoxFuture, Either, clock},
     state_machine::{Command, Entry, HolderInfo, NameReport, Outcome},
     transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role},
     types::{
@@ -112,9 +111,13 @@ fn cost(request: &Request) -> u32 {
     }
 }
 
-#[async_trait]
-impl Handler for AgentServer {
-    async fn handle(&self, caller: &Caller, method: Method, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+impl AgentServer {
+    async fn dispatch(
+        &self,
+        caller: &Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> Result<Bytes, RequestRefusal> {
         match method {
             REQUEST => {
                 let TimedRequest { request, timeout } = decode(&payload)?;
@@ -199,6 +202,17 @@ impl Handler for AgentServer {
                 }
             }
         }
+    }
+}
+
+impl Handler for AgentServer {
+    fn handle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+        Box::pin(self.dispatch(caller, method, payload))
     }
 
     fn disconnected(&self, caller: &Caller) {

@@ -68,6 +68,7 @@ pub(crate) use self::{security::PeerIdentity, tcp::accept_http};
 pub(crate) use crate::types::Role;
 use crate::{
     codec,
+    runtime::BoxFuture,
     types::{AgentName, ClusterId, NodeId, Rights},
 };
 
@@ -187,7 +188,9 @@ pub(crate) struct Caller {
 }
 
 /// Answers requests.
-#[async_trait]
+///
+/// It doesn't use `async_trait`. With the lifetime bounds that the macro adds, the compiler examines every type of an
+/// agent again to see whether the future is `Send`, which takes seconds.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Answers or refuses one request.
     ///
@@ -195,7 +198,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// requests of the connection and must be short. The future is dropped at any `await` when the caller's time is
     /// over, the connection is lost, or the transport shuts down: spawn a task for work that must be completed. The
     /// payload shares memory with other requests: copy it to keep it for long.
-    async fn handle(&self, caller: &Caller, method: Method, payload: Bytes) -> Result<Bytes, RequestRefusal>;
+    fn handle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>>;
 
     /// Whether this caller may connect. Called once for each connection, after the checks of the handshake.
     fn admit(&self, caller: &Caller) -> Result<(), RequestRefusal> {

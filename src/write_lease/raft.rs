@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    ops::Deref,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -13,6 +14,7 @@ use super::{LeaseGuard, WriteLeaseProvider, not_held};
 use crate::{
     agent::Agent,
     lease::{Error, Lease, LeaseRequest, Result},
+    runtime::BoxFuture,
     types::{LeaseId, Name, Token},
 };
 
@@ -37,7 +39,9 @@ use crate::{
 /// ```
 #[derive(Clone)]
 pub struct RaftLease {
-    agent: Agent,
+    /// A trait object, because otherwise the compiler examines every type of an agent for each `async_trait` method that
+    /// uses a write lease. That takes more than a second for each, also in the embedding program.
+    agent: Arc<dyn Deref<Target = Agent> + Send + Sync>,
     name: Name,
     ttl: Option<Duration>,
     /// The leases granted through this value and its clones.
@@ -51,7 +55,7 @@ impl RaftLease {
     /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
     pub fn new(agent: &Agent, name: &str) -> Result<Self> {
         let name = Name::new(name).map_err(crate::AcquireError::Name)?;
-        Ok(Self { agent: agent.clone(), name, ttl: None, granted: Arc::default() })
+        Ok(Self { agent: Arc::new(Box::new(agent.clone())), name, ttl: None, granted: Arc::default() })
     }
 
     /// Sets the ttl. Default: the agent's.
@@ -105,8 +109,8 @@ impl RaftLease {
 
     /// Whether the lease id holds this name. Needed for a guard that another value has granted, or this process
     /// before a restart.
-    async fn is_held(&self, id: LeaseId) -> Result<bool> {
-        Ok(self.agent.find(id).await?.is_some_and(|(name, _)| name == self.name))
+    fn is_held(&self, id: LeaseId) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { Ok(self.agent.find(id).await?.is_some_and(|(name, _)| name == self.name)) })
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{
     codec,
     raft::network::{APPEND, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE},
     rpc::{BOOTSTRAP, LEADER_REQUEST, Request},
+    runtime::BoxFuture,
     runtime::failpoint::{Failpoint, ends_at, reach},
     storage::{
         IdentityStore, Journal, LastStart, StorageError, StoredIdentity, WriteCallback, WriteSnapshot,
@@ -139,13 +140,19 @@ impl<T: Transport> Transport for FailpointTransport<T> {
 
 struct FailpointHandler(Arc<dyn Handler>);
 
-#[async_trait]
 impl Handler for FailpointHandler {
-    async fn handle(&self, caller: &Caller, method: Method, payload: Bytes) -> Result<Bytes, RequestRefusal> {
-        let [_, _, before_answer] = failpoints_of(method, &payload);
-        let answer = self.0.handle(caller, method, payload).await;
-        reach(before_answer).await;
-        answer
+    fn handle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+        Box::pin(async move {
+            let [_, _, before_answer] = failpoints_of(method, &payload);
+            let answer = self.0.handle(caller, method, payload).await;
+            reach(before_answer).await;
+            answer
+        })
     }
 
     fn admit(&self, caller: &Caller) -> Result<(), RequestRefusal> {

@@ -24,7 +24,12 @@ use super::{
     in_process::InProcessTransport,
     *,
 };
-use crate::{codec::FORMAT_VERSION, config::Quotas, runtime::watch, types::limits::FRAME_BYTES_MAX};
+use crate::{
+    codec::FORMAT_VERSION,
+    config::Quotas,
+    runtime::{BoxFuture, watch},
+    types::limits::FRAME_BYTES_MAX,
+};
 
 /// Answers with the payload.
 const ECHO: Method = Method(0);
@@ -71,23 +76,29 @@ impl TestHandler {
     }
 }
 
-#[async_trait]
 impl Handler for TestHandler {
-    async fn handle(&self, caller: &Caller, method: Method, payload: Bytes) -> Result<Bytes, RequestRefusal> {
-        self.started.lock().unwrap().push(payload.clone());
-        self.count.send_modify(|count| *count += 1);
-        match method {
-            ECHO => Ok(payload),
-            REFUSE => Err(RequestRefusal::new(7, String::from_utf8_lossy(&payload))),
-            WAIT_FOR_GATE => {
-                self.gate.acquire().await.unwrap().forget();
-                Ok(payload)
+    fn handle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+        Box::pin(async move {
+            self.started.lock().unwrap().push(payload.clone());
+            self.count.send_modify(|count| *count += 1);
+            match method {
+                ECHO => Ok(payload),
+                REFUSE => Err(RequestRefusal::new(7, String::from_utf8_lossy(&payload))),
+                WAIT_FOR_GATE => {
+                    self.gate.acquire().await.unwrap().forget();
+                    Ok(payload)
+                }
+                TOO_LARGE_RESPONSE => Ok(vec![0; REQUEST_BYTES_MAX + 1].into()),
+                PANIC => panic!("the test requested this panic"),
+                DESCRIBE_CALLER => Ok(format!("{caller:?}").into()),
+                _ => Err(RequestRefusal::new(404, "no such method")),
             }
-            TOO_LARGE_RESPONSE => Ok(vec![0; REQUEST_BYTES_MAX + 1].into()),
-            PANIC => panic!("the test requested this panic"),
-            DESCRIBE_CALLER => Ok(format!("{caller:?}").into()),
-            _ => Err(RequestRefusal::new(404, "no such method")),
-        }
+        })
     }
 
     fn admit(&self, _: &Caller) -> Result<(), RequestRefusal> {

@@ -94,10 +94,14 @@ async fn bare_round_trips() -> f64 {
 
 async fn calls(network: &dyn TestNetwork, at_once: usize) -> f64 {
     struct Echo;
-    #[async_trait]
     impl Handler for Echo {
-        async fn handle(&self, _: &Caller, _: Method, payload: Bytes) -> Result<Bytes, RequestRefusal> {
-            Ok(payload)
+        fn handle<'a>(
+            &'a self,
+            _: &'a Caller,
+            _: Method,
+            payload: Bytes,
+        ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+            Box::pin(async move { Ok(payload) })
         }
     }
     let server = network.bind(None, fixed_identity(member("server", 1, 1))).await.unwrap();

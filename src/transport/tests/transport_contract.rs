@@ -414,11 +414,17 @@ async fn handler_is_dropped_when_the_callers_time_is_over(network: &dyn TestNetw
             self.0.add_permits(1);
         }
     }
-    #[async_trait]
     impl Handler for Waits {
-        async fn handle(&self, _: &Caller, _: Method, _: Bytes) -> Result<Bytes, RequestRefusal> {
-            let _dropped = Dropped(self.0.clone());
-            std::future::pending().await
+        fn handle<'a>(
+            &'a self,
+            _: &'a Caller,
+            _: Method,
+            _: Bytes,
+        ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+            Box::pin(async move {
+                let _dropped = Dropped(self.0.clone());
+                std::future::pending().await
+            })
         }
     }
     let ended = Arc::new(Semaphore::new(0));

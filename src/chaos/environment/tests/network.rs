@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -13,7 +12,7 @@ use super::*;
 use crate::{
     chaos::environment::{network::ProcessEnd, transport::SimTransport},
     codec::FORMAT_VERSION,
-    runtime::{sleep, watch},
+    runtime::{BoxFuture, sleep, watch},
     transport::{
         CallError, Caller, ConnectionClass, Handler, LocalIdentity, Method, Peer, RequestRefusal, Role,
         Transport as _,
@@ -39,14 +38,20 @@ impl RecordingHandler {
     }
 }
 
-#[async_trait]
 impl Handler for RecordingHandler {
-    async fn handle(&self, _: &Caller, method: Method, payload: Bytes) -> Result<Bytes, RequestRefusal> {
-        self.0.lock().unwrap().push(payload.clone());
-        if method == SLOW {
-            sleep(100 * MS).await;
-        }
-        Ok(payload)
+    fn handle<'a>(
+        &'a self,
+        _: &'a Caller,
+        method: Method,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+        Box::pin(async move {
+            self.0.lock().unwrap().push(payload.clone());
+            if method == SLOW {
+                sleep(100 * MS).await;
+            }
+            Ok(payload)
+        })
     }
 }
 

@@ -526,7 +526,7 @@ impl History {
             .flat_map(|(index, entry)| entry.changes.iter().map(move |changed| (*index, entry.at, changed)))
     }
 
-    /// Whether the holder had a clock on which rule L1 relies. The rule says nothing if clocks did not keep the drift
+    /// Whether the holder had a clock on which [rule L1](crate::chaos::check::l1) relies. The rule says nothing if clocks did not keep the drift
     /// bound, or if the clock of the holder jumped back without being noticed.
     ///
     /// A jump is not noticed if it happened between two readings, and the second reading was not below the first. After

@@ -87,3 +87,18 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
     }
     agent.shutdown().await;
 }
+
+#[tokio::test]
+async fn application_can_mount_the_router_under_a_path() {
+    let agent = start_agent().await;
+    let application = Router::new()
+        .route("/orders", axum::routing::get(async || "none"))
+        .nest("/leasehold", HttpApi::new(&agent).token(TOKEN).router());
+    for path in ["/orders", "/leasehold/livez", "/leasehold/v1/leases"] {
+        assert_eq!(request(&application, "GET", path, "").await.status(), StatusCode::OK, "{path}");
+    }
+    let without_token = Request::post("/leasehold/v1/acquire").body(Body::empty()).unwrap();
+    let answer = TowerToHyperService::new(application).call(without_token).await.unwrap();
+    assert_eq!(answer.status(), StatusCode::UNAUTHORIZED);
+    agent.shutdown().await;
+}

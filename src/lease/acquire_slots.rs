@@ -1,4 +1,4 @@
-//! Limits how many acquires this process sends at the same time.
+//! Limits how many acquires an agent or client sends at the same time.
 //!
 //! The limit is half of the requests that a connection accepts. So renewals, releases and reads always find room,
 //! even while 100,000 acquires wait for a slot. An acquire needs a slot only until it is answered, not while it waits

@@ -330,7 +330,7 @@ impl Acquisition {
                     [RenewResult::Extended] if self.can_count_from(sent) => {
                         return Ok(Attempt::Granted(self.create_lease(id, token, sent, cancel)));
                     }
-                    // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: nobody else
+                    // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
                     // gets the lease meanwhile.
                     [RenewResult::Extended] => {
                         late_answers += 1;

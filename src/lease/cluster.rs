@@ -131,7 +131,7 @@ impl ClusterHandle {
     /// An agent reports what its own replica applies, without network traffic. A client asks one of the agents.
     ///
     /// # Errors
-    /// [`ReadError`] if no agent answered within 10 s.
+    /// [`ReadError`] if no agent answered within 10 s, or this client may not read the name.
     pub async fn watch(&self, name: &str) -> Result<Watch, ReadError> {
         self.watch_filtered(Filter::Name(Name::new(name)?)).await
     }
@@ -147,10 +147,12 @@ impl ClusterHandle {
 
     async fn watch_filtered(&self, filter: Filter) -> Result<Watch, ReadError> {
         let index = self.requester().applied_index(READ_TIMEOUT).await?;
-        // A watch repeats what fails. Without this request, one that is refused would never report anything.
-        match self.read(Request::Watch { filter: filter.clone(), after: Some(index), timeout_ms: 0 }).await {
-            Response::Changes(_) => Ok(Watch::new(self.requester().clone(), filter, index)),
-            other => Err(other.into()),
+        let watch = Watch::new(self.requester().clone(), filter.clone(), index);
+        // A watch repeats a request that fails. So the caller learns of a missing permission only from this one.
+        let request = Request::Watch { filter, after: Some(index), timeout_ms: 0 };
+        match self.requester().ask(&request, self.timing().reachable_within()).await.response {
+            Response::Failed(refusal @ RequestError::Refused(_)) => Err(refusal.into()),
+            _ => Ok(watch),
         }
     }
 

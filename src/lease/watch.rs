@@ -56,12 +56,14 @@ pub struct Watch {
     node: NodeId,
     /// Changes that were received but not returned yet.
     ready: VecDeque<Change>,
+    /// Whether a refusal was logged since the last answer.
+    is_refused: bool,
 }
 
 impl Watch {
     pub(crate) fn new(requester: Arc<dyn Requester>, filter: Filter, after: u64) -> Self {
         let node = requester.node_id();
-        Self { requester, filter, after: Some(after), node, ready: VecDeque::new() }
+        Self { requester, filter, after: Some(after), node, ready: VecDeque::new(), is_refused: false }
     }
 
     /// Reports the changes after this log index, instead of those from now on. So a new watch can continue where
@@ -85,6 +87,8 @@ impl Watch {
 
     /// The next change, or `None` when the agent or client in this process has stopped.
     ///
+    /// If a client loses the permission to read, this logs a warning and waits until it has the permission again.
+    ///
     /// Cancel-safe: no change is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Change> {
         loop {
@@ -105,6 +109,7 @@ impl Watch {
                         *lagged |= has_missed;
                     }
                     self.node = node;
+                    self.is_refused = false;
                     // `CurrentLeases` is a new start. Its index can be smaller than the last one, if the cluster was
                     // bootstrapped again.
                     let restarts = matches!(
@@ -116,6 +121,10 @@ impl Watch {
                     self.ready.extend(received.changes);
                 }
                 Response::Failed(RequestError::Stopped(_)) => return None,
+                Response::Failed(RequestError::Refused(reason)) if !self.is_refused => {
+                    self.is_refused = true;
+                    tracing::warn!(reason, "a watch is refused, and reports no changes until that ends");
+                }
                 // No change is missed, because the next request continues after the same index.
                 other => {
                     tracing::debug!(response = ?other, "a watch request was not answered; trying again");

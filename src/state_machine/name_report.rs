@@ -167,7 +167,7 @@ pub struct RunInfo {
     pub exit_code: Option<i32>,
     /// The period.
     pub period: Duration,
-    /// When the next run can start: after 90 % of the period.
+    /// When the next run can start: after 90 % of the period. In a refusal, the period of the refused request counts.
     #[serde(with = "unix_ms")]
     pub next: DateTime<Utc>,
 }

@@ -50,7 +50,7 @@ use super::history::History;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
-    /// The rule: `L1` to `L10`, `fence`, `members`, `period`, or a check that was added to the run.
+    /// The [rule](crate::chaos::check): `L1` to `L10`, `fence`, `members`, `period`, or a check that was added to the run.
     pub rule: &'static str,
     /// The time.
     pub at: Duration,

@@ -30,20 +30,19 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
     let client = client_builder(&args.connect, None)?.connect_within(STATUS_TIMEOUT).connect().await?;
     // A cluster with longer timeouts has a slower network.
-    let remaining = STATUS_TIMEOUT
-        .saturating_sub(SystemClock.now().since(start))
-        .max(client.timing().election_timeout_max);
+    let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
+    let remaining = || within.saturating_sub(SystemClock.now().since(start)).max(client.timing().heartbeat);
     let silent = || ReadError::Unavailable {
         detail: format!(
             "no answer within {} ms; check that the agent runs, and the network to it",
-            json::milliseconds(remaining)
+            json::milliseconds(within)
         ),
     };
     let mut addresses: BTreeSet<String> = client.addresses().iter().cloned().collect();
-    let first = runtime::timeout(remaining, client.status()).await.ok_or_else(silent)??;
+    let first = runtime::timeout(remaining(), client.status()).await.ok_or_else(silent)??;
     addresses.extend(first.members.into_iter().map(|member| member.address));
     let requests = addresses.into_iter().map(async |address| {
-        let status = runtime::timeout(remaining, client.status_of(&address)).await;
+        let status = runtime::timeout(remaining(), client.status_of(&address)).await;
         let status = status.unwrap_or_else(|| Err(silent()));
         let expiry = client.certificate_of(&address).map(|certificate| certificate.expires);
         (address, status.map(|status| (status, expiry)))

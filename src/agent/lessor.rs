@@ -137,6 +137,14 @@ impl Lessor {
         lock(&self.state).expiry.as_ref()?.shortest_remaining(self.clock.now())
     }
 
+    /// The time until each of these leases expires, if it is not renewed. Only for display: no quorum confirms it.
+    pub(crate) fn time_left(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, RequestError> {
+        let state = lock(&self.state);
+        let expiry = state.expiry.as_ref().ok_or(RequestError::NotLeader { leader: None })?;
+        let now = self.clock.now();
+        Ok(leases.iter().map(|id| Some(expiry.deadline(id)?.since(now))).collect())
+    }
+
     /// Whether this replica has applied the bootstrap of the cluster.
     pub(crate) fn is_bootstrapped(&self) -> bool {
         self.replica.read().table().is_bootstrapped()

@@ -262,6 +262,7 @@ impl Node {
             Request::ExpireNow { leases } => {
                 return self.lessor.expire_now(&leases).map(|()| Response::Done);
             }
+            Request::TimeLeft { leases } => return self.lessor.time_left(&leases).map(Response::TimeLeft),
             Request::ReadIndex => {
                 return Ok(Response::Index(self.lessor.confirm_leadership().await?.read_index));
             }

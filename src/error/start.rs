@@ -158,7 +158,7 @@ pub enum ConnectError {
     Config(#[from] ConfigError),
     /// No agent answered.
     #[error(
-        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them"
+        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them. An agent answers only when it has joined its cluster; its log says what it waits for"
     )]
     Unreachable {
         /// The addresses that were tried.

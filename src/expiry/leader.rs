@@ -192,7 +192,6 @@ impl LeaderExpiry {
     }
 
     /// The deadline of this lease id. While it is being expired, the deadline is in the past.
-    #[cfg(test)]
     pub(crate) fn deadline(&self, id: &LeaseId) -> Option<Moment> {
         self.deadlines.get(id).map(|deadline| self.moment(deadline.at))
     }

@@ -115,9 +115,15 @@ pub(super) async fn leases(
     let fitting = count_fitting(leases.iter().map(|(_, holder)| holder));
     let has_more = more || fitting < leases.len();
     leases.truncate(fitting);
+    let time_left = shared.agent.time_left(&leases).await;
+    let with_time_left = |(name, holder): &(Name, HolderInfo)| {
+        let mut lease = json::lease(name, holder);
+        lease["expires_in_ms"] = time_left.get(&holder.token).copied().map(json::milliseconds).into();
+        lease
+    };
     let last = leases.last().filter(|_| has_more);
     Ok(Json(json!({
-        "leases": leases.iter().map(|(name, holder)| json::lease(name, holder)).collect::<Value>(),
+        "leases": leases.iter().map(with_time_left).collect::<Value>(),
         "next": last.map(|(name, holder)| format!("{}:{name}", holder.token)),
     })))
 }

@@ -102,3 +102,22 @@ async fn application_can_mount_the_router_under_a_path() {
     assert_eq!(answer.status(), StatusCode::UNAUTHORIZED);
     agent.shutdown().await;
 }
+
+#[tokio::test]
+async fn time_until_an_expiry_shrinks_until_the_next_renewal() {
+    let agent = start_agent().await;
+    let router = HttpApi::new(&agent).token(TOKEN).router();
+    let expires_in_ms = async || {
+        let answer = request(&router, "GET", "/v1/leases", "").await;
+        let json: Value =
+            serde_json::from_slice(&body::to_bytes(answer.into_body(), 100_000).await.unwrap()).unwrap();
+        json["leases"][0]["expires_in_ms"].as_u64().unwrap()
+    };
+    let lease = agent.lease("orders").without_renewal().acquire().await.unwrap();
+    while expires_in_ms().await > 8_000 {
+        crate::runtime::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    lease.renew().await.unwrap();
+    assert!(expires_in_ms().await > 8_000);
+    agent.shutdown().await;
+}

@@ -158,6 +158,8 @@ pub(crate) enum Request {
     },
     /// Asks an agent for the past events that it remembers.
     History { filter: Filter, since_unix_ms: u64 },
+    /// Asks the leader when these leases expire if they are not renewed. Only for display. Needs the role `member`.
+    TimeLeft { leases: Vec<LeaseId> },
 }
 
 impl Request {
@@ -171,6 +173,7 @@ impl Request {
             | Self::Remove { .. }
             | Self::CheckDirectory(_)
             | Self::ExpireNow { .. }
+            | Self::TimeLeft { .. }
             | Self::SetMemoryBudget { .. } => Role::Member,
             Self::Acquire(_)
             | Self::Release { .. }
@@ -216,6 +219,7 @@ impl Request {
             | Self::Promote { .. }
             | Self::Remove { .. }
             | Self::ExpireNow { .. }
+            | Self::TimeLeft { .. }
             | Self::SetMemoryBudget { .. }
             | Self::ReadIndex => true,
             Self::AwaitGrant { .. }
@@ -283,6 +287,8 @@ pub(crate) enum Response {
         /// Whether there are earlier ones.
         more: bool,
     },
+    /// The response to `TimeLeft`: a time for each lease id, in order. `None` if the lease has ended.
+    TimeLeft(Vec<Option<Duration>>),
 }
 
 /// The state of a member according to its data directory.

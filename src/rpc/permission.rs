@@ -60,6 +60,7 @@ impl Request {
             | Self::AwaitGrant { .. }
             | Self::Transfer { .. }
             | Self::ExpireNow { .. }
+            | Self::TimeLeft { .. }
             | Self::Status
             | Self::AppliedIndex
             | Self::ReadIndex

@@ -99,7 +99,7 @@ impl LeaseTable {
         }
     }
 
-    pub(super) fn lease_with_token(&self, name: &Name, token: Token) -> Option<LeaseView<'_>> {
+    pub(crate) fn lease_with_token(&self, name: &Name, token: Token) -> Option<LeaseView<'_>> {
         let (name, state) = self.names.get_key_value(name)?;
         state.holders.get(token).map(|lease| LeaseView::new(name, state, lease))
     }

@@ -64,7 +64,7 @@ def test_page_shows_holders_waiters_events_and_a_dead_member() -> None:
             expect(page.get_by_text("eve didn't get orders")).to_be_visible()
         page.goto(f"http://{pages[0]}/")
 
-        expect(page.get_by_role("row", name=re.compile(r"^orders ada .* 1$"))).to_be_visible()
+        expect(page.get_by_role("row", name=re.compile(r"^orders ada .* in [0-2] s \(ttl 2 s\) .* 1$"))).to_be_visible()
         lane = page.locator("#timeline .lane", has_text="orders")
         expect(lane.get_by_text("ada")).to_be_visible()
         expect(lane.locator(".waiting")).to_have_attribute("title", "bob waits")
@@ -86,6 +86,7 @@ def test_page_shows_holders_waiters_events_and_a_dead_member() -> None:
 
         agents[2].kill()
         expect(page.get_by_text("check that the agent runs")).to_be_visible()
+        expect(page.get_by_role("alert")).to_contain_text("The leader doesn't hear agent-2")
         page.set_viewport_size({"width": 360, "height": 640})
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
         assert not errors

@@ -183,6 +183,7 @@ fn encoding_of_requests_matches_golden_files() {
         Request::ExpireNow { leases: vec![id(0x11), id(0x22)] },
         Request::SetMemoryBudget { bytes: LARGE, seen: LARGE + 1 },
         Request::History { filter: Filter::Name(name()), since_unix_ms: LARGE },
+        Request::TimeLeft { leases: vec![id(0x11)] },
     ];
     let goldens = check_all("request", all, |request| match request {
         Request::Acquire(_) => "acquire",
@@ -209,6 +210,7 @@ fn encoding_of_requests_matches_golden_files() {
         Request::ExpireNow { .. } => "expire_now",
         Request::SetMemoryBudget { .. } => "set_memory_budget",
         Request::History { .. } => "history",
+        Request::TimeLeft { .. } => "time_left",
     });
     golden::check_all_variants::<Request>(&goldens);
     golden::check_decoder::<Request>(&goldens);
@@ -256,6 +258,7 @@ fn encoding_of_responses_matches_golden_files() {
             voters: [owner().node].into(),
         }),
         Response::History { events: past_event_kinds().into_iter().map(past_event).collect(), more: true },
+        Response::TimeLeft(vec![Some(Duration::from_secs(2)), None]),
     ];
     let goldens = check_all("response", all, |response| match response {
         Response::Outcome(_) => "outcome",
@@ -272,6 +275,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Members(_) => "members",
         Response::DirectoryChecked(_) => "directory_checked",
         Response::History { .. } => "history",
+        Response::TimeLeft(_) => "time_left",
     });
     golden::check_all_variants::<Response>(&goldens);
     let kinds: Vec<_> = past_event_kinds().iter().map(codec::encode).collect();

@@ -49,12 +49,23 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
         ]);
     }
     table.print()?;
-    members.iter().filter_map(describe_problem).try_for_each(|problem| output::print_line(&problem))
+    let mut problems = members.iter().filter_map(|member| describe_problem(member, &members));
+    problems.try_for_each(|problem| output::print_line(&problem))
 }
 
 /// The problem of a member, and its remedy.
-fn describe_problem(member: &MemberReport) -> Option<String> {
+fn describe_problem(member: &MemberReport, members: &[MemberReport]) -> Option<String> {
     let MemberReport { agent, problem, stalled_for, behind, .. } = member;
+    let last_contact = |member: &MemberReport| member.last_contact.unwrap_or(Duration::MAX);
+    let is_successor = |other: &MemberReport| {
+        other.agent == *agent && other.address == member.address && last_contact(other) < last_contact(member)
+    };
+    if members.iter().any(is_successor) {
+        return Some(format!(
+            "{agent} came back as a new member; the leader removes its old node {}",
+            member.node
+        ));
+    }
     match (problem, stalled_for) {
         (Some(problem), _) => Some(format!("! the leader can't reach {agent}: {problem}")),
         (None, Some(span)) => Some(format!(

@@ -13,7 +13,7 @@
 //! | `leasehold_commit_seconds` | histogram | | the time from the proposal of an acquire, release or other change to its result; only at the leader |
 //! | `leasehold_disk_write_seconds` | histogram | | the time until a log entry was durable on this agent's disk |
 //! | `leasehold_snapshot_seconds` | histogram | | the time to write a snapshot |
-//! | `leasehold_expired_total` | counter | | the leases and waiters of the cluster that were not renewed in time; only at the leader |
+//! | `leasehold_expired_total` | counter | `reason` | the leases and waiters of the cluster that were lost: `holder_silent`, `waiter_silent` or `revoked`; only at the leader |
 //! | `leasehold_clock_anomalies_total` | counter | `kind` | the leader was `stalled`, or its clock `went_back` |
 //! | `leasehold_leader` | gauge | `agent` | 1 while this agent is the leader, otherwise 0 |
 //! | `leasehold_term` | gauge | `agent` | the Raft term; every election increases it |
@@ -48,7 +48,13 @@
 
 use std::time::Duration;
 
-use crate::{error::AcquireError, expiry::holder::LossReason, rpc::RenewResult, types::AgentName};
+use crate::{
+    error::AcquireError,
+    expiry::holder::LossReason,
+    rpc::RenewResult,
+    state_machine::{EndReason, Event, FinalState},
+    types::AgentName,
+};
 #[cfg(feature = "http")]
 use crate::{rpc::StatusReport, storage::DiskUsage};
 
@@ -60,12 +66,12 @@ pub(crate) fn register_counters() {
         ("leasehold_renewals_total", "outcome", "unanswered"),
         ("leasehold_clock_anomalies_total", "kind", "stalled"),
         ("leasehold_clock_anomalies_total", "kind", "went_back"),
+        ("leasehold_expired_total", "reason", "holder_silent"),
+        ("leasehold_expired_total", "reason", "waiter_silent"),
     ] {
         ::metrics::counter!(name, label => value).increment(0);
     }
-    for name in ["leasehold_late_renewals_total", "leasehold_expired_total"] {
-        ::metrics::counter!(name).increment(0);
-    }
+    ::metrics::counter!("leasehold_late_renewals_total").increment(0);
 }
 
 /// Records the result and the duration of an acquisition.
@@ -138,9 +144,15 @@ pub(crate) fn record_commit(duration: Duration) {
     ::metrics::histogram!("leasehold_commit_seconds").record(duration.as_secs_f64());
 }
 
-/// Counts the leases and waiters that the leader has expired.
-pub(crate) fn count_expired(count: u64) {
-    ::metrics::counter!("leasehold_expired_total").increment(count);
+/// Counts a lease or waiter that was not renewed in time, or was revoked. Only the leader calls this.
+pub(crate) fn count_if_expired(event: &Event) {
+    let reason = match event {
+        Event::Ended { reason: EndReason::Expired, .. } => "holder_silent",
+        Event::Ended { reason: EndReason::Revoked(_), .. } => "revoked",
+        Event::LeftQueue { reason: FinalState::Expired, .. } => "waiter_silent",
+        _ => return,
+    };
+    ::metrics::counter!("leasehold_expired_total", "reason" => reason).increment(1);
 }
 
 /// Counts a stall of the leader.

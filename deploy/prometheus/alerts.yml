@@ -71,7 +71,7 @@ groups:
           summary: "The leader was stalled, or its clock went back"
           description: "Leases last longer than their ttl after that. Check the load of the machine, and whether its host pauses it."
       - alert: LeaseholdLeaseExpired
-        expr: increase(leasehold_expired_total[15m]) > 0
+        expr: increase(leasehold_expired_total{reason!="revoked"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "A holder or waiter stopped renewing, so its lease expired"

@@ -15,7 +15,14 @@ tests:
       - { series: 'leasehold_disk_free_bytes{agent="a"}', values: 2000000000x10 500000000x10 }
       # 14 days and 15 minutes after the start.
       - { series: 'leasehold_certificate_expiry_timestamp_seconds{agent="a"}', values: 1210500x21 }
-      - { series: leasehold_expired_total, values: 0x10 1x10 }
+      - { series: 'leasehold_expired_total{reason="holder_silent"}', values: 0x10 1x10 }
+      - { series: 'leasehold_expired_total{reason="revoked"}', values: 0+1x21 }
+      - { series: 'leasehold_commit_seconds_bucket{le="0.1"}', values: 0+10x10 100x10 }
+      - { series: 'leasehold_commit_seconds_bucket{le="1"}', values: 0+10x21 }
+      - { series: 'leasehold_commit_seconds_bucket{le="+Inf"}', values: 0+10x21 }
+      - { series: 'leasehold_clock_anomalies_total{kind="stalled"}', values: 0x10 1x10 }
+      - { series: 'leasehold_renewals_total{outcome="unanswered"}', values: 0x10 1+1x10 }
+      - { series: leasehold_late_renewals_total, values: 0x10 1+1x10 }
       - { series: 'leasehold_ended_total{reason="renewal_timeout"}', values: 0x18 1x2 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 10m, exp_samples: [] }
@@ -32,6 +39,10 @@ tests:
           - { labels: '{alertname="LeaseholdCertificateExpires"}', value: 1 }
           - { labels: '{alertname="LeaseholdLeaseExpired"}', value: 1 }
           - { labels: '{alertname="LeaseholdLeaseLost"}', value: 1 }
+          - { labels: '{alertname="LeaseholdSlowCommits"}', value: 1 }
+          - { labels: '{alertname="LeaseholdClockAnomaly"}', value: 1 }
+          - { labels: '{alertname="LeaseholdRenewalsUnanswered"}', value: 1 }
+          - { labels: '{alertname="LeaseholdRenewalsLate"}', value: 1 }
   - name: a cluster without any metrics has no leader
     interval: 1m
     promql_expr_test:

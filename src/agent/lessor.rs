@@ -43,7 +43,7 @@ use crate::{
         clock::{self, Clock},
         injected_bug::injected,
     },
-    state_machine::{Command, Entry, Event, Outcome},
+    state_machine::{Command, Entry, Event},
     types::{Drift, LeaseId, Moment, Token, limits::EXPIRE_MAX},
 };
 
@@ -212,6 +212,7 @@ impl Lessor {
         let now = self.clock.now();
         let mut has_new_deadline = false;
         for event in events {
+            crate::metrics::count_if_expired(event);
             match event {
                 Event::Queued { lease_id, ttl_ms, .. } => {
                     expiry.start(*lease_id, None, Duration::from_millis(*ttl_ms), now);
@@ -403,12 +404,7 @@ impl Lessor {
         injected!(ExpiryInAnyTerm => return self.consensus.propose_in_any_term(entry).await);
         let result = runtime::timeout(self.commit_timeout, self.consensus.propose_in(term, entry)).await;
         let error = match result {
-            Ok(Ok(outcome)) => {
-                if let Outcome::Expired { count } = outcome {
-                    crate::metrics::count_expired(count);
-                }
-                return;
-            }
+            Ok(Ok(_)) => return,
             Ok(Err(error)) => error.to_string(),
             Err(runtime::TimedOut) => format!("not committed within {:?}", self.commit_timeout),
         };

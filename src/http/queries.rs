@@ -108,14 +108,17 @@ pub(super) async fn leases(
     if query.limit == Some(0) {
         return Err(Problem::invalid("`limit` must be at least 1"));
     }
-    let _work = shared.admit_work(LIST_COST).await?;
+    let work = shared.admit_work(LIST_COST).await?;
     let after = after.as_ref().map(|(name, token)| (name, *token));
     let (mut leases, more) =
         shared.agent.leases(&query.prefix, after, query.limit.unwrap_or(PAGE_MAX)).await?;
     let fitting = count_fitting(leases.iter().map(|(_, holder)| holder));
     let has_more = more || fitting < leases.len();
     leases.truncate(fitting);
+    // Renewals must not wait for this round trip.
+    drop(work);
     let time_left = shared.agent.time_left(&leases).await;
+    let _work = shared.admit_work(LIST_COST).await?;
     let with_time_left = |(name, holder): &(Name, HolderInfo)| {
         let mut lease = json::lease(name, holder);
         lease["expires_in_ms"] = time_left.get(&holder.token).copied().map(json::milliseconds).into();

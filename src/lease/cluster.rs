@@ -150,8 +150,10 @@ impl ClusterHandle {
         let watch = Watch::new(self.requester().clone(), filter.clone(), index);
         // A watch repeats a request that fails. So the caller learns of a missing permission only from this one.
         let request = Request::Watch { filter, after: Some(index), timeout_ms: 0 };
-        match self.requester().ask(&request, self.timing().reachable_within()).await.response {
-            Response::Failed(refusal @ RequestError::Refused(_)) => Err(refusal.into()),
+        match self.read(request).await {
+            Response::Failed(error @ (RequestError::Refused(_) | RequestError::Stopped(_))) => {
+                Err(error.into())
+            }
             _ => Ok(watch),
         }
     }

@@ -16,7 +16,7 @@ pub(crate) fn count_late_renewals(_: usize) {}
 
 pub(crate) fn record_commit(_: Duration) {}
 
-pub(crate) fn count_expired(_: u64) {}
+pub(crate) fn count_if_expired(_: &crate::state_machine::Event) {}
 
 pub(crate) fn count_stall() {}
 

@@ -17,8 +17,10 @@ use crate::{
     runtime,
 };
 
-/// `status` takes at most about this long, also if agents are silent.
+/// `status` takes at most about this long, also if agents are silent. A cluster with long timeouts gets more time.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
+/// The time for finding the first agent. The rest is for the others.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
 /// The number of leases in one request.
 const PAGE_SIZE: usize = 1_000;
 
@@ -28,10 +30,11 @@ type StatusResult = Result<(StatusReport, Option<DateTime<Utc>>), ReadError>;
 /// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy.
 pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
-    let client = client_builder(&args.connect, None)?.connect_within(STATUS_TIMEOUT).connect().await?;
+    let client = client_builder(&args.connect, None)?.connect_within(CONNECT_TIMEOUT).connect().await?;
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
-    let remaining = || within.saturating_sub(SystemClock.now().since(start)).max(client.timing().heartbeat);
+    let remaining =
+        || within.saturating_sub(SystemClock.now().since(start)).max(client.timing().election_timeout_min);
     let silent = || ReadError::Unavailable {
         detail: format!(
             "no answer within {} ms; check that the agent runs, and the network to it",

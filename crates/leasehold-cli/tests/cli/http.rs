@@ -105,7 +105,8 @@ fn metrics_follow_a_holder_a_waiter_and_an_expiry() {
     let waiters = "queue_waiters{prefix=\"jobs\"}";
     let longest_wait = "longest_wait_seconds{prefix=\"jobs\"}";
     let remaining = "shortest_remaining_seconds{agent=\"a\"}";
-    assert_eq!((value(remaining), value("expired_total")), (f64::INFINITY, 0.0));
+    let expired = "expired_total{reason=\"holder_silent\"}";
+    assert_eq!((value(remaining), value(expired)), (f64::INFINITY, 0.0));
 
     let run = ["run", "jobs/nightly", "--connect", &address, "--ttl", "5s", "--", "sh", "-c"];
     let holder = Process::spawn(leasehold(&run).arg("echo held; sleep 600"));
@@ -119,7 +120,7 @@ fn metrics_follow_a_holder_a_waiter_and_an_expiry() {
     // A stopped holder can neither renew nor release.
     holder.signal(Signal::STOP);
     assert_eq!(waiter.wait().code, 0);
-    wait_for_value("expired_total", 1.0);
+    wait_for_value(expired, 1.0);
     wait_for_value(remaining, f64::INFINITY);
     assert_eq!((value(waiters), value(longest_wait)), (0.0, 0.0));
     // Each process counts its own late renewals, and the agent holds no lease.

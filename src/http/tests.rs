@@ -114,10 +114,11 @@ async fn time_until_an_expiry_shrinks_until_the_next_renewal() {
         json["leases"][0]["expires_in_ms"].as_u64().unwrap()
     };
     let lease = agent.lease("orders").without_renewal().acquire().await.unwrap();
-    while expires_in_ms().await > 8_000 {
-        crate::runtime::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    let short = agent.lease("short").ttl(std::time::Duration::from_secs(2)).without_renewal();
+    short.acquire().await.unwrap().lost().await;
+    let before = expires_in_ms().await;
+    assert!(before < 8_200, "{before}");
     lease.renew().await.unwrap();
-    assert!(expires_in_ms().await > 8_000);
+    assert!(expires_in_ms().await > before);
     agent.shutdown().await;
 }

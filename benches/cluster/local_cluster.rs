@@ -1,4 +1,4 @@
-//! A cluster in this process, over loopback TCP and on one runtime. It measures latency and throughput.
+//! A cluster in this process, over loopback TCP and on one runtime, and the measurements that run beside an agent.
 
 use std::{
     net::TcpListener,
@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Agent, Lease, MemberRole, Timing};
+use leasehold::{Agent, Lease, MemberRole, Quotas, Timing, limits::LEASES_MAX};
 use tokio::task::JoinSet;
 
 use crate::report::Samples;
@@ -29,10 +29,12 @@ pub(crate) fn agent_builder(
     folder: Option<&Path>,
     timing: Timing,
 ) -> leasehold::AgentBuilder {
+    let quotas = Quotas { leases_per_agent: LEASES_MAX, ..Quotas::default() };
     let builder = Agent::builder(format!("agent-{at}"))
         .listen(&addresses[at])
         .founders(addresses.to_vec())
         .timing(timing)
+        .quotas(quotas)
         .start_within(Duration::from_secs(60));
     match folder {
         // There was no cluster before, so the first leases needn't wait for the end of older ones.
@@ -98,6 +100,7 @@ impl LocalCluster {
 }
 
 /// The latency that one client sees.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct ClientLatency {
     pub(crate) acquire_ms: Samples,
     /// Acquire and release.
@@ -225,11 +228,11 @@ pub(crate) async fn pairs_per_second(agent: &Agent, tasks: usize, duration: Dura
     .await
 }
 
-/// Grants per second of one name. All tasks wait for it, and each uses one of the agents.
-pub(crate) async fn handovers_per_second(agents: &[Agent], tasks: usize, duration: Duration) -> f64 {
-    let agents = agents.to_vec();
-    calls_per_second(tasks, duration, move |task| {
-        let agent = agents[task % agents.len()].clone();
+/// Grants per second of one name. All tasks wait for it.
+pub(crate) async fn handovers_per_second(agent: &Agent, tasks: usize, duration: Duration) -> f64 {
+    let agent = agent.clone();
+    calls_per_second(tasks, duration, move |_| {
+        let agent = agent.clone();
         async move {
             let lease = agent.lease("bench/handover").acquire().await.expect("a grant");
             lease.release().await.expect("a release");

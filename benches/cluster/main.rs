@@ -7,9 +7,8 @@
 //! - `-- --long` measures the size of the data directory after a million acquires and releases, instead of
 //!   extrapolating it.
 //!
-//! Latency and throughput are measured with three agents in this process, on one runtime and over loopback TCP. So
-//! the agents and the clients share the cores of this machine. Failover, idle load and memory are measured with three
-//! processes.
+//! Latency, throughput, failover, idle load and memory are measured with three processes over loopback TCP. The groups
+//! `expiry`, `disk`, `learners`, `waiters` and `snapshot` have all their agents in this process.
 
 #![allow(
     clippy::disallowed_methods,
@@ -35,8 +34,10 @@ use process_cluster::ProcessCluster;
 use report::{Report, Samples};
 
 /// The groups of measurements.
-const GROUPS: [&str; 10] =
-    ["durable", "memory", "failover", "expiry", "idle", "leases", "disk", "learners", "waiters", "snapshot"];
+const GROUPS: [&str; 11] = [
+    "durable", "memory", "failover", "expiry", "idle", "leases", "held", "disk", "learners", "waiters",
+    "snapshot",
+];
 
 struct Options {
     quick: bool,
@@ -85,7 +86,7 @@ fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     for durable in [true, false] {
         if options.includes(if durable { "durable" } else { "memory" }) {
-            runtime.block_on(latency_and_throughput(&options, folder.path(), durable, &mut report));
+            latency_and_throughput(&options, folder.path(), durable, &mut report);
         }
     }
     if options.includes("expiry") {
@@ -99,6 +100,9 @@ fn main() {
     }
     if options.includes("leases") {
         leases(&options, folder.path(), &mut report);
+    }
+    if options.includes("held") {
+        scale::held(&options, folder.path(), &mut report);
     }
     if options.includes("disk") {
         runtime.block_on(disk(&options, folder.path(), &mut report));
@@ -132,23 +136,25 @@ fn format_rates(samples: &Samples) -> String {
     format!("{:.0} /s ({min:.0}–{max:.0})", samples.p50())
 }
 
-async fn latency_and_throughput(options: &Options, folder: &Path, durable: bool, report: &mut Report) {
+fn latency_and_throughput(options: &Options, folder: &Path, durable: bool, report: &mut Report) {
     let kind = if durable { "durable" } else { "memory" };
     let folder = folder.join(kind);
     std::fs::create_dir_all(&folder).expect("a folder");
-    let cluster = LocalCluster::start(3, durable.then_some(folder.as_path())).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let mut cluster = ProcessCluster::start(durable.then_some(folder.as_path()), "default");
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
     let (duration, rounds) = (options.duration(), options.pick(1, 3));
+    let ms = duration.as_millis();
 
     // The disk is measured before each latency, so that both are measured under the same conditions.
     let mut sync = Samples::default();
     let (mut at_leader, mut at_follower) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        for (agent, latencies) in [(&leader, &mut at_leader), (&follower, &mut at_follower)] {
+        for (agent, latencies) in [(leader, &mut at_leader), (follower, &mut at_follower)] {
             if durable {
-                tokio::task::block_in_place(|| baseline::append_and_sync(&folder, duration / 3, &mut sync));
+                baseline::append_and_sync(&folder, duration / 3, &mut sync);
             }
-            latencies.push(local_cluster::measure_latency(agent, duration).await);
+            latencies.push(cluster.call(agent, &format!("latency {ms}")));
         }
     }
     let latency = MedianLatency::of(&at_leader);
@@ -183,14 +189,14 @@ async fn latency_and_throughput(options: &Options, folder: &Path, durable: bool,
     let (mut handovers, mut renewals, mut renewals_at_follower) = <(Samples, Samples, Samples)>::default();
     let mut log_entries = 0;
     for _ in 0..rounds {
-        pairs_64.add(local_cluster::pairs_per_second(&leader, 64, duration).await);
-        pairs_512.add(local_cluster::pairs_per_second(&leader, 512, duration).await);
-        pairs_at_follower.add(local_cluster::pairs_per_second(&follower, 64, duration).await);
-        handovers.add(local_cluster::handovers_per_second(&cluster.agents, 8, duration).await);
-        let (rate, entries) = local_cluster::renewals_per_second(&leader, 64, duration).await;
+        pairs_64.add(cluster.call(leader, &format!("pairs 64 {ms}")));
+        pairs_512.add(cluster.call(leader, &format!("pairs 512 {ms}")));
+        pairs_at_follower.add(cluster.call(follower, &format!("pairs 64 {ms}")));
+        handovers.add(cluster.handovers_per_second(8, duration));
+        let (rate, entries) = cluster.call::<(f64, u64)>(leader, &format!("renewals 64 {ms}"));
         renewals.add(rate);
         log_entries += entries;
-        renewals_at_follower.add(local_cluster::renewals_per_second(&follower, 64, duration).await.0);
+        renewals_at_follower.add(cluster.call::<(f64, u64)>(follower, &format!("renewals 64 {ms}")).0);
     }
     let name = format!("{kind}: acquire + release, 64 tasks at the leader");
     if durable {
@@ -216,12 +222,11 @@ async fn latency_and_throughput(options: &Options, folder: &Path, durable: bool,
     let name = format!("{kind}: log entries of the renewals at the leader");
     report.at_most(&name, log_entries.to_string(), log_entries as f64, 0.0, "0");
     if !durable {
-        let one_thread = local_cluster::check_ns(&leader, 1).await;
-        let two_threads = local_cluster::check_ns(&leader, 2).await;
+        let one_thread = cluster.call::<f64>(leader, "check 1");
+        let two_threads = cluster.call::<f64>(leader, "check 2");
         report.at_most("check(), 1 thread", format!("{one_thread:.0} ns"), one_thread, 100.0, "100 ns");
         report.add("check(), 2 threads with 2 leases, the slower one", format!("{two_threads:.0} ns"));
     }
-    cluster.stop().await;
 }
 
 /// The medians of several measurements with one client, in ms.
@@ -320,7 +325,7 @@ fn leases(options: &Options, folder: &Path, report: &mut Report) {
         let mut cluster = ProcessCluster::start(Some(&folder), "default");
         let before = cluster.usage();
         let start = Instant::now();
-        cluster.acquire_leases(count, at_all_agents);
+        cluster.acquire_leases(count, leasehold::Timing::default().ttl, at_all_agents);
         let rate = count as f64 / start.elapsed().as_secs_f64();
         std::thread::sleep(Duration::from_secs(5));
         let early = cluster.usage();

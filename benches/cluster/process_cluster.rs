@@ -1,4 +1,4 @@
-//! A cluster of three processes, to kill an agent with SIGKILL, and to measure the CPU time and memory of one agent.
+//! A cluster of three processes, as users run it.
 //!
 //! The benchmark starts itself again with [`AGENT_ARG`] as its first argument. Such a process is one agent. It reads
 //! one command per line from its standard input, and prints one response per line. It exits when its input ends, so
@@ -14,8 +14,10 @@ use std::{
 };
 
 use leasehold::{Agent, Lease, MemberRole, Timing};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use crate::local_cluster::{agent_builder, free_addresses};
+use crate::local_cluster::{self, agent_builder, free_addresses};
 
 /// The first argument of an agent's process.
 pub(crate) const AGENT_ARG: &str = "--one-agent";
@@ -50,23 +52,44 @@ pub(crate) fn run_agent(args: &[String]) {
 async fn execute(agent: &Agent, command: &str, leases: &mut Vec<Lease>) -> String {
     const CONCURRENT: usize = 256;
     let words: Vec<&str> = command.split(' ').collect();
+    let number = |word: &str| word.parse::<usize>().expect("a number");
+    let millis = |word: &str| Duration::from_millis(number(word) as u64);
     match words.as_slice() {
+        ["latency", ms] => {
+            // In a task, as most programs would. The main thread would wake another one for each request.
+            let (agent, duration) = (agent.clone(), millis(ms));
+            let task = tokio::spawn(async move { local_cluster::measure_latency(&agent, duration).await });
+            json!(task.await.expect("a task of the benchmark")).to_string()
+        }
+        ["pairs", tasks, ms] => {
+            local_cluster::pairs_per_second(agent, number(tasks), millis(ms)).await.to_string()
+        }
+        ["handovers", tasks, ms] => {
+            local_cluster::handovers_per_second(agent, number(tasks), millis(ms)).await.to_string()
+        }
+        ["renewals", tasks, ms] => {
+            json!(local_cluster::renewals_per_second(agent, number(tasks), millis(ms)).await).to_string()
+        }
+        ["check", threads] => local_cluster::check_ns(agent, number(threads)).await.to_string(),
+        ["memory-budget", bytes] => {
+            json!(agent.set_memory_budget(number(bytes) as u64).await.is_ok()).to_string()
+        }
         ["is-leader"] => (agent.status().role == MemberRole::Leader).to_string(),
         ["acquire-and-release", name] => {
             let lease = agent.acquire(name).await.expect("a lease");
             tokio::spawn(lease.release());
             "done".to_owned()
         }
-        ["hold", part, count] => {
-            let count: usize = count.parse().expect("a number");
+        ["hold", count, ttl_ms] => {
+            let (first, count) = (leases.len(), number(count));
             leases.reserve(count);
-            let mut names = (0..count).map(|n| format!("bench/leases/{part}/{n:07}"));
+            let mut names = (first..first + count).map(|n| format!("bench/{}/{n:07}", agent.name()));
             loop {
                 let next: Vec<String> = names.by_ref().take(CONCURRENT).collect();
                 if next.is_empty() {
                     return "done".to_owned();
                 }
-                let acquires = next.iter().map(|name| agent.acquire(name));
+                let acquires = next.iter().map(|name| agent.lease(name).ttl(millis(ttl_ms)).acquire());
                 leases.extend(futures_util::future::try_join_all(acquires).await.expect("free names"));
             }
         }
@@ -151,7 +174,20 @@ impl ProcessCluster {
         Self { addresses, folder: folder.map(Path::to_owned), timing, processes }
     }
 
-    fn leader(&mut self) -> usize {
+    /// Lets one agent execute a command, and returns the result.
+    pub(crate) fn call<T: DeserializeOwned>(&mut self, at: usize, command: &str) -> T {
+        serde_json::from_str(&self.processes[at].call(command)).expect("a result")
+    }
+
+    /// Grants per second of one name. The tasks that wait for it are spread over all agents.
+    pub(crate) fn handovers_per_second(&mut self, tasks: usize, duration: Duration) -> f64 {
+        for (at, process) in self.processes.iter_mut().enumerate() {
+            process.send(&format!("handovers {} {}", (tasks + at) / 3, duration.as_millis()));
+        }
+        self.processes.iter_mut().map(|process| process.receive().parse::<f64>().expect("a rate")).sum()
+    }
+
+    pub(crate) fn leader(&mut self) -> usize {
         loop {
             let is_leader = |process: &mut AgentProcess| process.call("is-leader") == "true";
             if let Some(at) = self.processes.iter_mut().position(is_leader) {
@@ -182,11 +218,11 @@ impl ProcessCluster {
 
     /// Acquires this number of leases, which are renewed in the background: a third at each agent, or all at the
     /// leader.
-    pub(crate) fn acquire_leases(&mut self, count: usize, at_all_agents: bool) {
+    pub(crate) fn acquire_leases(&mut self, count: usize, ttl: Duration, at_all_agents: bool) {
         let leader = self.leader();
         let holders = if at_all_agents { vec![0, 1, 2] } else { vec![leader] };
         for at in &holders {
-            self.processes[*at].send(&format!("hold {at} {}", count / holders.len()));
+            self.processes[*at].send(&format!("hold {} {}", count / holders.len(), ttl.as_millis()));
         }
         for at in holders {
             assert_eq!(self.processes[at].receive(), "done");

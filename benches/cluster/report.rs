@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Samples of one quantity.
-#[derive(Default, Clone)]
+#[derive(Default, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Samples(Vec<f64>);
 
 impl Samples {

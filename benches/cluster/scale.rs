@@ -1,4 +1,4 @@
-//! Large clusters: many learners, many waiters, and a member that catches up from a large snapshot.
+//! Large clusters: many leases, many learners, many waiters, and a member that catches up from a large snapshot.
 
 use std::{
     path::Path,
@@ -8,7 +8,8 @@ use std::{
 
 use crate::{
     Options, baseline, format_ms,
-    local_cluster::{self, LocalCluster},
+    local_cluster::{self, ClientLatency, LocalCluster},
+    process_cluster::ProcessCluster,
     report::{Report, Samples},
 };
 
@@ -16,6 +17,25 @@ const VOTERS: usize = 5;
 /// After 20,000 entries, the agents take a snapshot and purge their logs. Each pair of acquire and release has two
 /// entries.
 const PAIRS_BEYOND_THE_PURGE: usize = 24_000;
+
+/// The latency of an acquire while more and more leases are held. Their ttl is so long that none is renewed meanwhile.
+pub(crate) fn held(options: &Options, folder: &Path, report: &mut Report) {
+    let mut cluster = ProcessCluster::start(Some(&folder.join("held")), "default");
+    assert!(cluster.call::<bool>(0, "memory-budget 2000000000"));
+    let mut held = 0;
+    // A cluster holds a million at most, and the leader counts acquires twice for a moment.
+    for count in [10, 10_000, options.pick(50_000, 999_000)] {
+        cluster.acquire_leases(count - held, Duration::from_secs(3_600), false);
+        held = count;
+        let leader = cluster.leader();
+        let latency: ClientLatency =
+            cluster.call(leader, &format!("latency {}", 3 * options.duration().as_millis()));
+        report.add(
+            &format!("durable: acquire with {count} leases held, p50 / p99"),
+            format_ms(&latency.acquire_ms),
+        );
+    }
+}
 
 /// The latency of an acquire with five voters, without and with many learners.
 pub(crate) async fn learners(options: &Options, folder: &Path, report: &mut Report) {

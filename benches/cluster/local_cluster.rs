@@ -29,7 +29,8 @@ pub(crate) fn agent_builder(
     folder: Option<&Path>,
     timing: Timing,
 ) -> leasehold::AgentBuilder {
-    let quotas = Quotas { leases_per_agent: LEASES_MAX, ..Quotas::default() };
+    let mut quotas = Quotas::default();
+    quotas.leases_per_agent = LEASES_MAX;
     let builder = Agent::builder(format!("agent-{at}"))
         .listen(&addresses[at])
         .founders(addresses.to_vec())

@@ -393,7 +393,10 @@ impl MembershipManager {
             Some(now.since(progress.since)).filter(|span| *span >= self.policy.reachable_within)
         };
         let members = self.consensus.membership().members.into_iter();
+        // An operator stops an old voter as soon as a new one is listed. During the change, that could cost the majority.
+        let voters = self.consensus.committed_voters();
         let reports = members.map(|(node, (member, is_voter))| {
+            let is_voter = voters.as_ref().map_or(is_voter, |voters| voters.contains(&node));
             let is_leader = node == self.node;
             let replication = replication.get(&node);
             let (last_contact, log_index) = if is_leader {

@@ -106,6 +106,15 @@ impl Consensus {
         }
     }
 
+    /// The voters after the last change that has finished. Until a change has, the cluster needs a majority of them.
+    /// `None` before the first membership is committed.
+    pub(crate) fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // A joint configuration has the old voters first.
+        metrics.committed_membership_config.membership().get_joint_config().first().cloned()
+    }
+
     /// Whether a majority of the voters has no data directory. Then a restart of all agents can lose the cluster.
     pub(crate) fn is_in_memory(&self) -> bool {
         let metrics = self.raft.metrics();

@@ -73,3 +73,25 @@ fn an_agent_that_left_ignores_a_deposed_leader() {
         assert!(took < 20 * S, "{took:?}");
     }
 }
+
+/// The list of members once showed new voters during the joint configuration, which still needs the old one.
+#[test]
+fn old_voter_can_stop_as_soon_as_the_new_ones_are_listed() {
+    let report = Sim::builder().agents(1).spares(2).run(|sim| async move {
+        let founder = sim.ready(0).await;
+        for agent in [1, 2] {
+            sim.nemesis(NemesisOp::Join { agent, learner_only: false });
+        }
+        loop {
+            let members = founder.members().await.unwrap();
+            if members.iter().filter(|member| member.role != MemberRole::Learner).count() == 3 {
+                break;
+            }
+            sim.sleep(MS / 5).await;
+        }
+        sim.nemesis(NemesisOp::Crash(0));
+        sim.sleep(5 * S).await;
+        leader_except(&sim, &[0])
+    });
+    assert!(report.unwrap().value.is_some());
+}

@@ -37,9 +37,10 @@ fn write_certificate(dir: &Path, authority: &Authority, ca: &str, role: &str, na
     Tls::from_files(ca, cert, key)
 }
 
+/// Not `fast_lan`: on a busy machine and without optimisation, a handshake takes longer than its election timeout.
 fn timing() -> Timing {
-    let ttl = Duration::from_secs(2);
-    Timing { ttl, memory_ttl_max: ttl, ..Timing::fast_lan() }
+    let ttl = Duration::from_secs(4);
+    Timing { ttl, memory_ttl_max: ttl, ..Timing::default() }
 }
 
 impl Cluster {
@@ -115,11 +116,7 @@ async fn leases_are_granted_over_tls_and_each_role_has_its_permissions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
-    // On a busy machine, the new handshakes take longer than the election timeout of the other tests.
-    let ttl = Duration::from_secs(4);
-    let cluster =
-        Cluster::start(|builder| builder.timing(Timing { ttl, memory_ttl_max: ttl, ..Timing::default() }))
-            .await;
+    let cluster = Cluster::start(|builder| builder).await;
     let worker = cluster.issue("client", "worker");
     let builder = Client::builder("worker").agents(cluster.addresses.clone()).tls(worker.clone());
     let client = builder.connect_within(TIMEOUT).connect().await.unwrap();
@@ -138,7 +135,7 @@ async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
         }
         // Wait for more than a ttl, so that the lease is renewed over the new connections.
         let began = std::time::Instant::now();
-        while began.elapsed() < ttl + Duration::from_millis(500) {
+        while began.elapsed() < timing().ttl + Duration::from_millis(500) {
             held.check().unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -81,7 +81,9 @@ async fn members_with_majority(client: &Client) -> Result<Vec<MemberReport>, Rea
     loop {
         let members = client.members().await?;
         let is_reachable = |member: &&MemberReport| is_voter(member) && member.is_reachable(&client.timing());
-        if members.iter().filter(is_reachable).count() > count_voters(&members) / 2 {
+        let has_majority = members.iter().filter(is_reachable).count() > count_voters(&members) / 2;
+        // During a change of voters, the list shows the old ones. The cluster also needs a majority of the new ones.
+        if has_majority && client.status().await?.has_quorum {
             return Ok(members);
         }
         runtime::sleep(RETRY_PAUSE).await;

@@ -11,8 +11,9 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{
-    Cluster, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause, wait_for,
+use crate::{
+    harness::{Cluster, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause, wait_for},
+    single_agent::SingleAgent,
 };
 
 /// Leaves time for an election between the last renewal and the end of a command.
@@ -227,6 +228,32 @@ fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
     // With three voters, the cluster survives as many failures as with four.
     assert_eq!(cluster.output(&["leave", "d"]).code, 0);
     assert_eq!(fourth.wait().code, 0);
+}
+
+/// The leader lists it as a learner until the change has finished, but needs its vote already.
+#[test]
+fn members_reports_no_majority_if_a_new_voter_stops_during_its_promotion() {
+    let first = SingleAgent::start("2s");
+    let [address] = free_addresses();
+    let args = ["agent", "--name", "b", "--listen", &address, "--join", &first.address, "--ttl", "2s"];
+    let second =
+        Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(first.path("b")));
+    wait_for("the second agent", || second.stdout().starts_with("ready ").then_some(()));
+    // The leader refuses the promotion if it has noticed the silence before.
+    wait_for("a promotion that can't finish", || {
+        second.signal(Signal::CONT);
+        wait_for("contact", || {
+            (first.output(&["members"]).stdout.matches(" ms ago").count() == 2).then_some(())
+        });
+        second.signal(Signal::STOP);
+        first.output(&["promote", "b", "--yes"]);
+        (first.output(&["status"]).code != 0).then_some(())
+    });
+    let output = first.output(&["members"]);
+    assert!(output.code == 1 && output.stdout.matches("voter").count() == 2, "{output:?}");
+
+    second.signal(Signal::CONT);
+    wait_for("the new voter", || first.output(&["members"]).stdout.contains("follower").then_some(()));
 }
 
 /// A dead member misses ten heartbeats a second. That must not fill the log.

@@ -17,13 +17,13 @@ const CLOCK_TOLERANCE_MS: u64 = 250;
 /// the next. The log doesn't tell.
 fn period_starts(now: u64, last: &[u64], next: u64) -> Vec<u64> {
     let age = |start: &u64| now.saturating_sub(*start);
-    let starts_period = last.is_empty() || last.iter().any(|start| age(start) + CLOCK_TOLERANCE_MS >= next);
+    let starts_period = last.iter().any(|start| age(start) + CLOCK_TOLERANCE_MS >= next);
     let repeats = last.iter().copied().filter(|start| age(start) <= next + CLOCK_TOLERANCE_MS);
     repeats.chain(starts_period.then_some(now)).collect()
 }
 
 /// After a successful run of a job, no other one starts in the same period. Periods are measured by the wall clocks of the
-/// leaders, as the log has them. If a clock jumps back, all periods start again.
+/// leaders, as the log has them. After a clock has jumped back, the check continues with the run after a successful one.
 #[must_use]
 pub fn once_per_period(history: &History) -> Vec<Violation> {
     let released = history.calls.iter().filter_map(|call| match &call.request {
@@ -31,17 +31,17 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
         _ => None,
     });
     let released: BTreeSet<LeaseId> = released.collect();
-    // The last run of each job, and whether it has succeeded.
-    let mut periods: BTreeMap<&Name, (Vec<u64>, bool)> = BTreeMap::new();
+    // The period of the last run of each job, if it is known, and whether the run has succeeded.
+    let mut periods: BTreeMap<&Name, (Option<Vec<u64>>, bool)> = BTreeMap::new();
     let mut running = BTreeMap::new();
     let mut found = Vec::new();
     let mut latest_unix_ms = 0;
     for (index, entry) in history.log.iter().filter(|(_, entry)| entry.wall_unix_ms > 0) {
         let now = entry.wall_unix_ms;
         if now + CLOCK_TOLERANCE_MS < latest_unix_ms {
-            // The cluster corrects starts that lie in the future to this time, or to a later one.
-            periods.values_mut().for_each(|period| *period = (vec![now], false));
-            running.values_mut().for_each(|starts| *starts = vec![now]);
+            // The cluster keeps starts that lie in the past, corrects others later, and may have forgotten some.
+            periods.values_mut().for_each(|(starts, _)| *starts = None);
+            running.values_mut().for_each(|starts| *starts = None);
             latest_unix_ms = now;
         }
         latest_unix_ms = latest_unix_ms.max(now);
@@ -49,14 +49,19 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
             let next = floor_ms(changed.period) / 10 * 9;
             match &changed.change.kind {
                 ChangeKind::Granted { name, .. } => {
-                    let (last, has_succeeded) = periods.get(name).cloned().unwrap_or_default();
+                    let (last, has_succeeded) = periods.get(name).cloned().unwrap_or((None, true));
+                    let Some(last) = last else {
+                        // The first run starts a period, and so does each one after a successful run.
+                        running.insert(changed.lease_id, has_succeeded.then(|| vec![now]));
+                        continue;
+                    };
                     let elapsed = last.first().map_or(u64::MAX, |earliest| now.saturating_sub(*earliest));
                     if has_succeeded && elapsed.saturating_add(CLOCK_TOLERANCE_MS) < next {
                         let text =
                             format!("entry {index}: {name} runs again after {elapsed} ms, not {next} ms");
                         found.push(Violation::new("period", entry.at, text));
                     }
-                    running.insert(changed.lease_id, period_starts(now, &last, next));
+                    running.insert(changed.lease_id, Some(period_starts(now, &last, next)));
                 }
                 ChangeKind::Ended { name, reason, .. } if *reason != EndReason::Cancelled => {
                     let Some(starts) = running.remove(&changed.lease_id) else { continue };
@@ -107,6 +112,7 @@ mod tests {
         assert_eq!(runs([1_000, 1_050, 1_060], &EndReason::Released, false), 0, "the runs failed");
         assert_eq!(runs([1_000, 1_050, 1_060], &EndReason::Cancelled, true), 0, "they were not used");
         assert_eq!(runs([1_000, 1_100, 300], &EndReason::Released, true), 0, "the clock went back");
+        assert_eq!(runs([1_000, 300, 350], &EndReason::Released, true), 1, "a new period began after that");
     }
 
     #[test]
@@ -116,6 +122,17 @@ mod tests {
         ended(&mut history, 2, 300 * S, "a", 1, EndReason::Released);
         granted(&mut history, 3, 400 * S, "a", 2);
         history.calls.push(call(CallRequest::Release(id(1)), 1_000 * S, 1_001 * S, CallResponse::Done));
+        assert_eq!(violations(history), 0);
+    }
+
+    #[test]
+    fn period_keeps_its_start_if_the_clock_jumps_forward_and_back() {
+        let mut history = History::default();
+        granted(&mut history, 1, 1_000 * S, "a", 1);
+        granted(&mut history, 2, 5_000 * S, "b", 2);
+        ended(&mut history, 3, 1_050 * S, "a", 1, EndReason::Released);
+        granted(&mut history, 4, 1_091 * S, "a", 3);
+        history.calls.push(call(CallRequest::Release(id(1)), 1_000 * S, 1_050 * S, CallResponse::Done));
         assert_eq!(violations(history), 0);
     }
 

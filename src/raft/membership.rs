@@ -142,7 +142,7 @@ impl Consensus {
     }
 
     /// Changes the membership, if this node leads `term` and `current` is still the present membership. Returns when
-    /// the change is committed.
+    /// the change is committed, and [`membership`](Self::membership) shows it.
     ///
     /// Not cancel-safe: a dropped future may leave a joint configuration behind, which [`ConfigChange::FinishJoint`] ends.
     pub(crate) async fn change(
@@ -156,7 +156,16 @@ impl Consensus {
             Precondition::LastMembershipLogId { last_membership_log_id: current.log_id },
         ];
         match self.raft.change_membership_if(change, true, conditions).await {
-            Ok(_) => Ok(()),
+            Ok(response) => {
+                // openraft can respond before it updates its metrics.
+                let mut metrics = self.raft.metrics();
+                while *metrics.borrow_watched().committed_membership_config.log_id() < Some(response.log_id) {
+                    if metrics.changed().await.is_err() {
+                        break;
+                    }
+                }
+                Ok(())
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
             Err(RaftError::APIError(error)) => Err(ConsensusError::Unknown(error.to_string())),
             // Other members may have the entry already.

@@ -31,12 +31,13 @@ impl Agent {
         is_settled.then(|| voters.map(|(node, _)| node).collect())
     }
 
-    /// Whether the committed membership has a later start of this member, or doesn't have the member at all.
-    pub(crate) fn knows_later_start(&self, node: NodeId, start_number: u64) -> bool {
+    /// Whether the committed membership has a later start of this member, or lacks a member that was removed.
+    pub(crate) fn knows_later_start(&self, node: NodeId, start_number: u64, was_removed: bool) -> bool {
         let Some(current) = self.current_node() else { return false };
         let membership = current.consensus.membership();
         let listed = membership.members.get(&node);
-        membership.is_committed && listed.is_none_or(|(member, _)| member.start_number > start_number)
+        membership.is_committed
+            && listed.map_or(was_removed, |(member, _)| member.start_number > start_number)
     }
 }
 

@@ -237,10 +237,14 @@ impl SimCluster {
         let Some((node, start_number)) = copies.get(&agent).and_then(DiskCopy::last_start) else {
             return false;
         };
+        // An agent that lags may lack the member because it has not heard of it yet.
+        let was_removed = self.0.recorder.write(|history| {
+            history.memberships.values().next_back().is_none_or(|last| !last.members.contains_key(&node))
+        });
         let slots = self.0.slots.borrow();
         let mut others = slots.iter().enumerate().filter(|(other, _)| *other != agent);
         others.any(|(_, slot)| {
-            slot.agent.as_ref().is_some_and(|agent| agent.knows_later_start(node, start_number))
+            slot.agent.as_ref().is_some_and(|agent| agent.knows_later_start(node, start_number, was_removed))
         })
     }
 

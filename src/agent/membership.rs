@@ -42,11 +42,6 @@ use crate::{
     },
 };
 
-/// How long a change waits until the previous one is committed.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a waiting change checks whether the previous one is committed.
-const COMMIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
 /// Changes the membership while this node leads.
 pub(crate) struct MembershipManager {
     node: NodeId,
@@ -202,7 +197,6 @@ impl MembershipManager {
         }
         tracing::info!("finishing a change of voters that an earlier leader began");
         self.propose(view.term, &view.membership, ConfigChange::FinishJoint).await?;
-        self.wait_until_committed().await?;
         self.view()
     }
 
@@ -228,27 +222,8 @@ impl MembershipManager {
             if remove.is_empty() {
                 return Ok(());
             }
-            self.wait_until_committed().await?;
         }
         self.propose(view.term, &self.consensus.membership(), ConfigChange::Remove(remove)).await
-    }
-
-    /// Waits until this node knows that the last change is committed.
-    async fn wait_until_committed(&self) -> Result<(), RequestError> {
-        let committed = async {
-            loop {
-                let membership = self.consensus.membership();
-                if membership.is_committed && !membership.is_joint {
-                    return;
-                }
-                runtime::sleep(COMMIT_CHECK_INTERVAL).await;
-            }
-        };
-        runtime::timeout(COMMIT_TIMEOUT, committed).await.map_err(|runtime::TimedOut| {
-            RequestError::Unavailable(format!(
-                "the last change of the membership was not committed within {COMMIT_TIMEOUT:?}"
-            ))
-        })
     }
 
     /// Adds a member, or updates its address. Writes a log entry only if this changes something.

@@ -158,12 +158,11 @@ impl Consensus {
         match self.raft.change_membership_if(change, true, conditions).await {
             Ok(response) => {
                 // openraft can respond before it updates its metrics.
-                let mut metrics = self.raft.metrics();
-                while *metrics.borrow_watched().committed_membership_config.log_id() < Some(response.log_id) {
-                    if metrics.changed().await.is_err() {
-                        break;
-                    }
-                }
+                let shows_change = |metrics: &Metrics| {
+                    *metrics.committed_membership_config.log_id() >= Some(response.log_id)
+                };
+                // The change is committed, also if the node stops meanwhile.
+                let _ = self.raft.metrics().wait_until(shows_change).await;
                 Ok(())
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),

@@ -281,16 +281,19 @@ async fn expiry(options: &Options, report: &mut Report) {
 
 /// The time from the death of a leader to the next grant.
 fn failover(options: &Options, folder: &Path, report: &mut Report) {
-    for (timing, target_ms) in [("default", 250.0), ("fast_lan", 150.0)] {
-        let folder = folder.join(format!("failover-{timing}"));
+    for (timing, is_silent, target_ms) in
+        [("default", false, 250.0), ("fast_lan", false, 150.0), ("default", true, 1_000.0)]
+    {
+        let end = if is_silent { "silence" } else { "death" };
+        let folder = folder.join(format!("failover-{timing}-{end}"));
         let mut cluster = ProcessCluster::start(Some(&folder), timing);
         let mut samples = Samples::default();
         for round in 0..options.pick(5, 15) {
-            samples.add_ms(cluster.kill_leader(round));
+            samples.add_ms(cluster.kill_leader(round, is_silent));
         }
         let (min, max) = samples.range();
         let value = format!("{:.0} ms ({min:.0}–{max:.0}, {} kills)", samples.p50(), samples.len());
-        let name = format!("from the leader's death to the next grant, durable, {timing}, p50");
+        let name = format!("from the leader's {end} to the next grant, durable, {timing}, p50");
         report.at_most(&name, value, samples.p50(), target_ms, &format!("{target_ms} ms"));
     }
 }

@@ -199,7 +199,8 @@ impl ProcessCluster {
 
     /// Kills the leader with SIGKILL, and returns the time until another agent is granted a lease. Then starts the
     /// killed agent again.
-    pub(crate) fn kill_leader(&mut self, round: usize) -> Duration {
+    /// A silent leader is stopped instead, so its connections stay open.
+    pub(crate) fn kill_leader(&mut self, round: usize, is_silent: bool) -> Duration {
         let leader = self.leader();
         let survivor = (leader + 1 + round % 2) % 3;
         // Makes the survivor connect to the leader.
@@ -207,9 +208,15 @@ impl ProcessCluster {
         // Each round kills the leader at a different time between two heartbeats.
         thread::sleep(Duration::from_millis(400 + (round as u64 * 37) % 100));
         let start = Instant::now();
-        self.processes[leader].kill();
+        if is_silent {
+            let stop = format!("kill -STOP {}", self.processes[leader].child.id());
+            assert!(Command::new("sh").args(["-c", &stop]).status().expect("a shell").success());
+        } else {
+            self.processes[leader].kill();
+        }
         self.processes[survivor].call(&format!("acquire-and-release bench/after/{round}"));
         let failover = start.elapsed();
+        self.processes[leader].kill();
         self.processes[leader] =
             AgentProcess::start(leader, &self.addresses, self.folder.as_deref(), self.timing);
         assert_eq!(self.processes[leader].receive(), "ready");

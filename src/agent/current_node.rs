@@ -117,6 +117,9 @@ impl CurrentNode {
 
     /// The same for a request.
     pub(super) async fn node_within(&self, within: Duration) -> Result<Arc<Node>, RequestError> {
+        if let Some(node) = self.get().filter(|node| !node.has_lost_cluster()) {
+            return Ok(node);
+        }
         match runtime::timeout(within, self.ready()).await {
             Ok(Ok(node)) => Ok(node),
             Ok(Err(error)) => Err(RequestError::Stopped(error.to_string())),

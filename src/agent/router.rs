@@ -62,7 +62,8 @@ impl Requester for Node {
                     },
                 }
             } else {
-                let response = self.handle_locally(request, timeout).await;
+                // Boxed, so that the futures of requests to the leader stay small.
+                let response = Box::pin(self.handle_locally(request, timeout)).await;
                 FinalResponse { response: response.unwrap_or_else(Response::Failed), repeated: false }
             }
         })
@@ -113,10 +114,25 @@ impl Node {
                 Err(RequestError::Unknown(format!("not committed within {:?}", round_to_ms(timeout))))
             });
         }
-        match self.consensus.address_of(leader) {
-            Some(address) => self.forward(request, leader, address, timeout).await,
-            None => Err(RequestError::NotLeader { leader: None }),
+        let address = self.consensus.address_of(leader).ok_or(RequestError::NotLeader { leader: None })?;
+        match runtime::select2(
+            self.forward(request, leader, address, timeout),
+            self.wait_for_successor(leader),
+        )
+        .await
+        {
+            Either::First(result) => result,
+            Either::Second(()) => {
+                Err(RequestError::Unknown("the leader didn't answer, and was replaced".to_owned()))
+            }
         }
+    }
+
+    /// Waits until another member leads. A leader that only hands over gets some time to answer.
+    async fn wait_for_successor(&self, leader: NodeId) {
+        runtime::sleep(self.timing.election_timeout_min).await;
+        let mut watch = self.consensus.watch_leadership();
+        while watch.now().leader.is_none_or(|now| now == leader) && watch.changed().await.is_some() {}
     }
 
     async fn forward(

@@ -112,95 +112,94 @@ fn cost(request: &Request) -> u32 {
 }
 
 impl AgentServer {
-    async fn dispatch(
+    async fn handle_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        let TimedRequest { request, timeout } = decode(&payload)?;
+        request
+            .check_permission(&caller.rights, Some(&caller.agent))
+            .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
+        if let Request::CheckDirectory(state) = &request {
+            require_member(caller)?;
+            if let Some(evidence) = self.directory_check.answer(self.node.get(), state).await {
+                return respond(caller, &Response::DirectoryChecked(evidence));
+            }
+        }
+        let node = self.node()?;
+        match &request {
+            Request::Join { node: member, .. } | Request::RemoveSelf { node: member } => {
+                require_member(caller)?;
+                if caller.node != Some(*member) {
+                    let text = "a member can register and remove only itself with this request";
+                    return Err(RequestRefusal::new(code::NOT_PERMITTED, text));
+                }
+                if let Request::Join { agent, address, .. } = &request
+                    && config::normalize_address(address, false).as_ref() == Some(address)
+                {
+                    node.consensus.remember_address(*member, address);
+                    if let Err(error) = node.check_new_address(*member, agent, address).await {
+                        return respond(caller, &Response::Failed(error));
+                    }
+                }
+            }
+            Request::Leave { node: member } if *member != node.owner.node => {
+                let text = format!(
+                    "{} has this address now; try again when the members show the new address of {member}",
+                    node.owner.agent
+                );
+                return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
+            }
+            Request::Leave { .. } => {
+                return respond(caller, &Response::from(node.leave_and_stop().await));
+            }
+            _ => {}
+        }
+        let arrived = node.clock.now();
+        let _work = match caller.role {
+            Role::Member => None,
+            Role::Client | Role::Reader => node.transport.admit_work(caller, cost(&request)).await,
+        };
+        // The caller also waited while the request was queued, and may stop waiting after its timeout.
+        let queued = node.clock.now().since(arrived);
+        let within = timeout.min(REQUEST_TIMEOUT_MAX).saturating_sub(queued);
+        respond(caller, &response_for_caller(node.ask(&request, within).await))
+    }
+
+    async fn handle_leader_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        require_member(caller)?;
+        let node = self.node()?;
+        let arrived = node.clock.now();
+        let request: Request = decode(&payload)?;
+        let response = node.handle_as_leader(request, arrived).await.unwrap_or_else(Response::Failed);
+        respond(caller, &response)
+    }
+
+    async fn handle_bootstrap(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        require_member(caller)?;
+        let request: BootstrapRequest = decode(&payload)?;
+        // This may write to the disk, which must not block the task that reads the connection.
+        let (bootstrapper, from) = (self.bootstrapper.clone(), caller.remote.clone());
+        let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from)).await;
+        let response =
+            response.map_err(|_| RequestRefusal::new(code::NOT_SERVING, "this agent is shutting down"))?;
+        respond(caller, &response)
+    }
+
+    async fn handle_raft_message(
         &self,
         caller: &Caller,
         method: Method,
         payload: Bytes,
     ) -> Result<Bytes, RequestRefusal> {
-        match method {
-            REQUEST => {
-                let TimedRequest { request, timeout } = decode(&payload)?;
-                request
-                    .check_permission(&caller.rights, Some(&caller.agent))
-                    .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
-                if let Request::CheckDirectory(state) = &request {
-                    require_member(caller)?;
-                    if let Some(evidence) = self.directory_check.answer(self.node.get(), state).await {
-                        return respond(caller, &Response::DirectoryChecked(evidence));
-                    }
-                }
-                let node = self.node()?;
-                match &request {
-                    Request::Join { node: member, .. } | Request::RemoveSelf { node: member } => {
-                        require_member(caller)?;
-                        if caller.node != Some(*member) {
-                            let text = "a member can register and remove only itself with this request";
-                            return Err(RequestRefusal::new(code::NOT_PERMITTED, text));
-                        }
-                        if let Request::Join { agent, address, .. } = &request
-                            && config::normalize_address(address, false).as_ref() == Some(address)
-                        {
-                            node.consensus.remember_address(*member, address);
-                            if let Err(error) = node.check_new_address(*member, agent, address).await {
-                                return respond(caller, &Response::Failed(error));
-                            }
-                        }
-                    }
-                    Request::Leave { node: member } if *member != node.owner.node => {
-                        let text = format!(
-                            "{} has this address now; try again when the members show the new address of {member}",
-                            node.owner.agent
-                        );
-                        return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
-                    }
-                    Request::Leave { .. } => {
-                        return respond(caller, &Response::from(node.leave_and_stop().await));
-                    }
-                    _ => {}
-                }
-                let arrived = node.clock.now();
-                let _work = match caller.role {
-                    Role::Member => None,
-                    Role::Client | Role::Reader => node.transport.admit_work(caller, cost(&request)).await,
-                };
-                // The caller also waited while the request was queued, and may stop waiting after its timeout.
-                let queued = node.clock.now().since(arrived);
-                let within = timeout.min(REQUEST_TIMEOUT_MAX).saturating_sub(queued);
-                respond(caller, &response_for_caller(node.ask(&request, within).await))
+        require_member(caller)?;
+        match self.node()?.receiver.receive(method, &payload).await {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(error @ raft::ReceiveError::Codec(_))) => {
+                Err(RequestRefusal::new(code::MALFORMED, error.to_string()))
             }
-            LEADER_REQUEST => {
-                require_member(caller)?;
-                let node = self.node()?;
-                let arrived = node.clock.now();
-                let request: Request = decode(&payload)?;
-                let response = node.handle_as_leader(request, arrived).await.unwrap_or_else(Response::Failed);
-                respond(caller, &response)
-            }
-            BOOTSTRAP => {
-                require_member(caller)?;
-                let request: BootstrapRequest = decode(&payload)?;
-                // This may write to the disk, which must not block the task that reads the connection.
-                let (bootstrapper, from) = (self.bootstrapper.clone(), caller.remote.clone());
-                let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from)).await;
-                let response = response
-                    .map_err(|_| RequestRefusal::new(code::NOT_SERVING, "this agent is shutting down"))?;
-                respond(caller, &response)
-            }
-            _ => {
-                require_member(caller)?;
-                match self.node()?.receiver.receive(method, &payload).await {
-                    Some(Ok(response)) => Ok(response),
-                    Some(Err(error @ raft::ReceiveError::Codec(_))) => {
-                        Err(RequestRefusal::new(code::MALFORMED, error.to_string()))
-                    }
-                    Some(Err(error)) => Err(RequestRefusal::new(code::CONSENSUS, error.to_string())),
-                    None => Err(RequestRefusal::new(
-                        code::NO_SUCH_METHOD,
-                        format!("this agent doesn't know method {}; it may have an older version", method.0),
-                    )),
-                }
-            }
+            Some(Err(error)) => Err(RequestRefusal::new(code::CONSENSUS, error.to_string())),
+            None => Err(RequestRefusal::new(
+                code::NO_SUCH_METHOD,
+                format!("this agent doesn't know method {}; it may have an older version", method.0),
+            )),
         }
     }
 }
@@ -212,7 +211,13 @@ impl Handler for AgentServer {
         method: Method,
         payload: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
-        Box::pin(self.dispatch(caller, method, payload))
+        // Each kind has a future of its own size, because large ones are slow to allocate and to move.
+        match method {
+            REQUEST => Box::pin(self.handle_request(caller, payload)),
+            LEADER_REQUEST => Box::pin(self.handle_leader_request(caller, payload)),
+            BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
+            _ => Box::pin(self.handle_raft_message(caller, method, payload)),
+        }
     }
 
     fn disconnected(&self, caller: &Caller) {

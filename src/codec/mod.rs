@@ -68,7 +68,9 @@ pub(crate) fn encode_for<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
 
 /// Also returns the oldest version that has all data of the value.
 fn encode_in<T: Serialize>(version: u8, value: &T) -> (Vec<u8>, u8) {
-    let mut bytes = vec![version];
+    // Most requests and entries fit, so the buffer rarely has to grow.
+    let mut bytes = Vec::with_capacity(128);
+    bytes.push(version);
     let encode = || bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard());
     let (encoded, complete_since) = version::in_version(version, encode);
     if let Err(error) = encoded {

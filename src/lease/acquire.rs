@@ -23,6 +23,7 @@ use super::{
     acquire_slots::AcquireSlots,
     acquisition::{Acquisition, OnWait},
     pending_releases::PendingReleases,
+    renewal_batcher::RenewalBatcher,
     renewer::{RenewalPolicy, Renewer},
     requester::Requester,
 };
@@ -284,12 +285,13 @@ pub(crate) struct LeaseContext {
     pub(crate) renewer: Arc<Renewer>,
     pub(super) pending_releases: PendingReleases,
     pub(super) slots: AcquireSlots,
+    pub(super) renewals: RenewalBatcher,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
         let (pending_releases, slots) = (PendingReleases::default(), AcquireSlots::default());
-        Arc::new(Self { requester, renewer, pending_releases, slots })
+        Arc::new(Self { requester, renewer, pending_releases, slots, renewals: RenewalBatcher::default() })
     }
 }
 

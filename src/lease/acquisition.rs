@@ -6,8 +6,7 @@
 //!    same id. That is harmless (rule L7).
 //! 2. If the name is not free, [`wait_for_grant`](Acquisition::wait_for_grant) waits for the turn. The renewer keeps
 //!    the place in the queue alive meanwhile.
-//! 3. [`confirm`](Acquisition::confirm) renews the granted lease once, unless the name was free and the answer came
-//!    quickly.
+//! 3. [`confirm`](Acquisition::confirm) renews the granted lease once, unless it came quickly.
 //!
 //! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `requester.rs`, which
 //! sends the requests.
@@ -17,17 +16,19 @@
 //! The holder's deadline must come before the leader's. So the holder counts from a reading of its clock that it made
 //! *before* the leader started to count:
 //!
-//! - **Granted at once:** the leader counts from the moment when the grant was applied. The holder counts from before
-//!   it sent the request. This needs a grant that can't come from an earlier copy of the request.
-//! - **Granted after waiting, or after a retry:** the holder renews the lease once, and counts from before that
+//! - **Granted at once, or after a [short wait](SHORT_WAIT):** the holder counts from before it sent the request.
+//!   Every leader counts from the moment when it applied the grant, or later. No grant comes before its request.
+//! - **Granted later, or after a retry:** the holder renews the lease once, and counts from before that
 //!   renewal. So it never returns a lease that has already expired.
 //!
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::task::unconstrained;
 
 use super::{
     Grant, Lease, acquire::LeaseContext, acquire_slots::SlotError, pending_releases::PendingRelease,
@@ -42,6 +43,8 @@ use crate::{
     types::{LeaseId, Mode, Moment, Name, NodeId, Token, floor_ms},
 };
 
+/// A lease that comes after a shorter wait is treated as granted at once. After a longer one, a renewal adds little.
+const SHORT_WAIT: Duration = Duration::from_millis(100);
 /// How long one confirming renewal is sent again. The next one counts from a later reading of the clock.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this many confirming renewals whose answers came too late, the acquisition fails.
@@ -163,14 +166,10 @@ impl Acquisition {
         let AcquireReply { id, outcome, sent, repeated, mut cancel } = self.request_in_slot().await?;
         match outcome {
             Outcome::Granted { token } => {
-                if !repeated && !self.has_other_cluster(&cancel) && self.can_count_from(sent) {
-                    Ok(Attempt::Granted(self.create_lease(id, token, sent, cancel)))
-                } else {
-                    self.confirm(id, token, cancel).await
-                }
+                self.accept_grant(id, token, (!repeated).then_some(sent), cancel).await
             }
             Outcome::Queued { position } => {
-                self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, cancel).await
+                self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, repeated, cancel).await
             }
             Outcome::Held(holder) => {
                 cancel.disarm();
@@ -286,6 +285,20 @@ impl Acquisition {
         sent <= now && now.since(sent) < self.ttl / 3
     }
 
+    /// Returns a granted lease. It counts from `sent`, the clock before the acquire, if that is known and recent.
+    async fn accept_grant(
+        &self,
+        id: LeaseId,
+        token: Token,
+        sent: Option<Moment>,
+        cancel: CancelOnDrop,
+    ) -> Result<Attempt, AcquireError> {
+        match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent)) {
+            Some(sent) => Ok(Attempt::Granted(self.create_lease(id, token, sent, cancel))),
+            None => self.confirm(id, token, cancel).await,
+        }
+    }
+
     /// The lease was granted to a request that was sent at `sent`, and is valid from then on.
     fn create_lease(&self, id: LeaseId, token: Token, sent: Moment, mut cancel: CancelOnDrop) -> Lease {
         cancel.disarm();
@@ -360,12 +373,18 @@ impl Acquisition {
         id: LeaseId,
         mut queue: QueuePosition<'_>,
         sent: Moment,
+        repeated: bool,
         cancel: CancelOnDrop,
     ) -> Result<Attempt, AcquireError> {
         tracing::debug!(name = %self.name, position = queue.position, "queued");
         let mut waiter = self.context.renewer.add_waiter(id, self.ttl, sent);
         let grant_poll = if queue.on_wait.is_some() { GRANT_POLL_WITH_CALLBACK } else { GRANT_POLL };
         queue.report();
+        // A timer and not the clock, which may go back. The first poll starts it.
+        let mut short_wait = pin!(unconstrained(runtime::sleep(SHORT_WAIT)));
+        // A lease without renewals needs its whole ttl.
+        let may_count_from_sent =
+            !repeated && self.policy.auto_renew && short_wait.as_mut().now_or_never().is_none();
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -391,7 +410,8 @@ impl Acquisition {
                         // The lease was revoked, and may have been released already. A renewal must not hide that.
                         return Ok(Attempt::Retry);
                     }
-                    return self.confirm(id, token, cancel).await;
+                    let counts_from_sent = may_count_from_sent && short_wait.now_or_never().is_none();
+                    return self.accept_grant(id, token, counts_from_sent.then_some(sent), cancel).await;
                 }
                 Response::QueueStatus(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),
                 Response::QueueStatus(QueueStatus::Waiting { position }) => queue.update(position),

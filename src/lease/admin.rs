@@ -31,7 +31,8 @@ impl ClusterHandle {
     /// Revokes every lease on the name. Returns the revoked holders; empty if the name was free.
     ///
     /// A revoked lease can't be renewed any more. Its holder is notified ([`LossReason::Revoked`]) and stops, and the
-    /// next waiter gets the lease about a round trip later. A holder that can't be reached stops at its deadline.
+    /// next waiter gets the lease about a round trip later. A holder that can't be reached stops at its deadline. A client, and
+    /// an agent whose acquire has not returned yet, may learn of it only from the next renewal.
     ///
     /// Not cancel-safe: after dropping the future, the leases may be revoked or not. Calling it again is harmless.
     ///

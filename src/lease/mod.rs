@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
-//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs` |
+//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `renewal_batcher.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs` |
 //! | How does a request reach the cluster? | `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
@@ -20,6 +20,7 @@ mod election;
 mod error;
 mod fence;
 mod pending_releases;
+mod renewal_batcher;
 mod renewal_schedule;
 mod renewer;
 mod requester;
@@ -219,24 +220,15 @@ impl Lease {
             self.check()?;
             let requester = &self.context.requester;
             let sent = requester.clock().now();
-            let request = Request::Renew { leases: vec![self.grant.id] };
-            match requester.ask(&request, self.ttl() / 3).await.response {
-                Response::Renewed(results) => match results.into_iter().next() {
-                    Some(RenewResult::Extended) => {
-                        Ok(self.state.handle_renewal(sent).map_err(|reason| self.loss(reason))?)
-                    }
-                    rejected => {
-                        self.state.end(loss_reason(rejected));
-                        Ok(self.check()?)
-                    }
-                },
-                Response::Failed(failure) => {
-                    Err(RenewError::Unavailable { name: self.name().clone(), detail: failure.to_string() })
+            match self.context.renewals.renew(requester, self.grant.id, self.ttl() / 3).await {
+                Ok(RenewResult::Extended) => {
+                    Ok(self.state.handle_renewal(sent).map_err(|reason| self.loss(reason))?)
                 }
-                other => Err(RenewError::Unavailable {
-                    name: self.name().clone(),
-                    detail: format!("unexpected response: {other:?}"),
-                }),
+                Ok(rejected) => {
+                    self.state.end(loss_reason(Some(rejected)));
+                    Ok(self.check()?)
+                }
+                Err(detail) => Err(RenewError::Unavailable { name: self.name().clone(), detail }),
             }
         })
     }

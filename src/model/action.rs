@@ -99,7 +99,7 @@ impl Protocol {
             match phase {
                 ClientPhase::Idle => push_if(can_send, actions, Action::Acquire(client)),
                 ClientPhase::Acquiring(_) => push_if(can_send, actions, Action::RetryAcquire(client)),
-                ClientPhase::Waiting => actions.push(Action::LearnGrant(client)),
+                ClientPhase::Waiting(_) => actions.push(Action::LearnGrant(client)),
                 ClientPhase::Confirming(_) => {}
                 ClientPhase::Holding(..) => {
                     push_if(
@@ -110,8 +110,10 @@ impl Protocol {
                     push_if(can_send && budget.releases > 0, actions, Action::Release(client));
                 }
             }
-            let can_renew =
-                matches!(phase, ClientPhase::Waiting | ClientPhase::Confirming(_) | ClientPhase::Holding(..));
+            let can_renew = matches!(
+                phase,
+                ClientPhase::Waiting(_) | ClientPhase::Confirming(_) | ClientPhase::Holding(..)
+            );
             push_if(can_send && can_renew, actions, Action::Renew(client));
             push_if(can_send && budget.cancels > 0, actions, Action::Cancel(client));
         }

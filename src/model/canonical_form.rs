@@ -126,8 +126,10 @@ impl<'a> Writer<'a> {
         let (tag, token, time, renewal_age) = match &client.phase {
             ClientPhase::Idle => (0, None, 0, None),
             ClientPhase::Acquiring(sent) => (1, None, recent_age(*sent), None),
-            // A waiter has no deadline of its own. It matters only whether it can send another renewal at this moment.
-            ClientPhase::Waiting => (2, None, 0, client.renewal_sent.map(|sent| u8::from(sent < now))),
+            // A waiter has no deadline of its own. For renewals, it matters only whether it can send one at this moment.
+            ClientPhase::Waiting(sent) => {
+                (2, None, recent_age(*sent), client.renewal_sent.map(|sent| u8::from(sent < now)))
+            }
             ClientPhase::Confirming(token) => (3, Some(*token), 0, client.renewal_sent.map(recent_age)),
             ClientPhase::Holding(token, expiry) => {
                 let remaining = expiry.deadline().since(now);

@@ -54,7 +54,7 @@ impl ModelState {
             {
                 return None;
             }
-            ClientPhase::Waiting | ClientPhase::Confirming(_) | ClientPhase::Holding(..) => {}
+            ClientPhase::Waiting(_) | ClientPhase::Confirming(_) | ClientPhase::Holding(..) => {}
         }
         if self.clients[client].renewal_sent == Some(now) {
             return None;
@@ -80,7 +80,7 @@ impl ModelState {
     pub(super) fn cancel(&mut self, config: &ModelConfig, client: usize) -> Option<()> {
         self.budget.cancels = self.budget.cancels.checked_sub(1)?;
         match self.clients[client].phase {
-            ClientPhase::Acquiring(_) | ClientPhase::Waiting | ClientPhase::Confirming(_) => {}
+            ClientPhase::Acquiring(_) | ClientPhase::Waiting(_) | ClientPhase::Confirming(_) => {}
             ClientPhase::Idle | ClientPhase::Holding(..) => return None,
         }
         let id = self.last_id(client)?;
@@ -99,14 +99,15 @@ impl ModelState {
     pub(super) fn learn_grant(&mut self, config: &ModelConfig, client: usize) -> Option<()> {
         let id = self.last_id(client)?;
         let token = self.table.lease(&id.lease_id())?.lease.token;
-        if !matches!(self.clients[client].phase, ClientPhase::Waiting) {
-            return None;
-        }
+        let ClientPhase::Waiting(sent) = self.clients[client].phase else { return None };
         // A renewal of the waiter does not confirm the lease.
         self.ignore_responses(client);
         self.clients[client].phase = ClientPhase::Confirming(token);
         if config.is(Mutant::NoConfirmingRenewal) {
             self.start_holding(config, client, token, self.client_now(client));
+        } else if self.client_now(client).since(sent) < config.ttl() / 3 {
+            self.reach(Situation::ShortWait);
+            self.start_holding(config, client, token, sent);
         }
         Some(())
     }
@@ -131,7 +132,9 @@ impl ModelState {
                     self.clients[client].phase = ClientPhase::Confirming(token);
                 }
             }
-            (phase @ ClientPhase::Acquiring(_), ModelResponse::Queued) => *phase = ClientPhase::Waiting,
+            (&mut ClientPhase::Acquiring(sent), ModelResponse::Queued) => {
+                self.clients[client].phase = ClientPhase::Waiting(sent);
+            }
             (ClientPhase::Acquiring(_), _) => self.set_idle(client),
             (&mut ClientPhase::Confirming(token), ModelResponse::Renewed) => match renewal_sent {
                 Some(sent) if is_recent(sent) => {
@@ -158,7 +161,10 @@ impl ModelState {
                 expiry.end(LossReason::RenewalRejected);
                 self.set_idle(client);
             }
-            (phase @ (ClientPhase::Waiting | ClientPhase::Confirming(_)), ModelResponse::RenewalRejected) => {
+            (
+                phase @ (ClientPhase::Waiting(_) | ClientPhase::Confirming(_)),
+                ModelResponse::RenewalRejected,
+            ) => {
                 if matches!(phase, ClientPhase::Confirming(_)) {
                     self.reach(Situation::ConfirmationRejected);
                 }

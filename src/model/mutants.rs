@@ -21,7 +21,7 @@ pub(super) enum Mutant {
     RenewalAfterExpiry,
     /// A retried acquire gets a new log index. The table has forgotten its lease id, and treats it as a new request.
     RetryGetsNewIndex,
-    /// A waiter uses its lease as soon as it learns of the grant, without the renewal that confirms it.
+    /// A waiter counts its ttl from when it learns of the grant, instead of from an acquire or a renewal.
     NoConfirmingRenewal,
     /// A leader that was stalled does not extend its deadlines.
     NoStallCompensation,

@@ -46,6 +46,7 @@ situations! {
     RenewalAfterDeadline: "a renewal arrives after the leader's deadline, but before the timer wakes up, and succeeds",
     OldExpiryIgnored: "the lease table ignores the expiry of a deposed leader because of its term",
     ExpiryByNextLeader: "an expiry is committed by the next leader",
+    ShortWait: "a waiter gets the lease so soon that it counts from its acquire",
     LeaseConfirmed: "a waiter gets the lease, and a renewal confirms it",
     ConfirmationRejected: "a waiter gets the lease, but the lease ends before a renewal confirms it",
     DuplicateAnswered: "a duplicate of a request is answered without a change",

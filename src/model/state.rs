@@ -59,7 +59,8 @@ pub(super) enum ClientPhase {
     Idle,
     /// It has sent an acquire, the first time at this moment.
     Acquiring(Moment),
-    Waiting,
+    /// It is in the queue. It sent its acquire at this moment.
+    Waiting(Moment),
     /// It knows that the lease was granted, and has to renew it once before it can use it.
     Confirming(Token),
     /// It uses the lease while [`HolderExpiry::check`] succeeds.

@@ -11,10 +11,9 @@ use openraft::{
 };
 
 use super::{
-    append::ComparableAppend,
     log::Log,
     network::{SnapshotChunk, SnapshotProgress},
-    types::{Entry, LogId, Member, SnapshotMeta, Types, Vote},
+    types::{ComparableAppend, Entry, LogId, Member, SnapshotMeta, Types, Vote},
 };
 use crate::{
     codec::FORMAT_VERSION,

@@ -17,10 +17,12 @@ use openraft::{
 };
 
 use super::{
-    append::ComparableAppend,
     log::Log,
     network::{SnapshotChunk, SnapshotProgress},
-    types::{Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Types, Vote, leader_of},
+    types::{
+        ComparableAppend, Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Types, Vote,
+        leader_of,
+    },
 };
 use crate::{
     codec,

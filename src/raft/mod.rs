@@ -3,8 +3,6 @@
 //! Types of openraft are used only in this folder. The rest of the crate uses [`Consensus`] to propose entries, to
 //! confirm that this node is the leader, and to find the leader.
 
-#[cfg(any(test, feature = "test-support"))]
-mod append;
 mod disaster_recovery;
 #[cfg(feature = "test-support")]
 pub(crate) mod fuzz;
@@ -165,6 +163,7 @@ impl Consensus {
         let network = Network {
             transport,
             addresses: addresses.clone(),
+            replica: replica.clone(),
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
@@ -175,7 +174,7 @@ impl Consensus {
         has_started.store(true, Ordering::Release);
         tasks.spawn(compact_large_log(log.clone(), raft.clone()));
         addresses.fill(raft.metrics());
-        let proposals = ProposalQueue::new(raft.clone(), replica, quotas, tasks);
+        let proposals = ProposalQueue::new(raft.clone(), replica, quotas, tasks.clone());
         let consensus = Self {
             raft,
             log,
@@ -184,7 +183,35 @@ impl Consensus {
             leader_lease: timing.election_timeout_max,
             proposals,
         };
+        tasks.spawn(consensus.clone().stop_ticks_while_idle(*timing));
         Ok((consensus, persisted))
+    }
+
+    /// openraft checks five times per heartbeat whether an election or a heartbeat is due, which is most of the work of
+    /// an idle agent. This task stops these ticks while the cluster is healthy and idle, and triggers the heartbeats itself.
+    /// A follower ticks again before an election can be due.
+    async fn stop_ticks_while_idle(self, timing: Timing) {
+        let mut leadership = self.watch_leadership();
+        let mut last_index = None;
+        loop {
+            // A busy agent is faster with ticks: tokio wakes a thread for each new timeout that is the earliest timer.
+            let index = self.raft.metrics().borrow_watched().last_log_index;
+            let silence = self.last_contact().unwrap_or(Duration::MAX);
+            let is_idle =
+                std::mem::replace(&mut last_index, index) == index && silence < timing.heartbeat * 2;
+            self.raft.runtime_config().tick(!is_idle);
+            let pause = if !is_idle {
+                timing.election_timeout_min
+            } else if leadership.now().is_leader {
+                let _ = self.raft.trigger().heartbeat().await;
+                timing.heartbeat
+            } else {
+                timing.election_timeout_min.saturating_sub(silence)
+            };
+            if runtime::timeout(pause, leadership.changed()).await == Ok(None) {
+                return;
+            }
+        }
     }
 
     /// Starts the node.

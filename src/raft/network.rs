@@ -36,6 +36,7 @@ use super::{
     membership::AddressBook,
     message_size::{MessageSize, transfer_time_max},
     pipeline::{self, Pipeline},
+    replica::Replica,
     types::{Handle, LogId, Member, Snapshot, SnapshotMeta, Types, Vote},
 };
 use crate::{
@@ -51,6 +52,9 @@ pub(crate) const VOTE: Method = Method(2);
 pub(crate) const PRE_VOTE: Method = Method(3);
 pub(crate) const TRANSFER: Method = Method(4);
 pub(crate) const SNAPSHOT: Method = Method(5);
+
+/// The longest time for which a commit notification waits for new entries; see `pipeline.rs`.
+const NOTIFICATION_PAUSE: Duration = Duration::from_millis(5);
 
 /// A part of a snapshot.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -77,6 +81,7 @@ pub(super) enum SnapshotProgress {
 pub(crate) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) addresses: AddressBook,
+    pub(super) replica: Arc<Replica>,
     pub(super) heartbeat: Duration,
     /// A peer that is further behind gets a snapshot instead of log entries.
     pub(super) lag_max: u64,
@@ -89,6 +94,7 @@ impl RaftNetworkFactory<Types> for Network {
         PeerClient {
             transport: self.transport.clone(),
             addresses: self.addresses.clone(),
+            replica: self.replica.clone(),
             heartbeat: self.heartbeat,
             message_size: MessageSize::new(self.heartbeat),
             lag_max: self.lag_max,
@@ -102,6 +108,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct PeerClient {
     transport: Arc<dyn Transport>,
     addresses: AddressBook,
+    replica: Arc<Replica>,
     heartbeat: Duration,
     message_size: MessageSize,
     lag_max: u64,
@@ -178,6 +185,17 @@ impl PeerClient {
         }
     }
 
+    /// The pause after a commit notification, from now on. A handoff ends it, because a waiter learns of its lease from its
+    /// own replica.
+    fn notification_pause(&self) -> pipeline::Pause {
+        let (began, handoff) = (Types::now(), self.replica.next_handoff());
+        Box::pin(async move {
+            if let Some(left) = NOTIFICATION_PAUSE.checked_sub(began.elapsed()) {
+                let _ = runtime::timeout(left, handoff).await;
+            }
+        })
+    }
+
     /// Whether this request should fail, so that openraft considers a snapshot.
     ///
     /// As long as all requests succeed, openraft sends log entries, and doesn't purge them before. So the log would grow
@@ -225,7 +243,8 @@ impl RaftNetworkV2<Types> for PeerClient {
             let learners = client.peer.node.map_or(0, |node| client.addresses.learners_with(node));
             learner_batcher::pause(learners, client.heartbeat)
         };
-        let responses: BoxStream<'s, _> = Box::pin(Pipeline::new(LearnerBatcher::new(input, pause), call));
+        let responses: BoxStream<'s, _> =
+            Box::pin(Pipeline::new(LearnerBatcher::new(input, pause), call, || client.notification_pause()));
         Box::pin(async move { Ok(responses) })
     }
 
@@ -389,7 +408,7 @@ impl Receiver {
                     .map_err(|e| stopped(&e)),
                 Err(error) => Err(error.into()),
             },
-            SNAPSHOT => self.receive_chunk(payload).await,
+            SNAPSHOT => Box::pin(self.receive_chunk(payload)).await,
             _ => return None,
         }
         .map(Bytes::from);

@@ -5,6 +5,9 @@
 //! Here, requests without entries don't block the next request. Requests with entries still go one at a time; entries that
 //! arrive meanwhile form the next batch.
 //!
+//! In a busy cluster, commit notifications would be half of all messages. So after each one, the next one waits for a short
+//! pause, and entries that arrive meanwhile take its place. A quiet cluster announces each commit at once.
+//!
 //! # Why some responses are held back
 //!
 //! `ReadIndex` needs acknowledgements of requests that were sent *after* the read began. openraft matches responses to
@@ -14,7 +17,8 @@
 //! processes could hold one lease.
 //!
 //! Therefore a response for X is passed on only when every outstanding request that ends at X or before has its response,
-//! too. If one of these failed, its error is passed on instead, and the stream ends.
+//! too. If one of these failed, its error is passed on instead, and the stream ends. For the same reason, a notification
+//! is delayed only while nothing is outstanding: openraft takes it for sent.
 //!
 //! Rejected: several outstanding requests with entries. Batches would become tiny, and 64 tasks would cost 64 requests.
 
@@ -32,12 +36,15 @@ use openraft::{
 };
 
 use super::types::{LogId, Types};
-use crate::types::limits::APPENDS_IN_FLIGHT_MAX;
+use crate::{runtime::BoxFuture, types::limits::APPENDS_IN_FLIGHT_MAX};
 
 pub(super) type Request = AppendEntriesRequest<Types>;
 pub(super) type Response = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
 /// The result for openraft: the log id up to which the follower's log matches, or an error.
 pub(super) type AppendResult = Result<Result<Option<LogId>, StreamAppendError<Types>>, RPCError<Types>>;
+
+/// Resolves when the next commit notification may be sent.
+pub(super) type Pause = BoxFuture<'static, ()>;
 
 /// A request that was sent and not passed on to openraft yet.
 struct Outstanding<F> {
@@ -75,43 +82,76 @@ impl<F: Future<Output = Response>> Outstanding<F> {
 
 /// The responses to a stream of requests, in the order of the requests. The stream ends after the first error,
 /// and after a request of which only a part was sent. openraft then begins the next stream with the rest.
-pub(super) struct Pipeline<S, C, F> {
+pub(super) struct Pipeline<S, C, F, P> {
     /// `None` after its end.
     input: Option<S>,
     call: C,
     outstanding: VecDeque<Outstanding<F>>,
+    start_pause: P,
+    /// The pause after the last commit notification.
+    pause: Option<Pause>,
+    /// A commit notification that waits for the end of the pause. Nothing is outstanding meanwhile.
+    delayed: Option<Request>,
 }
 
-impl<S, C, F> Pipeline<S, C, F>
+impl<S, C, F, P> Pipeline<S, C, F, P>
 where
     S: Stream<Item = Request> + Unpin,
     C: FnMut(Request) -> F,
     F: Future<Output = Response>,
+    P: FnMut() -> Pause,
 {
     /// `call` sends one request. The returned futures are first polled in the order of the requests.
-    pub(super) fn new(input: S, call: C) -> Self {
-        Self { input: Some(input), call, outstanding: VecDeque::new() }
+    pub(super) fn new(input: S, call: C, start_pause: P) -> Self {
+        Self {
+            input: Some(input),
+            call,
+            outstanding: VecDeque::new(),
+            start_pause,
+            pause: None,
+            delayed: None,
+        }
     }
 
     /// Sends the requests that may be sent now.
     fn send(&mut self, cx: &mut Context<'_>) {
         while self.outstanding.len() < APPENDS_IN_FLIGHT_MAX
             && self.outstanding.iter().all(|request| request.last == request.prev)
-            && let Some(input) = &mut self.input
+            && let Some(request) = self.next_request(cx)
         {
+            let last = request.entries.last().map(|entry| entry.log_id);
+            if last.is_none() {
+                self.pause = Some((self.start_pause)());
+            }
+            let (prev, last) = (request.prev_log_id, last.or(request.prev_log_id));
+            let call = Box::pin((self.call)(request));
+            let mut request = Outstanding { prev, last, response: PendingResponse::Waiting(call) };
+            request.poll(cx);
+            self.outstanding.push_back(request);
+        }
+    }
+
+    /// The next request that is due. A later request replaces a delayed one, because it has the commit index, too.
+    fn next_request(&mut self, cx: &mut Context<'_>) -> Option<Request> {
+        while let Some(input) = &mut self.input {
             match input.poll_next_unpin(cx) {
+                Poll::Ready(Some(request)) if request.entries.is_empty() && self.outstanding.is_empty() => {
+                    self.delayed = Some(request);
+                }
                 Poll::Ready(Some(request)) => {
-                    let last = request.entries.last().map(|entry| entry.log_id);
-                    let (prev, last) = (request.prev_log_id, last.or(request.prev_log_id));
-                    let call = Box::pin((self.call)(request));
-                    let mut request = Outstanding { prev, last, response: PendingResponse::Waiting(call) };
-                    request.poll(cx);
-                    self.outstanding.push_back(request);
+                    self.delayed = None;
+                    return Some(request);
                 }
                 Poll::Ready(None) => self.input = None,
-                Poll::Pending => return,
+                Poll::Pending => {
+                    let pause = self.pause.as_mut();
+                    return self
+                        .delayed
+                        .take_if(|_| pause.is_none_or(|pause| pause.as_mut().poll(cx).is_ready()));
+                }
             }
         }
+        self.delayed.take()
     }
 
     /// The next result for openraft, if it may be passed on; see the module documentation.
@@ -149,13 +189,14 @@ where
     }
 }
 
-impl<S, C, F> Unpin for Pipeline<S, C, F> {}
+impl<S, C, F, P> Unpin for Pipeline<S, C, F, P> {}
 
-impl<S, C, F> Stream for Pipeline<S, C, F>
+impl<S, C, F, P> Stream for Pipeline<S, C, F, P>
 where
     S: Stream<Item = Request> + Unpin,
     C: FnMut(Request) -> F,
     F: Future<Output = Response>,
+    P: FnMut() -> Pause,
 {
     type Item = AppendResult;
 

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     codec::{self, OutdatedProgram},
     runtime::{injected_bug::injected, watch},
-    state_machine::{Entry, Event, LeaseTable, Outcome},
+    state_machine::{Command, Entry, Event, LeaseTable, Outcome},
     types::NodeId,
 };
 
@@ -51,6 +51,8 @@ pub(crate) struct Replica {
     state: RwLock<ReplicaState>,
     /// The index of the last applied entry, for tasks that wait for an entry.
     index: watch::Sender<u64>,
+    /// Changes when an entry has granted a lease to a waiter.
+    handoffs: watch::Sender<()>,
     listener: OnceLock<Weak<dyn ApplyListener>>,
 }
 
@@ -92,6 +94,7 @@ impl Replica {
                 events: Vec::new(),
             }),
             index: watch::channel(0).0,
+            handoffs: watch::Sender::new(()),
             listener: OnceLock::new(),
         })
     }
@@ -123,8 +126,13 @@ impl Replica {
         let outcome = state.table.apply(index, term, entry, &mut state.events);
         (state.index, state.term) = (index, term);
         self.notify_listener(state, entry.wall_unix_ms);
+        let is_grant = |event: &Event| matches!(event, Event::Granted { .. });
+        let is_handoff = !matches!(entry.command, Command::Acquire(_)) && state.events.iter().any(is_grant);
         drop(guard);
-        self.index.send_replace(index);
+        if is_handoff {
+            self.handoffs.send_replace(());
+        }
+        self.publish_index(index);
         outcome
     }
 
@@ -136,7 +144,7 @@ impl Replica {
         (state.index, state.term) = (index, term);
         self.notify_listener(&state, 0);
         drop(state);
-        self.index.send_replace(index);
+        self.publish_index(index);
     }
 
     /// All members know this format version from the next entry on. [Check](check_version) it first.
@@ -155,6 +163,15 @@ impl Replica {
         if let Some(listener) = self.listener() {
             listener.on_membership_change(index, term, voters, members);
         }
+    }
+
+    /// Usually no task waits, and a notification would take as long as a small entry.
+    fn publish_index(&self, index: u64) {
+        self.index.send_if_modified(|published| {
+            *published = index;
+            // A later receiver reads the value first.
+            self.index.receiver_count() > 0
+        });
     }
 
     fn notify_listener(&self, state: &ReplicaState, wall_unix_ms: u64) {
@@ -186,7 +203,15 @@ impl Replica {
         drop(state);
         // This takes a while, so readers don't wait for it.
         drop(old);
-        self.index.send_replace(index);
+        self.publish_index(index);
+    }
+
+    /// Resolves when an entry that is applied after this call has granted a lease to a waiter.
+    pub(super) fn next_handoff(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut handoffs = self.handoffs.subscribe();
+        async move {
+            let _ = handoffs.changed().await;
+        }
     }
 
     /// Waits until the entry with this index is applied. Cancel-safe.

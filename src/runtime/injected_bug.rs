@@ -81,7 +81,7 @@ mod switch {
         SnapshotWithoutEndedIds,
         /// Snapshots lack the last runs of jobs that run once per period.
         SnapshotWithoutRuns,
-        /// A waiter gets its lease without the renewal that confirms it.
+        /// A waiter counts its ttl from when it learns of the grant, without a renewal.
         NoConfirmingRenewal,
         /// Applying an entry reads the wall clock.
         WallClockInApply,

@@ -16,10 +16,12 @@
 
 use std::{
     future::{Future, poll_fn},
-    pin::pin,
-    task::Poll,
+    pin::Pin,
+    task::{Context, Poll},
     time::Duration,
 };
+
+use futures_util::FutureExt as _;
 
 pub(crate) mod clock;
 #[cfg(feature = "chaos")]
@@ -60,11 +62,31 @@ pub(crate) fn sleep_before_deadline(left: Duration) -> Duration {
 pub(crate) struct TimedOut;
 
 /// Runs a future for at most this time, then drops it.
-pub(crate) async fn timeout<F: Future>(span: Duration, future: F) -> Result<F::Output, TimedOut> {
-    match select2(future, sleep(span)).await {
+pub(crate) fn timeout<F: Future>(
+    span: Duration,
+    future: F,
+) -> impl Future<Output = Result<F::Output, TimedOut>> {
+    select2(future, sleep(span)).map(|first| match first {
         Either::First(output) => Ok(output),
         Either::Second(()) => Err(TimedOut),
-    }
+    })
+}
+
+/// Lets the other tasks run that are ready. tokio runs a task that was just woken before them, so a task that collects
+/// their work would get one piece at a time.
+///
+/// After tokio's own `yield_now`, no other thread can take the task over. A task of the program that blocks its thread would
+/// then stop renewals.
+pub(crate) async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// The result of [`select2`].
@@ -76,16 +98,32 @@ pub(crate) enum Either<A, B> {
 
 /// Waits until one of two futures is ready, and drops the other one. If both are ready, the first one wins,
 /// so that a simulation can replay the choice.
-pub(crate) async fn select2<A: Future, B: Future>(a: A, b: B) -> Either<A::Output, B::Output> {
-    let mut a = pin!(a);
-    let mut b = pin!(b);
-    poll_fn(|cx| {
-        if let Poll::Ready(output) = a.as_mut().poll(cx) {
+pub(crate) fn select2<A: Future, B: Future>(first: A, second: B) -> Select2<A, B> {
+    Select2 { second, first }
+}
+
+pin_project_lite::pin_project! {
+    /// The future of [`select2`]. An `async fn` would contain each argument twice, so that the size of a request would
+    /// double with each timeout around it.
+    #[must_use]
+    pub(crate) struct Select2<A, B> {
+        #[pin]
+        second: B,
+        #[pin]
+        first: A,
+    }
+}
+
+impl<A: Future, B: Future> Future for Select2<A, B> {
+    type Output = Either<A::Output, B::Output>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(output) = this.first.poll(cx) {
             return Poll::Ready(Either::First(output));
         }
-        b.as_mut().poll(cx).map(Either::Second)
-    })
-    .await
+        this.second.poll(cx).map(Either::Second)
+    }
 }
 
 /// A random number generator that gives the same numbers for a seed on every machine and in every version:

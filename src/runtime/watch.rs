@@ -105,7 +105,7 @@ impl<T> Sender<T> {
 
     /// Replaces the value, if there is a receiver.
     pub(crate) fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if self.shared.receivers.load(Ordering::SeqCst) == 0 {
+        if self.receiver_count() == 0 {
             return Err(SendError(value));
         }
         self.send_replace(value);
@@ -143,6 +143,11 @@ impl<T> Sender<T> {
     /// The present value.
     pub(crate) fn borrow(&self) -> Ref<'_, T> {
         self.shared.read()
+    }
+
+    /// The number of receivers.
+    pub(crate) fn receiver_count(&self) -> usize {
+        self.shared.receivers.load(Ordering::SeqCst)
     }
 
     /// A receiver that has seen the present value.

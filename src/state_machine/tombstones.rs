@@ -45,7 +45,7 @@
 //!   and forgotten.
 //! - *Lease ids that contain a time* would trust the wall clock of the requester.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
 use super::outcome::FinalState;
 use crate::{
@@ -98,10 +98,8 @@ impl Tombstones {
     /// Remembers that an id ended at this index. An id that is remembered already keeps its first state and
     /// its age.
     pub(super) fn insert(&mut self, index: u64, id: LeaseId, state: FinalState) {
-        if self.states.contains_key(&id) {
-            return;
-        }
-        self.states.insert(id, state);
+        let Entry::Vacant(entry) = self.states.entry(id) else { return };
+        entry.insert(state);
         self.order.push_back((index, id));
         while self.order.len() > self.max {
             let Some((index, id)) = self.order.pop_front() else { return };

@@ -1,6 +1,6 @@
 //! The files of the log: `segment-0`, `segment-1` and so on, and `acknowledged`.
 //!
-//! A group of changes takes one write and one `fdatasync`. The files are filled with zeros before they are needed, or
+//! A group of changes usually takes one write and one `fdatasync`. The files are filled with zeros before they are needed, or
 //! they are used again. So the sync writes data only, and neither a new size nor other metadata. (A file that was only
 //! allocated, with `fallocate`, would still get metadata with its first data.)
 //!
@@ -34,6 +34,7 @@ const NAME_PREFIX: &str = "segment-";
 const ACKNOWLEDGED: &str = "acknowledged";
 /// A file grows by this part of its size at a time.
 const GROWTH_STEPS: usize = 32;
+const PAGE_BYTES: usize = 4096;
 
 /// How the log is written. Tests change it.
 #[derive(Debug, Clone, Copy)]
@@ -170,7 +171,11 @@ impl LogFiles {
         let end = current.end + bytes.len();
         if end > current.size {
             let size = end.next_multiple_of(self.settings.file_bytes / GROWTH_STEPS);
-            bytes.resize(size - current.end, 0);
+            // Page by page. After one large write, Linux would cache the file in large pages, and each sync would examine a
+            // whole one.
+            for at in (current.size..size).step_by(PAGE_BYTES) {
+                write_all_at(&current.file, &[0; PAGE_BYTES][..PAGE_BYTES.min(size - at)], at)?;
+            }
             current.size = size;
         }
         write_all_at(&current.file, &bytes, current.end)?;

@@ -15,7 +15,7 @@ use super::{
     tcp::QuotaPermit,
 };
 use crate::{
-    runtime::{Either, select2, sleep, timeout},
+    runtime::{Either, select2, sleep, timeout, yield_now},
     types::limits::{FRAME_BYTES_MAX, IN_FLIGHT_UNIT_BYTES, REQUESTS_IN_FLIGHT_MAX, SOCKET_BATCH_BYTES},
 };
 
@@ -108,9 +108,18 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
     write_timeout: Duration,
 ) -> io::Result<()> {
     const FRAMES_AT_ONCE: usize = 128;
+    /// After a write with several frames, this many writes let other tasks add theirs first. That would only delay a
+    /// single caller.
+    const BUSY_WRITES: u8 = 8;
     let mut frames = Vec::with_capacity(FRAMES_AT_ONCE);
     let mut buffer = BytesMut::with_capacity(SOCKET_BATCH_BYTES);
+    let mut busy_writes: u8 = 0;
     while queue.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+        if busy_writes > 0 {
+            yield_now().await;
+            frames.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FRAMES_AT_ONCE));
+        }
+        busy_writes = if frames.len() > 1 { BUSY_WRITES } else { busy_writes.saturating_sub(1) };
         for queued in frames.drain(..) {
             let frame = &queued.frame;
             if buffer.len() + frame.bytes() > SOCKET_BATCH_BYTES {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use leasehold::{
     AcquireError, Change, ChangeKind, LossReason, MemberRole, Timing, TransferError, TransferTo,
     chaos::{DiskFault, LinkConditions, NemesisOp, Report, Sim, SimBuilder, TraceEvent},
@@ -65,6 +65,28 @@ fn a_lease_is_granted_renewed_and_released() {
             assert_eq!(other.holder("orders.db").await.unwrap().unwrap().token, lease.token());
             lease.release().await.unwrap();
             assert_eq!(other.holder("orders.db").await.unwrap(), None);
+        }
+    });
+}
+
+#[test]
+fn a_waiter_counts_from_its_request_only_after_a_short_wait() {
+    on_three_and_five(|sim| async move {
+        let agent = sim.ready(find_leader(&sim).await).await;
+        let valid = TTL * 99 / 100;
+        for (wait, is_renewed, counts_from_request) in
+            [(50 * MS, true, true), (50 * MS, false, false), (S, true, false)]
+        {
+            let held = agent.acquire("x").await.unwrap();
+            let request = if is_renewed { agent.lease("x") } else { agent.lease("x").without_renewal() };
+            let release = async {
+                sim.sleep(wait).await;
+                held.release().await.unwrap();
+            };
+            let lease = join(request.acquire(), release).await.0.unwrap();
+            let used = valid - lease.remaining();
+            assert_eq!(used > wait * 9 / 10, counts_from_request, "{used:?} after {wait:?}");
+            lease.release().await.unwrap();
         }
     });
 }
@@ -129,6 +151,38 @@ fn another_leader_grants_leases_soon_after_the_process_of_the_old_one_has_ended(
 }
 
 #[test]
+fn a_request_to_a_silent_leader_goes_to_the_next_one_when_that_is_elected() {
+    on_three_and_five(|sim| async move {
+        let leader = find_leader(&sim).await;
+        let follower = sim.ready((leader + 1) % sim.agents()).await;
+        follower.acquire("before").await.unwrap().release().await.unwrap();
+        // The cluster becomes idle, so that openraft's ticks stop.
+        sim.sleep(2 * S).await;
+        sim.nemesis(NemesisOp::PowerLoss(leader));
+        let began = sim.now();
+        sim.sleep(500 * MS).await;
+        follower.acquire("after").await.unwrap();
+        assert!(sim.now() - began < 1_200 * MS, "{:?}", sim.now() - began);
+    });
+}
+
+#[test]
+fn disk_stalls_of_270_ms_cause_no_election() {
+    on_three_and_five(|sim| async move {
+        let leader = sim.ready(find_leader(&sim).await).await;
+        let term = leader.status().term;
+        for round in 0..10 {
+            sim.sleep(round * 150 * MS).await;
+            for agent in 0..sim.agents() {
+                sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Stall(270 * MS) });
+            }
+            leader.acquire("x").await.unwrap().release().await.unwrap();
+        }
+        assert_eq!(leader.status().term, term);
+    });
+}
+
+#[test]
 fn a_leader_whose_connections_break_stays_the_leader() {
     for seed in SEEDS {
         let script = async |sim: Sim| {
@@ -168,7 +222,7 @@ fn leases_are_kept_when_the_leader_changes() {
 
 #[test]
 fn a_power_loss_of_all_agents_loses_no_acknowledged_lease() {
-    on_three_and_five(|sim| async move {
+    let script = async |sim: Sim| {
         let agents = sim.agents();
         let mut tokens = Vec::new();
         for round in 0..2 {
@@ -192,7 +246,10 @@ fn a_power_loss_of_all_agents_loses_no_acknowledged_lease() {
             tokens.push(next.token());
             next.release().await.unwrap();
         }
-    });
+    };
+    for seed in seeds(2, 50) {
+        sim(seed, if seed % 2 == 0 { 3 } else { 5 }).run(script).unwrap();
+    }
 }
 
 #[test]

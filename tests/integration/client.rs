@@ -429,3 +429,19 @@ async fn watch_reports_each_change_once_when_its_agent_shuts_down() {
     writer.close().await;
     cluster.stop().await;
 }
+
+/// A client learns of a revocation only from a renewal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_renewals_get_their_own_results() {
+    let cluster = Cluster::in_process().await;
+    let client = cluster.client("worker").await;
+    let acquires = ["a", "b", "c"].map(|name| client.lease(name).without_renewal().acquire());
+    let leases = futures_util::future::try_join_all(acquires).await.unwrap();
+    cluster.agents[0].revoke("a", "a test").await.unwrap();
+    // In a task, so that the calls share a message.
+    let renewals =
+        async move { futures_util::future::join_all(leases.iter().map(|lease| lease.renew())).await };
+    let results = tokio::spawn(renewals).await.unwrap();
+    assert!(matches!(results[..], [Err(RenewError::Lost(_)), Ok(()), Ok(())]), "{results:?}");
+    cluster.stop().await;
+}

@@ -58,8 +58,13 @@ where
 {
     let transport = Arc::new(FakePeer { respond, sizes: Mutex::default() });
     let addresses = AddressBook::default();
-    let mut network =
-        Network { transport: transport.clone(), addresses, heartbeat: HEARTBEAT, lag_max: 1_000 };
+    let mut network = Network {
+        transport: transport.clone(),
+        addresses,
+        replica: Replica::new(),
+        heartbeat: HEARTBEAT,
+        lag_max: 1_000,
+    };
     (network.new_client(NodeId::from_bits(2), &Member::default()).await, transport)
 }
 

@@ -1,6 +1,15 @@
 //! Drives the pipeline step by step: which requests are outstanding, and when each response is passed on.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc, task::Waker};
+use std::{
+    cell::RefCell,
+    collections::VecDeque,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Waker,
+};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::{EntryPayload, errors::Unreachable};
@@ -39,6 +48,8 @@ fn lost() -> Response {
 struct Script {
     to_send: VecDeque<Request>,
     over: bool,
+    /// Pauses after commit notifications last while this is set.
+    is_paused: Arc<AtomicBool>,
     sent: Vec<(Option<LogId>, Option<oneshot::Sender<Response>>)>,
 }
 
@@ -65,7 +76,33 @@ impl PipelineHarness {
             sink.borrow_mut().sent.push((last, Some(respond)));
             response.map(|response| response.unwrap_or_else(|_| lost()))
         };
-        Self { script, results: Box::pin(Pipeline::new(input, call)) }
+        let is_paused = script.borrow().is_paused.clone();
+        let start_pause = move || {
+            let is_paused = is_paused.clone();
+            std::future::poll_fn(move |_| {
+                if is_paused.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+            })
+            .boxed()
+        };
+        Self { script, results: Box::pin(Pipeline::new(input, call, start_pause)) }
+    }
+
+    fn set_paused(&self, is_paused: bool) {
+        self.script.borrow().is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// One commit notification was answered, and the second one waits for the end of the pause.
+    fn with_delayed_notification() -> Self {
+        let mut pipeline = Self::new();
+        pipeline.set_paused(true);
+        pipeline.send(5, 5);
+        assert!(pipeline.next().is_none());
+        pipeline.accept(0);
+        assert_eq!(pipeline.accepted(), at(5));
+        pipeline.send(5, 5);
+        assert!(pipeline.next().is_none());
+        assert_eq!(pipeline.sent(), 1);
+        pipeline
     }
 
     fn send(&self, prev: u64, last: u64) {
@@ -105,6 +142,7 @@ impl PipelineHarness {
 fn entries_do_not_wait_for_the_answer_to_a_commit_notification() {
     let mut pipeline = PipelineHarness::new();
     pipeline.send(5, 5);
+    assert!(pipeline.next().is_none());
     pipeline.send(5, 6);
     assert!(pipeline.next().is_none());
     assert_eq!(pipeline.sent(), 2);
@@ -130,6 +168,8 @@ fn only_one_request_with_entries_is_outstanding() {
 #[test]
 fn outstanding_commit_notifications_are_bounded() {
     let mut pipeline = PipelineHarness::new();
+    pipeline.send(5, 5);
+    assert!(pipeline.next().is_none());
     (0..2 * APPENDS_IN_FLIGHT_MAX).for_each(|_| pipeline.send(5, 5));
     assert!(pipeline.next().is_none());
     assert_eq!(pipeline.sent(), APPENDS_IN_FLIGHT_MAX);
@@ -140,6 +180,7 @@ fn outstanding_commit_notifications_are_bounded() {
 fn a_response_waits_until_later_requests_with_the_same_end_are_answered() {
     let mut pipeline = PipelineHarness::new();
     pipeline.send(5, 5);
+    assert!(pipeline.next().is_none());
     pipeline.send(5, 5);
     assert!(pipeline.next().is_none());
     assert_eq!(pipeline.sent(), 2);
@@ -154,6 +195,8 @@ fn a_response_waits_until_later_requests_with_the_same_end_are_answered() {
 #[test]
 fn a_request_sent_in_the_poll_that_receives_a_response_counts() {
     let mut pipeline = PipelineHarness::new();
+    // Also in a pause: the response must not count for a notification that was never sent.
+    pipeline.set_paused(true);
     pipeline.send(5, 5);
     assert!(pipeline.next().is_none());
     pipeline.accept(0);
@@ -168,6 +211,7 @@ fn an_error_of_the_later_request_is_the_result_of_both() {
         let higher = failure.is_ok();
         let mut pipeline = PipelineHarness::new();
         pipeline.send(5, 5);
+        assert!(pipeline.next().is_none());
         pipeline.send(5, 5);
         assert!(pipeline.next().is_none());
         pipeline.accept(0);
@@ -185,6 +229,7 @@ fn an_error_of_the_later_request_is_the_result_of_both() {
 fn the_first_conflict_ends_the_stream_and_cancels_later_requests() {
     let mut pipeline = PipelineHarness::new();
     pipeline.send(5, 5);
+    assert!(pipeline.next().is_none());
     pipeline.send(5, 6);
     assert!(pipeline.next().is_none());
     pipeline.respond(0, Ok(AppendEntriesResponse::Conflict));
@@ -203,6 +248,7 @@ fn the_first_conflict_ends_the_stream_and_cancels_later_requests() {
 fn the_stream_ends_after_a_part_of_a_request() {
     let mut pipeline = PipelineHarness::new();
     pipeline.send(5, 5);
+    assert!(pipeline.next().is_none());
     pipeline.send(5, 9);
     assert!(pipeline.next().is_none());
     pipeline.respond(1, Ok(AppendEntriesResponse::PartialSuccess(at(7))));
@@ -244,6 +290,7 @@ fn a_result_never_counts_for_an_unanswered_request() {
         let mut end = 5;
         let mut accepted = Vec::new();
         for _ in 0..40 {
+            pipeline.set_paused(rng.random());
             match rng.random_range(0..4) {
                 0 => pipeline.send(end, end),
                 1 => {
@@ -279,4 +326,27 @@ fn a_result_never_counts_for_an_unanswered_request() {
         }
     }
     assert!(passed_on > 1_000 && held_back > 100, "{passed_on} {held_back}");
+}
+
+#[test]
+fn entries_replace_a_delayed_commit_notification() {
+    let mut pipeline = PipelineHarness::with_delayed_notification();
+    pipeline.send(5, 6);
+    assert!(pipeline.next().is_none());
+    pipeline.accept(1);
+    assert_eq!(pipeline.accepted(), at(6));
+    pipeline.set_paused(false);
+    assert!(pipeline.next().is_none());
+    assert_eq!(pipeline.sent(), 2);
+}
+
+#[test]
+fn a_delayed_commit_notification_is_sent_when_the_pause_or_the_stream_ends() {
+    for stream_ends in [false, true] {
+        let mut pipeline = PipelineHarness::with_delayed_notification();
+        pipeline.set_paused(stream_ends);
+        pipeline.script.borrow_mut().over = stream_ends;
+        assert!(pipeline.next().is_none());
+        assert_eq!(pipeline.sent(), 2);
+    }
 }

@@ -72,10 +72,7 @@ async fn renewal_in_flight_does_not_restore_a_released_lease() {
         let (from, to) = (&cluster.addresses[followers[0]], &cluster.addresses[leader]);
         // The network holds the renewal back until the release has been sent. Then both arrive.
         cluster.network().hold(from, to);
-        let mut renewing = Box::pin(lease.renew());
-        let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(renewing.as_mut().poll(cx)));
-        assert!(polled.await.is_pending());
-        drop(renewing);
+        assert!(tokio::time::timeout(Duration::from_millis(20), lease.renew()).await.is_err());
         let token = lease.token();
         let releasing = tokio::spawn(lease.release());
         cluster.network().release(from, to);

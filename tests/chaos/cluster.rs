@@ -144,7 +144,7 @@ fn another_leader_grants_leases_soon_after_the_process_of_the_old_one_has_ended(
         sim.nemesis(NemesisOp::Crash(leader));
         let crashed = sim.now();
         let lease = follower.acquire("orders.db").await.unwrap();
-        // The shortest election timeout is 400 ms.
+        // The shortest election timeout is 375 ms.
         assert!(sim.now() - crashed < 250 * MS, "{:?}", sim.now() - crashed);
         drop(lease);
     });
@@ -162,7 +162,7 @@ fn a_request_to_a_silent_leader_goes_to_the_next_one_when_that_is_elected() {
         let began = sim.now();
         sim.sleep(500 * MS).await;
         follower.acquire("after").await.unwrap();
-        assert!(sim.now() - began < 1_200 * MS, "{:?}", sim.now() - began);
+        assert!(sim.now() - began < S, "{:?}", sim.now() - began);
     });
 }
 

@@ -38,10 +38,7 @@ pub(crate) fn agent_builder(
         .quotas(quotas)
         .start_within(Duration::from_secs(60));
     match folder {
-        // There was no cluster before, so the first leases needn't wait for the end of older ones.
-        Some(folder) => {
-            builder.data_dir(folder.join(format!("agent-{at}"))).memory_ttl_max(Duration::from_millis(1))
-        }
+        Some(folder) => builder.data_dir(folder.join(format!("agent-{at}"))),
         None => builder,
     }
 }
@@ -63,10 +60,9 @@ impl LocalCluster {
 
     /// Adds learners. They keep their state in memory, because on one disk they would delay each other's syncs.
     pub(crate) async fn add_learners(&mut self, count: usize) {
-        let timing = self.agents[0].status().timing;
         let starts = free_addresses(count).into_iter().enumerate().map(|(at, address)| {
             let learner = Agent::builder(format!("learner-{at}")).listen(address).join(&self.addresses);
-            learner.timing(timing).learner_only(true).start_within(Duration::from_secs(60)).start()
+            learner.learner_only(true).start_within(Duration::from_secs(60)).start()
         });
         let learners = futures_util::future::try_join_all(starts).await.expect("learners on loopback");
         self.agents.extend(learners);

@@ -128,9 +128,9 @@ impl Node {
         }
     }
 
-    /// Waits until another member leads. A leader that only hands over gets some time to answer.
+    /// Waits until another member leads. A leader that was heard a moment ago only hands over, and gets time to answer.
     async fn wait_for_successor(&self, leader: NodeId) {
-        runtime::sleep(self.timing.election_timeout_min).await;
+        runtime::sleep(self.timing.election_timeout_min.saturating_sub(self.replica_age())).await;
         let mut watch = self.consensus.watch_leadership();
         while watch.now().leader.is_none_or(|now| now == leader) && watch.changed().await.is_some() {}
     }

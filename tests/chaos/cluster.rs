@@ -160,7 +160,7 @@ fn a_request_to_a_silent_leader_goes_to_the_next_one_when_that_is_elected() {
         sim.sleep(2 * S).await;
         sim.nemesis(NemesisOp::PowerLoss(leader));
         let began = sim.now();
-        sim.sleep(500 * MS).await;
+        sim.sleep(700 * MS).await;
         follower.acquire("after").await.unwrap();
         assert!(sim.now() - began < S, "{:?}", sim.now() - began);
     });

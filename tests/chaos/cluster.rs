@@ -161,7 +161,9 @@ fn a_request_to_a_silent_leader_goes_to_the_next_one_when_that_is_elected() {
         sim.nemesis(NemesisOp::PowerLoss(leader));
         let began = sim.now();
         sim.sleep(700 * MS).await;
-        follower.acquire("after").await.unwrap();
+        // In the follower's process, because the request reads its timers.
+        let request = async move { follower.acquire("after").await.map(drop) };
+        sim.spawn_on((leader + 1) % sim.agents(), request).await.unwrap().unwrap();
         assert!(sim.now() - began < S, "{:?}", sim.now() - began);
     });
 }

@@ -27,8 +27,6 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
-use tokio::task::unconstrained;
 
 use super::{
     Grant, Lease, acquire::LeaseContext, acquire_slots::SlotError, pending_releases::PendingRelease,
@@ -381,10 +379,10 @@ impl Acquisition {
         let grant_poll = if queue.on_wait.is_some() { GRANT_POLL_WITH_CALLBACK } else { GRANT_POLL };
         queue.report();
         // A timer and not the clock, which may go back. The first poll starts it.
-        let mut short_wait = pin!(unconstrained(runtime::sleep(SHORT_WAIT)));
+        let mut short_wait = pin!(runtime::sleep(SHORT_WAIT));
         // A lease without renewals needs its whole ttl.
         let may_count_from_sent =
-            !repeated && self.policy.auto_renew && short_wait.as_mut().now_or_never().is_none();
+            !repeated && self.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -410,7 +408,7 @@ impl Acquisition {
                         // The lease was revoked, and may have been released already. A renewal must not hide that.
                         return Ok(Attempt::Retry);
                     }
-                    let counts_from_sent = may_count_from_sent && short_wait.now_or_never().is_none();
+                    let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
                     return self.accept_grant(id, token, counts_from_sent.then_some(sent), cancel).await;
                 }
                 Response::QueueStatus(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),

@@ -22,12 +22,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use futures_util::FutureExt as _;
 use openraft::{OptionalSend, errors::ClientWriteError, raft::ClientWriteResult};
-use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
-    task::unconstrained,
-};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
     Consensus, ConsensusError, LeadershipWatch, not_leader,
@@ -119,7 +115,7 @@ impl ProposalQueue {
             let mut proposing = Box::pin(propose(self.raft.clone(), proposal, Some(slot)));
             // openraft's channel has room for more entries than there are slots, so one poll is usually enough. If
             // not, a task continues, because the client's future may never be polled again.
-            if unconstrained(proposing.as_mut()).now_or_never().is_none() {
+            if !runtime::is_ready(proposing.as_mut()) {
                 self.tasks.spawn(proposing);
             }
             return None;

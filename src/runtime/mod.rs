@@ -72,6 +72,11 @@ pub(crate) fn timeout<F: Future>(
     })
 }
 
+/// Polls a future once, and returns whether it is ready. tokio's budget for a task can't make it look pending.
+pub(crate) fn is_ready(future: Pin<&mut impl Future<Output = ()>>) -> bool {
+    tokio::task::unconstrained(future).now_or_never().is_some()
+}
+
 /// Lets the other tasks run that are ready. tokio runs a task that was just woken before them, so a task that collects
 /// their work would get one piece at a time.
 ///

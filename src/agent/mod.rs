@@ -166,7 +166,7 @@ impl Agent {
     /// Whether a majority of the voters is connected, as far as this agent knows. Immediate, without network traffic. For
     /// health checks: only an answer of the cluster proves it.
     ///
-    /// False after the longest election timeout (0.45 s by default) in which the leader heard no majority, or another agent
+    /// False after the longest election timeout (0.55 s by default) in which the leader heard no majority, or another agent
     /// didn't hear the leader. An agent that is cut off together with the leader may still return true for moments.
     #[must_use]
     pub fn has_quorum(&self) -> bool {

@@ -14,8 +14,8 @@ use crate::{
 /// | setting | default | [`fast_lan`](Self::fast_lan) | [`wan`](Self::wan) |
 /// | --- | --- | --- | --- |
 /// | `heartbeat` | 100 ms | 50 ms | 500 ms |
-/// | `election_timeout_min` | 375 ms | 150 ms | 2.5 s |
-/// | `election_timeout_max` | 450 ms | 200 ms | 3 s |
+/// | `election_timeout_min` | 400 ms | 150 ms | 2.5 s |
+/// | `election_timeout_max` | 550 ms | 200 ms | 3 s |
 /// | `ttl` | 10 s | 10 s | 30 s |
 /// | `clock_drift_max` | 1 % | 1 % | 1 % |
 /// | `memory_ttl_max` | 10 s | 10 s | 30 s |
@@ -30,12 +30,12 @@ pub struct Timing {
     /// Hazard: if it is close to `election_timeout_min`, one lost packet causes an election. If round trips
     /// take longer than three quarters of it, the cluster has no stable leader.
     pub heartbeat: Duration,
-    /// The shortest time without a heartbeat after which an agent starts an election. Default 375 ms.
+    /// The shortest time without a heartbeat after which an agent starts an election. Default 400 ms.
     ///
     /// Hazard: if the disk can stall for longer, healthy leaders are replaced. This costs availability, but
     /// not safety. An `fdatasync` of 270 ms has been measured.
     pub election_timeout_min: Duration,
-    /// The longest such time, and openraft's leader lease. Default 450 ms.
+    /// The longest such time, and openraft's leader lease. Default 550 ms.
     ///
     /// Hazard: a large value delays the replacement of a leader that is cut off twice, before agents grant votes and
     /// before one starts an election. If only the leader's process has ended, nothing waits for this time.
@@ -62,8 +62,8 @@ impl Default for Timing {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
-            election_timeout_min: Duration::from_millis(375),
-            election_timeout_max: Duration::from_millis(450),
+            election_timeout_min: Duration::from_millis(400),
+            election_timeout_max: Duration::from_millis(550),
             ttl: Duration::from_secs(10),
             clock_drift_max: ONE_PERCENT,
             memory_ttl_max: Duration::from_secs(10),

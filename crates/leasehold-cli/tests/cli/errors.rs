@@ -51,7 +51,7 @@ fn agent_explains_why_it_does_not_start() {
     agent(&["--quota", "leases=5,connections=0"], 2, &["connections", "0", "--quota"]);
     agent(&["--founder", &address], 2, &[&address, "twice"]);
     agent(&["--voters-max", "0"], 2, &["voters is 0", "--voters-max"]);
-    agent(&["--dead-after", "1s"], 2, &["1s", "4.5s", "--dead-after"]);
+    agent(&["--dead-after", "1s"], 2, &["1s", "5.5s", "--dead-after"]);
     agent(&["--ttl", "1h"], 2, &["3600s", "--memory-ttl-max"]);
     fail(
         &["agent", "--name", "a", "--listen", "0.0.0.0:7101", "--join", &other, "--danger-plaintext"],
@@ -176,7 +176,7 @@ fn arguments_out_of_range_are_usage_errors() {
     fail(&["watch", "--since", "1", "--current"], &["cannot be used with"]);
     fail(&["watch", "--since=-1"], &["--since", "invalid digit"]);
     fail_run(&["--ttl", "0"], &["a ttl of 0"]);
-    fail_run(&["--ttl", "1ms"], &["1ms", "900ms"]);
+    fail_run(&["--ttl", "1ms"], &["1ms", "1.1s"]);
     fail_run(&["--ttl", "25h"], &["90000s", "86400s"]);
     fail_run(&["--wait", "soon"], &["not a duration"]);
     fail_run(&["--wait", "1s", "--no-wait"], &["cannot be used with"]);

@@ -9,8 +9,9 @@
 //! **Limits.** The events are in memory, and with a data directory also in a file. If there are too many, the latest few of
 //! each name stay, so that a busy name doesn't displace a nightly job.
 
+mod encoded_events;
+
 use std::{
-    collections::{BTreeMap, VecDeque},
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -20,20 +21,17 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
+use self::encoded_events::{EncodedEvent, EncodedEvents, decode};
 use super::node::Node;
+#[cfg(feature = "http")]
+use crate::{lease::ask_once, raft::Member, rpc::Request, types::NodeId};
 use crate::{
-    codec,
     rpc::{Filter, PastEvent, RequestError, Response},
     runtime::{self, clock},
     state_machine::{Acquire, Outcome, time_of},
     storage::RecordFile,
-    types::{
-        Name,
-        limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
-    },
+    types::limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX},
 };
-#[cfg(feature = "http")]
-use crate::{lease::ask_once, raft::Member, rpc::Request, types::NodeId};
 
 /// The pause before the next events are collected. So short that a busy cluster has no more events in this time than
 /// [`RecentEvents`](super::recent_events::RecentEvents) keeps.
@@ -53,9 +51,7 @@ pub(crate) struct HistoryLog {
 #[derive(Default)]
 struct HistoryState {
     /// In the order in which this agent learned of them.
-    events: VecDeque<PastEvent>,
-    /// Their approximate size.
-    bytes: usize,
+    events: EncodedEvents,
     /// The events of the log up to this index are known.
     last_index: u64,
     /// The number of latest events that are not in the file.
@@ -65,36 +61,20 @@ struct HistoryState {
 }
 
 impl HistoryState {
-    fn push(&mut self, event: PastEvent) {
-        self.bytes += event.size();
+    fn push(&mut self, event: &PastEvent) {
         self.unwritten += 1;
-        self.events.push_back(event);
-        if self.bytes > HISTORY_BYTES_MAX {
-            self.thin_out();
+        self.events.push(event);
+        if self.events.size() > HISTORY_BYTES_MAX {
+            self.events.thin_out(HISTORY_BYTES_MAX / 2);
+            self.needs_new_file = true;
         }
-    }
-
-    /// Keeps the latest events of each name, in half of the space.
-    fn thin_out(&mut self) {
-        let (mut counts, mut bytes): (BTreeMap<Name, usize>, usize) = Default::default();
-        let mut kept = VecDeque::new();
-        for event in std::mem::take(&mut self.events).into_iter().rev() {
-            let count = counts.entry(event.name.clone()).or_default();
-            if *count < HISTORY_EVENTS_PER_NAME && bytes + event.size() <= HISTORY_BYTES_MAX / 2 {
-                *count += 1;
-                bytes += event.size();
-                kept.push_front(event);
-            }
-        }
-        (self.events, self.bytes, self.needs_new_file) = (kept, bytes, true);
     }
 
     /// The events that are not in the file yet, or all if the file has to be replaced.
-    fn take_unwritten(&mut self) -> (Vec<PastEvent>, bool) {
+    fn take_unwritten(&mut self) -> (EncodedEvents, bool) {
         let (count, replaces) =
             (std::mem::take(&mut self.unwritten), std::mem::take(&mut self.needs_new_file));
-        let written = if replaces { 0 } else { self.events.len().saturating_sub(count) };
-        (self.events.range(written..).cloned().collect(), replaces)
+        (self.events.select(if replaces { usize::MAX } else { count }, |_| true), replaces)
     }
 }
 
@@ -116,7 +96,7 @@ impl HistoryLog {
             let events = entry.events.iter();
             events
                 .filter_map(|event| PastEvent::new(entry.index, entry.wall_unix_ms, event))
-                .for_each(|event| state.push(event));
+                .for_each(|event| state.push(&event));
         }
         state.last_index = state.last_index.max(index);
     }
@@ -136,15 +116,20 @@ impl HistoryLog {
             _ => return,
         };
         let event = PastEvent::not_acquired(clock::wall_unix_ms(), &node.owner.agent, acquire, reason);
-        let is_same = |other: &PastEvent| {
+        let is_same = |other: PastEvent| {
             let age = event.time - other.time;
-            (&other.name, &other.agent, &other.kind) == (&event.name, &event.agent, &event.kind)
+            (&other.agent, &other.kind) == (&event.agent, &event.kind)
                 && age.to_std().is_ok_and(|age| age < REPEATED_REASON_PAUSE)
         };
-        if !self.lock().events.iter().rev().take(REPEATED_REASONS_MAX).any(is_same) {
+        let is_repeated = |other: EncodedEvent<'_>| {
+            !other.summary.is_in_log
+                && other.name == event.name.as_str().as_bytes()
+                && decode(other.record).is_some_and(is_same)
+        };
+        if !self.lock().events.iter().rev().take(REPEATED_REASONS_MAX).any(is_repeated) {
             // The events before this one come first.
             self.collect(node);
-            self.lock().push(event);
+            self.lock().push(&event);
             self.has_new_reason.notify_one();
         }
     }
@@ -153,16 +138,17 @@ impl HistoryLog {
     pub(super) fn events(&self, node: &Node, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
         self.collect(node);
         let state = self.lock();
-        let since = time_of(since_unix_ms);
-        let is_wanted = |event: &&PastEvent| filter.matches(&event.name) && event.time >= since;
+        let since = time_of(since_unix_ms).timestamp_millis();
+        let is_wanted =
+            |event: &EncodedEvent<'_>| event.summary.unix_ms >= since && filter.matches_bytes(event.name);
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for event in state.events.iter().rev().filter(is_wanted) {
+        for event in state.events.iter().rev().filter(is_wanted).filter_map(|event| decode(event.record)) {
             bytes += event.size();
             if bytes > HISTORY_ANSWER_BYTES {
                 found.reverse();
                 return (found, true);
             }
-            found.push(event.clone());
+            found.push(event);
         }
         found.reverse();
         (found, false)
@@ -184,12 +170,12 @@ impl HistoryLog {
             self.collect(&node);
             let Some(mut open) = file.take() else { continue };
             let (events, replaces) = self.lock().take_unwritten();
-            if events.is_empty() && !replaces {
+            if events.size() == 0 && !replaces {
                 file = Some(open);
                 continue;
             }
             let written = runtime::spawn_blocking(move || {
-                let records = events.iter().map(codec::encode);
+                let records = events.iter().map(|event| event.record);
                 let written = if replaces { open.replace(records) } else { open.append(records) };
                 written.map(|()| open)
             });
@@ -206,14 +192,15 @@ impl HistoryLog {
     /// Reads the events in the file.
     fn open(&self, path: PathBuf) -> Option<RecordFile> {
         let mut events = Vec::new();
-        let file = RecordFile::open(path, |record| events.extend(codec::decode::<PastEvent>(record)));
+        let file = RecordFile::open(path, |record| events.extend(decode(record)));
         let mut state = self.lock();
         let last_index = events.iter().filter_map(|event| event.index).max().unwrap_or(0);
         // Requests may have been refused already, and old entries applied again.
-        let HistoryState { events: mut new, last_index: new_last_index, .. } = std::mem::take(&mut *state);
+        let HistoryState { events: new, last_index: new_last_index, .. } = std::mem::take(&mut *state);
+        let mut new: Vec<_> = new.iter().filter_map(|event| decode(event.record)).collect();
         new.retain(|event| event.index.is_none_or(|index| index > last_index));
         let unwritten = new.len();
-        events.into_iter().chain(new).for_each(|event| state.push(event));
+        events.iter().chain(&new).for_each(|event| state.push(event));
         (state.unwritten, state.last_index) = (unwritten, last_index.max(new_last_index));
         match file {
             Ok(file) => Some(file),
@@ -271,7 +258,7 @@ mod tests {
     use super::*;
     use crate::{
         state_machine::{Event, Owner},
-        types::{AgentName, LeaseId, NodeId, Token},
+        types::{AgentName, LeaseId, Name, NodeId, Token, limits::HISTORY_EVENTS_PER_NAME},
     };
 
     fn granted(name: &str, index: u64) -> PastEvent {
@@ -287,18 +274,23 @@ mod tests {
         PastEvent::new(index, 1_000 * index, &event).unwrap()
     }
 
+    fn decoded(state: &HistoryState) -> Vec<PastEvent> {
+        state.events.iter().map(|event| decode(event.record).unwrap()).collect()
+    }
+
     #[test]
     fn busy_name_does_not_displace_a_quiet_one() {
         let mut state = HistoryState::default();
-        state.push(granted("nightly", 1));
+        state.push(&granted("nightly", 1));
         for index in 2..100_000 {
-            state.push(granted("busy", index));
-            assert!(state.bytes <= HISTORY_BYTES_MAX);
+            state.push(&granted("busy", index));
+            assert!(state.events.size() <= HISTORY_BYTES_MAX);
         }
-        assert_eq!(state.events.front(), Some(&granted("nightly", 1)));
-        assert_eq!(state.events.back(), Some(&granted("busy", 99_999)));
-        assert!(state.needs_new_file && state.events.len() > HISTORY_EVENTS_PER_NAME);
-        assert_eq!(state.bytes, state.events.iter().map(PastEvent::size).sum::<usize>());
+        let events = decoded(&state);
+        assert_eq!(events.first(), Some(&granted("nightly", 1)));
+        assert_eq!(events.last(), Some(&granted("busy", 99_999)));
+        assert!(state.needs_new_file && events.len() > HISTORY_EVENTS_PER_NAME);
+        assert_eq!(state.events.size(), events.iter().map(PastEvent::size).sum::<usize>());
     }
 
     #[test]
@@ -308,17 +300,17 @@ mod tests {
         let history = HistoryLog::default();
         let mut file = history.open(path.clone()).unwrap();
         for index in [3, 7] {
-            history.lock().push(granted("x", index));
+            history.lock().push(&granted("x", index));
             let (events, replaces) = history.lock().take_unwritten();
-            assert_eq!((events.len(), replaces), (1, false));
-            file.append(events.iter().map(codec::encode)).unwrap();
+            assert_eq!((events.iter().count(), replaces), (1, false));
+            file.append(events.iter().map(|event| event.record)).unwrap();
         }
         let restarted = HistoryLog::default();
-        restarted.lock().push(granted("x", 3));
+        restarted.lock().push(&granted("x", 3));
         restarted.open(path).unwrap();
         let state = restarted.lock();
-        assert_eq!((&state.events, state.last_index), (&history.lock().events, 7));
-        assert_eq!(state.bytes, history.lock().bytes);
+        assert_eq!((decoded(&state), state.last_index), (decoded(&history.lock()), 7));
+        assert_eq!(state.events.size(), history.lock().events.size());
         assert_eq!(state.unwritten, 0);
     }
 }

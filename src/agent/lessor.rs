@@ -11,9 +11,11 @@
 //!    for everything in the table. Every later change is reported by [`ApplyListener`](crate::raft::ApplyListener),
 //!    under the table's write lock. So the deadlines always match the applied table, and none starts before this
 //!    leadership.
-//! 2. **Renewals need a quorum.** The lessor reads the clock when a renewal arrives. After that, a quorum confirms that
-//!    this node still leads (`ReadIndex`). The deadline is extended only if the confirmed term is the term of the
-//!    deadlines, and it counts from the arrival. A deposed leader gets no quorum, so it confirms nothing. After an
+//! 2. **Renewals need a quorum.** It must have been in this node's term at some time after the holder read its clock.
+//!    Then any later leader starts to count later than the holder. The lessor asks a quorum after the renewal has arrived
+//!    (`ReadIndex`), unless the leader and the follower that forwarded it are a quorum: then that follower's term in the
+//!    request is enough. The deadline is extended only if the confirmed term is the term of the deadlines, and it counts
+//!    from the arrival. So a deposed leader confirms no renewal that was sent after its successor's election. After an
 //!    expiry was proposed for a lease, the lease can't be renewed. So no `Expire` on its way can hit a lease that was
 //!    confirmed later.
 //! 3. **Expiries need the term.** They are proposed for term T only, and the state machine checks the term again. While
@@ -26,7 +28,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -42,6 +44,7 @@ use crate::{
         self, Tasks,
         clock::{self, Clock},
         injected_bug::injected,
+        lock,
     },
     state_machine::{Command, Entry, Event},
     types::{Drift, LeaseId, Moment, Token, limits::EXPIRE_MAX},
@@ -95,10 +98,6 @@ struct PendingConfirmations {
     /// Whether a task is asking for confirmations.
     is_running: bool,
     callers: Vec<oneshot::Sender<Result<LeadershipProof, ConsensusError>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Lessor {
@@ -251,7 +250,8 @@ impl Lessor {
         lock(&self.state).end_term();
     }
 
-    /// Renews leases and waiters. `arrived` is this node's clock when the request arrived.
+    /// Renews leases and waiters. `arrived` is this node's clock when the request arrived. A `proof` must be from
+    /// after the holders sent the renewal. Without one, this asks a quorum.
     ///
     /// # Errors
     /// [`RequestError::NotLeader`] if this node is not the leader, or not ready yet. Then nothing was renewed.
@@ -259,8 +259,12 @@ impl Lessor {
         self: &Arc<Self>,
         arrived: Moment,
         leases: &[LeaseId],
+        proof: Option<LeadershipProof>,
     ) -> Result<Vec<RenewResult>, RequestError> {
-        let proof = self.confirm_leadership().await?;
+        let proof = match proof {
+            Some(proof) => proof,
+            None => self.confirm_leadership().await?,
+        };
         // Entries that were committed before the confirmation count, for example a revocation that is not applied yet.
         let index = proof.read_index;
         if self.replica.read().index() < index

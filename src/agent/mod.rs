@@ -23,6 +23,7 @@ mod builder;
 mod current_node;
 mod directory_check;
 pub mod disaster_recovery;
+mod forwarder;
 #[cfg(feature = "test-support")]
 pub(crate) mod fuzz;
 #[cfg(test)]

@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    apply_notifier::ApplyNotifier, bootstrap::Bootstrapper, history::HistoryLog, lessor::Lessor,
-    membership::MembershipManager,
+    apply_notifier::ApplyNotifier, bootstrap::Bootstrapper, forwarder::Forwarder, history::HistoryLog,
+    lessor::Lessor, membership::MembershipManager,
 };
 use crate::{
     config::Timing,
@@ -51,6 +51,7 @@ pub(crate) struct Node {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) consensus: Consensus,
     pub(crate) receiver: Receiver,
+    pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) apply_notifier: Arc<ApplyNotifier>,
     pub(crate) history_log: Arc<HistoryLog>,
@@ -222,8 +223,7 @@ impl Node {
             };
             self.replica.wait_for_applied(index + 1).await;
         }
-        let mut watch = self.consensus.watch_leadership();
-        while watch.now().leader.is_none() && watch.changed().await.is_some() {}
+        self.consensus.watch_leadership().wait_for(|now| now.leader.is_some()).await;
     }
 
     /// Ends the leases, stops voting and serving, and shuts the node down. After that, its cluster is forgotten, because

@@ -1,21 +1,18 @@
 //! Routes the requests of this agent and of its clients: to the leader, which may be another agent, or to the local
-//! replica. The requests of clients arrive in `server.rs`. Next: `server.rs` on the leader.
+//! replica. The requests of clients arrive in `server.rs`. Next: `forwarder.rs` on a follower, then `server.rs` on the leader.
 //!
 //! A request to the leader can be repeated without harm. [`RetryState`] explains why, and decides what is known about
 //! the request if the timeout passes without a response.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
 use super::node::Node;
 use crate::{
-    codec,
     config::Timing,
-    lease::{FinalResponse, Requester, RetryState, classify_call_error},
-    rpc::{LEADER_REQUEST, Request, RequestError, Response},
+    lease::{FinalResponse, Requester, RetryState},
+    raft::LeaderInfo,
+    rpc::{Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, clock::Clock},
-    transport::{ConnectionClass, Payload, Peer},
     types::{AgentName, NodeId, round_to_ms},
 };
 
@@ -79,16 +76,16 @@ impl Requester for Node {
 }
 
 impl Node {
-    /// Asks the leader until it answers or the timeout passes. If the future is dropped, nothing more is sent, but a
-    /// request that was already sent may still take effect.
+    /// Asks the leader until it answers or the timeout passes. If the future is dropped, it is not sent again, but a
+    /// request that is on its way may still take effect.
     pub(super) async fn ask_leader(&self, request: &Request, timeout: Duration) -> FinalResponse {
-        let mut retries = RetryState::new(self.clock.now(), timeout);
+        let mut began = self.clock.now();
+        let mut retries = RetryState::new(began, timeout);
         let mut attempt_timeout = self.attempt_timeout;
         loop {
-            let Some(left) = retries.remaining(self.clock.now()) else {
+            let Some(left) = retries.remaining(began) else {
                 return retries.time_out("no leader");
             };
-            let began = self.clock.now();
             match self.ask_leader_once(request, left.min(attempt_timeout)).await {
                 Err(error @ (RequestError::Stopped(_) | RequestError::Refused(_))) => {
                     return retries.finish(Response::Failed(error));
@@ -98,7 +95,9 @@ impl Node {
             }
             // The leader may need longer, for example because its disk is slow. With the same timeout, no attempt would succeed.
             attempt_timeout = attempt_timeout.max(2 * self.clock.now().since(began));
-            retries.pause(left).await;
+            let leader = self.consensus.watch_leadership().now().leader;
+            runtime::select2(retries.pause(left), self.wait_for_leader_other_than(leader)).await;
+            began = self.clock.now();
         }
     }
 
@@ -114,13 +113,8 @@ impl Node {
                 Err(RequestError::Unknown(format!("not committed within {:?}", round_to_ms(timeout))))
             });
         }
-        let address = self.consensus.address_of(leader).ok_or(RequestError::NotLeader { leader: None })?;
-        match runtime::select2(
-            self.forward(request, leader, address, timeout),
-            self.wait_for_successor(leader),
-        )
-        .await
-        {
+        let forwarded = self.forwarder.forward(request, leader, timeout);
+        match runtime::select2(forwarded, self.wait_for_successor(leader)).await {
             Either::First(result) => result,
             Either::Second(()) => {
                 Err(RequestError::Unknown("the leader didn't answer, and was replaced".to_owned()))
@@ -131,31 +125,24 @@ impl Node {
     /// Waits until another member leads. A leader that was heard a moment ago only hands over, and gets time to answer.
     async fn wait_for_successor(&self, leader: NodeId) {
         runtime::sleep(self.timing.election_timeout_min.saturating_sub(self.replica_age())).await;
-        let mut watch = self.consensus.watch_leadership();
-        while watch.now().leader.is_none_or(|now| now == leader) && watch.changed().await.is_some() {}
+        self.wait_for_leader_other_than(Some(leader)).await;
     }
 
-    async fn forward(
-        &self,
-        request: &Request,
-        leader: NodeId,
-        address: String,
-        timeout: Duration,
-    ) -> Result<Response, RequestError> {
-        let peer = Peer { address, node: Some(leader) };
-        let encode_for = |version| Bytes::from(codec::encode_for(version, request));
-        let (class, payload) = (ConnectionClass::Request, Payload::new(&encode_for));
-        let (transport, addresses) = (self.transport.as_ref(), self.consensus.addresses());
-        let response = addresses.call(transport, &peer, class, LEADER_REQUEST, payload, timeout).await;
-        let response = response.map_err(|error| classify_call_error(&error))?;
-        match codec::decode(&response) {
-            // The leader did nothing, and there will be a new one.
-            Ok(Response::Failed(RequestError::Stopped(detail))) => Err(RequestError::Unavailable(detail)),
-            Ok(Response::Failed(error)) => Err(error),
-            Ok(response) => Ok(response),
-            Err(error) => {
-                Err(RequestError::Unknown(format!("the leader's response can't be decoded: {error}")))
-            }
+    /// Never resolves if this node has stopped.
+    async fn wait_for_leader_other_than(&self, leader: Option<NodeId>) {
+        let is_other = |now: LeaderInfo| now.leader.is_some() && now.leader != leader;
+        if !self.consensus.watch_leadership().wait_for(is_other).await {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Asks the leader to confirm its leadership, which makes it send a heartbeat. Returns whether that fails.
+    pub(super) async fn is_leader_gone(&self) -> bool {
+        let ask = || self.ask_leader_once(&Request::ReadIndex, self.timing.heartbeat);
+        match ask().await {
+            // The connection for requests may have broken, too. The next request makes a new one.
+            Err(RequestError::Unknown(_)) => ask().await.is_err(),
+            result => result.is_err(),
         }
     }
 }

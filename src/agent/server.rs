@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -24,7 +25,10 @@ use crate::{
     transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role},
     types::{
         Moment, Name, Token,
-        limits::{PAGE_MAX, REASON_BYTES_MAX, RENEW_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
+        limits::{
+            BATCHED_REQUESTS_MAX, PAGE_MAX, REASON_BYTES_MAX, RENEW_MAX, REQUEST_BYTES_MAX,
+            REQUEST_TIMEOUT_MAX,
+        },
         round_to_ms,
     },
 };
@@ -226,7 +230,7 @@ impl Handler for AgentServer {
             (caller.role, caller.class, caller.node)
         {
             let tasks = node.tasks.clone();
-            tasks.spawn(async move { node.receiver.disconnected(member).await });
+            tasks.spawn(async move { node.receiver.disconnected(member, node.is_leader_gone()).await });
         }
     }
 }
@@ -255,21 +259,27 @@ impl Node {
             return Err(RequestError::Stopped(reason));
         }
         let command = match request {
-            Request::Renew { leases } if leases.len() > RENEW_MAX => {
+            Request::Renew { leases } | Request::RenewInTerm { leases, .. } if leases.len() > RENEW_MAX => {
                 return Err(RequestError::Refused(format!(
                     "the request renews {} leases, and the maximum is {RENEW_MAX}; split it",
                     leases.len()
                 )));
             }
             Request::Renew { leases } => {
-                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases).await?));
+                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, None).await?));
+            }
+            Request::RenewInTerm { leases, member, term } => {
+                let proof = self.consensus.confirm_leadership_with(member, term).await;
+                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, proof).await?));
             }
             Request::ExpireNow { leases } => {
                 return self.lessor.expire_now(&leases).map(|()| Response::Done);
             }
             Request::TimeLeft { leases } => return self.lessor.time_left(&leases).map(Response::TimeLeft),
             Request::ReadIndex => {
-                return Ok(Response::Index(self.lessor.confirm_leadership().await?.read_index));
+                let index = self.lessor.confirm_leadership().await?.read_index;
+                self.replica.mark_urgent(index, None);
+                return Ok(Response::Index(index));
             }
             Request::Join { .. }
             | Request::RemoveSelf { .. }
@@ -286,17 +296,15 @@ impl Node {
                 }
                 return Ok(response);
             }
-            Request::Acquire(acquire)
-                if Duration::from_millis(acquire.ttl_ms) > self.memory_ttl_max
-                    && self.consensus.is_in_memory() =>
-            {
+            Request::Batch(requests) if requests.len() > BATCHED_REQUESTS_MAX => {
                 return Err(RequestError::Refused(format!(
-                    "a ttl of {:?} is too long: without data directories the longest is {:?}; request a shorter one, \
-                     or give all agents data directories or a longer limit (--memory-ttl-max, \
-                     AgentBuilder::memory_ttl_max)",
-                    Duration::from_millis(acquire.ttl_ms),
-                    self.memory_ttl_max
+                    "the batch has {} requests, and the maximum is {BATCHED_REQUESTS_MAX}; split it",
+                    requests.len()
                 )));
+            }
+            Request::Batch(requests) => {
+                let proposals = requests.into_iter().map(|request| self.propose(request.into()));
+                return Ok(Response::Batch(join_all(proposals).await));
             }
             Request::Acquire(acquire) => Command::Acquire(acquire),
             Request::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
@@ -314,11 +322,28 @@ impl Node {
             Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
             other => return Err(RequestError::Refused(format!("{other:?} is not a request to the leader"))),
         };
+        self.propose(command).await.map(Response::Outcome)
+    }
+
+    /// Proposes the command of a request, and waits until it is applied.
+    async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
+        if let Command::Acquire(acquire) = &command
+            && Duration::from_millis(acquire.ttl_ms) > self.memory_ttl_max
+            && self.consensus.is_in_memory()
+        {
+            return Err(RequestError::Refused(format!(
+                "a ttl of {:?} is too long: without data directories the longest is {:?}; request a shorter one, \
+                 or give all agents data directories or a longer limit (--memory-ttl-max, \
+                 AgentBuilder::memory_ttl_max)",
+                Duration::from_millis(acquire.ttl_ms),
+                self.memory_ttl_max
+            )));
+        }
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
         let proposed_at = self.clock.now();
         let outcome = self.consensus.propose(entry).await?;
         crate::metrics::record_commit(self.clock.now().since(proposed_at));
-        Ok(Response::Outcome(outcome))
+        Ok(outcome)
     }
 
     /// Handles a request with this node's replica. For linearizable requests, the replica first catches up with the

@@ -13,6 +13,7 @@ use super::{
     backends::{Backends, MemberStorage},
     bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
     directory_check::{CheckedDirectory, DirectoryCheck},
+    forwarder::Forwarder,
     lessor::Lessor,
     lost_cluster::SILENT_ELECTIONS,
     membership::{self, MembershipManager},
@@ -28,7 +29,7 @@ use crate::{
     lease::{Renewer, try_ask_once},
     raft::{Consensus, JournalSummary, Member, Replica, membership_planner::MembershipPolicy},
     rpc::{Request, Response},
-    runtime::{self, Either, Tasks, clock::Clock, injected_bug::injected, watch},
+    runtime::{self, Either, Tasks, clock::Clock, injected_bug::injected, lock, watch},
     state_machine::Owner,
     storage::{IdentityStore, Journal, RecoveredState},
     transport::{LocalIdentity, Role, Transport},
@@ -311,6 +312,12 @@ impl Startup {
             clock: settings.clock.clone(),
             attempt_timeout,
             receiver: consensus.receiver(),
+            forwarder: Forwarder::new(
+                self.node_id,
+                consensus.clone(),
+                self.transport.clone(),
+                self.tasks.clone(),
+            ),
             consensus: consensus.clone(),
             replica,
             apply_notifier,
@@ -568,8 +575,4 @@ impl Startup {
         }
         self.tasks.wait().await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -49,6 +49,9 @@ pub enum CodecError {
     },
 }
 
+/// Most requests and entries fit, so a buffer of this size rarely has to grow.
+const USUAL_BYTES: usize = 128;
+
 const CONFIG: Configuration<LittleEndian, Varint, Limit<DECODED_BYTES_MAX>> =
     bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
 
@@ -57,27 +60,39 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<DECODED_BYTES_MAX>> =
 /// This can only fail if a `Serialize` implementation fails, and none of this crate does. If one did, the
 /// result would be the version alone, which every decoder refuses.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let (bytes, complete_since) = encode_in(OLDEST_FORMAT_VERSION, value);
-    if complete_since > OLDEST_FORMAT_VERSION { encode_for(complete_since, value) } else { bytes }
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    encode_into(value, &mut bytes);
+    bytes
+}
+
+/// The same as [`encode`], at the end of a buffer.
+pub(crate) fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
+    let start = bytes.len();
+    let complete_since = encode_in(OLDEST_FORMAT_VERSION, value, bytes);
+    if complete_since > OLDEST_FORMAT_VERSION {
+        bytes.truncate(start);
+        encode_in(complete_since, value, bytes);
+    }
 }
 
 /// Encodes a request or a response in this version, without the fields that it lacks.
 pub(crate) fn encode_for<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    encode_in(version, value).0
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    encode_in(version, value, &mut bytes);
+    bytes
 }
 
-/// Also returns the oldest version that has all data of the value.
-fn encode_in<T: Serialize>(version: u8, value: &T) -> (Vec<u8>, u8) {
-    // Most requests and entries fit, so the buffer rarely has to grow.
-    let mut bytes = Vec::with_capacity(128);
+/// Appends the value. Returns the oldest version that has all of its data.
+fn encode_in<T: Serialize>(version: u8, value: &T, bytes: &mut Vec<u8>) -> u8 {
     bytes.push(version);
-    let encode = || bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard());
+    let start = bytes.len();
+    let encode = || bincode::serde::encode_into_std_write(value, bytes, bincode::config::standard());
     let (encoded, complete_since) = version::in_version(version, encode);
     if let Err(error) = encoded {
         tracing::error!(type_name = std::any::type_name::<T>(), %error, "could not encode a value");
-        bytes.truncate(1);
+        bytes.truncate(start);
     }
-    (bytes, complete_since)
+    complete_since
 }
 
 /// Decodes a value that [`encode`] or [`encode_for`] wrote.

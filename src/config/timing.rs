@@ -30,15 +30,16 @@ pub struct Timing {
     /// Hazard: if it is close to `election_timeout_min`, one lost packet causes an election. If round trips
     /// take longer than three quarters of it, the cluster has no stable leader.
     pub heartbeat: Duration,
-    /// The shortest time without a heartbeat after which an agent starts an election. Default 400 ms.
+    /// The shortest time after which an agent repeats an election. Default 400 ms. The first one starts after
+    /// `election_timeout_max` and half of this time without a heartbeat.
     ///
     /// Hazard: if the disk can stall for longer, healthy leaders are replaced. This costs availability, but
     /// not safety. An `fdatasync` of 270 ms has been measured.
     pub election_timeout_min: Duration,
     /// The longest such time, and openraft's leader lease. Default 550 ms.
     ///
-    /// Hazard: a large value delays the replacement of a leader that is cut off twice, before agents grant votes and
-    /// before one starts an election. If only the leader's process has ended, nothing waits for this time.
+    /// Hazard: a large value delays the replacement of a leader that is cut off.
+    /// If only the leader's process has ended, nothing waits for this time.
     pub election_timeout_max: Duration,
     /// The ttl of a lease, unless the request for it names another one. Default 10 s.
     pub ttl: Duration,
@@ -77,8 +78,8 @@ const ONE_PERCENT: Drift = match Drift::from_ppm(10_000) {
 };
 
 impl Timing {
-    /// For agents in one network segment, with disks whose `fdatasync` takes less than 50 ms. A dead leader
-    /// is replaced in about 0.4 s.
+    /// For agents in one network segment, with disks whose `fdatasync` takes less than 50 ms. A silent leader
+    /// is replaced in about 0.3 s.
     ///
     /// Hazard: a slower disk causes elections.
     #[must_use]

@@ -248,8 +248,8 @@ impl LeaderExpiry {
     /// Renews a lease or a waiter: its deadline is now at least `ttl × (1 + drift)` after the renewal
     /// arrived. Returns false if it can't be renewed any more; then the answer must not confirm the lease.
     ///
-    /// The caller must have confirmed its leadership in the [term](Self::term) of these deadlines *after* the
-    /// renewal arrived. `arrived` is the leader's clock at that time.
+    /// The caller must have confirmed its leadership in the [term](Self::term) of these deadlines for a time
+    /// *after* the renewal was sent. `arrived` is the leader's clock when it arrived.
     ///
     /// A renewal can arrive after the deadline. It still counts, unless [`take_expired`](Self::take_expired)
     /// was faster.

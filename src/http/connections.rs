@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,7 +17,7 @@ use crate::{
     runtime::{
         Either,
         clock::{Clock as _, SystemClock},
-        select2, sleep,
+        lock, select2, sleep,
     },
     types::Moment,
 };
@@ -45,10 +45,6 @@ pub(super) struct Connection {
     /// `None` while it has a request.
     idle_number: Mutex<Option<u64>>,
     _slot: Option<OwnedSemaphorePermit>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Connections {

@@ -22,17 +22,18 @@ use super::{
     Lease,
     acquire_slots::AcquireSlots,
     acquisition::{Acquisition, OnWait},
+    call_batcher::CallBatcher,
     pending_releases::PendingReleases,
-    renewal_batcher::RenewalBatcher,
     renewer::{RenewalPolicy, Renewer},
     requester::Requester,
 };
 use crate::{
     config::TtlError,
     error::AcquireError,
+    rpc::RenewResult,
     types::{
-        Mode, Name, NameError, ceil_ms, floor_ms,
-        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX},
+        LeaseId, Mode, Name, NameError, ceil_ms, floor_ms,
+        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, RENEW_MAX},
     },
 };
 
@@ -285,13 +286,13 @@ pub(crate) struct LeaseContext {
     pub(crate) renewer: Arc<Renewer>,
     pub(super) pending_releases: PendingReleases,
     pub(super) slots: AcquireSlots,
-    pub(super) renewals: RenewalBatcher,
+    pub(super) renewals: CallBatcher<LeaseId, RenewResult>,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
         let (pending_releases, slots) = (PendingReleases::default(), AcquireSlots::default());
-        Arc::new(Self { requester, renewer, pending_releases, slots, renewals: RenewalBatcher::default() })
+        Arc::new(Self { requester, renewer, pending_releases, slots, renewals: CallBatcher::new(RENEW_MAX) })
     }
 }
 

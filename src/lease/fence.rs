@@ -33,12 +33,12 @@ use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 use fs2::FileExt;
 
-use crate::types::Token;
+use crate::{runtime::lock, types::Token};
 
 /// The first bytes of the file. The last one is the version of the format.
 const MAGIC: [u8; 8] = *b"LHFENCE\x01";
@@ -213,11 +213,6 @@ fn refuse_stale(token: Token, largest: Option<Token>) -> Result<(), FenceError> 
         Some(largest) if token < largest => Err(FenceError::Stale { token, largest }),
         _ => Ok(()),
     }
-}
-
-/// The user's `write` may panic while the mutex is locked. The value in it is valid even then.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The largest admitted token, as the file contains it. A new fence has 0.

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
-//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `renewal_batcher.rs` |
+//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `call_batcher.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs` |
 //! | How does a request reach the cluster? | `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
@@ -15,12 +15,12 @@ mod acquire;
 mod acquire_slots;
 mod acquisition;
 mod admin;
+mod call_batcher;
 mod cluster;
 mod election;
 mod error;
 mod fence;
 mod pending_releases;
-mod renewal_batcher;
 mod renewal_schedule;
 mod renewer;
 mod requester;
@@ -44,6 +44,7 @@ use chrono::{DateTime, Utc};
 pub(crate) use self::{
     acquire::LeaseContext,
     admin::membership_result,
+    call_batcher::CallBatcher,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
     retry::{RetryState, ask_once, classify_call_error, try_ask_once},
@@ -220,7 +221,18 @@ impl Lease {
             self.check()?;
             let requester = &self.context.requester;
             let sent = requester.clock().now();
-            match self.context.renewals.renew(requester, self.grant.id, self.ttl() / 3).await {
+            let timeout = self.ttl() / 3;
+            let renewal = self.context.renewals.call(self.grant.id, timeout, |batch| {
+                let sender = requester.clone();
+                requester.spawn_abortable(batch.send(move |leases| async move {
+                    match sender.ask(&Request::Renew { leases }, timeout).await.response {
+                        Response::Renewed(results) => Ok(results.into_iter().map(Ok).collect()),
+                        Response::Failed(failure) => Err(failure),
+                        other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
+                    }
+                }));
+            });
+            match renewal.await {
                 Ok(RenewResult::Extended) => {
                     Ok(self.state.handle_renewal(sent).map_err(|reason| self.loss(reason))?)
                 }
@@ -228,7 +240,9 @@ impl Lease {
                     self.state.end(loss_reason(Some(rejected)));
                     Ok(self.check()?)
                 }
-                Err(detail) => Err(RenewError::Unavailable { name: self.name().clone(), detail }),
+                Err(failure) => {
+                    Err(RenewError::Unavailable { name: self.name().clone(), detail: failure.to_string() })
+                }
             }
         })
     }

@@ -46,7 +46,7 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// Sends the request until it is answered or the time is over. Retries are the same request, so leader changes
     /// and lost responses are harmless.
     ///
-    /// After dropping the future, nothing more is sent. A copy that was already sent may still take effect.
+    /// After dropping the future, it is not sent again. A copy that is on its way may still take effect.
     fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse>;
 
     /// Spawns a task. When the requester stops, it first waits a limited time for this task.

@@ -295,7 +295,17 @@ impl<'a> Writer<'a> {
                 (100, 0, number)
             }
         };
-        [self.id(message.id), message.request as u8, u8::from(message.is_awaited), tag, node, number]
+        let is_open_renewal = message.request == RequestKind::Renew && tag < 3;
+        let term_distance =
+            if is_open_renewal { u8::try_from(state.term - message.term).unwrap() } else { 0 };
+        [
+            self.id(message.id),
+            message.request as u8,
+            u8::from(message.is_awaited) + 2 * term_distance,
+            tag,
+            node,
+            number,
+        ]
     }
 }
 

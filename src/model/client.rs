@@ -206,7 +206,13 @@ impl ModelState {
             return None;
         }
         let is_awaited = matches!(request, RequestKind::Acquire | RequestKind::Renew);
-        self.messages.push(Message { id, request, is_awaited, state: MessageState::InNetwork });
+        self.messages.push(Message {
+            id,
+            request,
+            is_awaited,
+            term: self.term,
+            state: MessageState::InNetwork,
+        });
         Some(())
     }
 }

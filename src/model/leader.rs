@@ -9,7 +9,7 @@
 //!   entries, and appends an entry of its own. The others are lost. The old leader may learn of this at any time, or
 //!   never.
 //! - A node can confirm its leadership while it is the leader of the latest term. It may learn the result at any
-//!   later time.
+//!   later time. So it can also confirm a renewal that was sent in its term, and arrives after it was deposed.
 //! - **Weaker than openraft:** any leader appends an expiry, in its own term. openraft would reject an expiry of
 //!   another term. So the model shows that the check in the lease table is sufficient.
 
@@ -83,7 +83,9 @@ impl ModelState {
         node: usize,
         duplicate: bool,
     ) -> Option<()> {
-        let Message { id, request, state: MessageState::InNetwork, .. } = *self.messages.get(message)? else {
+        let Message { id, request, term: sent_in, state: MessageState::InNetwork, .. } =
+            *self.messages.get(message)?
+        else {
             return None;
         };
         if duplicate {
@@ -95,8 +97,8 @@ impl ModelState {
         }
         let term = self.leader_term(node)?;
         if request == RequestKind::Renew {
-            // A deposed leader can't confirm its leadership. So its renewals are the same as lost ones.
-            if term != self.term && !config.is(Mutant::RenewalWithoutQuorum) {
+            // A deposed leader can't confirm later renewals. So they are the same as lost ones.
+            if term != self.term && term != sent_in && !config.is(Mutant::RenewalWithoutQuorum) {
                 return None;
             }
             self.messages[message].state = match self.is_running(node) {
@@ -124,12 +126,12 @@ impl ModelState {
         Some(())
     }
 
-    /// A node answers a renewal. After the renewal arrived, a quorum must have confirmed that the node is the leader.
+    /// A node answers a renewal. A quorum must have confirmed that the node was the leader after the renewal was sent.
     ///
     /// A leader of the latest term can get this confirmation at any time, so this is one step. If the leader is
     /// deposed, [`elect`](Self::elect) decides whether it got the confirmation before.
     pub(super) fn answer_renewal(&mut self, config: &ModelConfig, message: usize) -> Option<()> {
-        let Message { id, is_awaited, state, .. } = *self.messages.get(message)?;
+        let Message { id, is_awaited, term: sent_in, state, .. } = *self.messages.get(message)?;
         let (node, at, term) = match state {
             MessageState::Received { node, at } => (node, at, self.leader_term(node)?),
             MessageState::Confirmed { node, at, term } => (node, at, term),
@@ -138,7 +140,10 @@ impl ModelState {
             }
         };
         let is_confirmed = term == self.term || matches!(state, MessageState::Confirmed { .. });
-        if !self.is_running(node) || !(is_confirmed || config.is(Mutant::RenewalWithoutQuorum)) {
+        let is_only_forwarded = !is_confirmed && term == sent_in;
+        if !self.is_running(node)
+            || !(is_confirmed || is_only_forwarded || config.is(Mutant::RenewalWithoutQuorum))
+        {
             return None;
         }
         let arrival_tick = self.tick_at(node, at);
@@ -155,7 +160,10 @@ impl ModelState {
                 is_renewed = true;
             }
         }
-        if is_renewed {
+        if is_renewed && is_only_forwarded {
+            // For rule L4 it counts from before the election, as it does for the holder. The new leader starts after that.
+            self.reach(Situation::RenewalByDeposedLeader);
+        } else if is_renewed {
             let last_renewal = &mut self.last_renewal[id.index()];
             *last_renewal = arrival_tick.max(*last_renewal);
             if deadline.is_some_and(|deadline| deadline <= now) {
@@ -434,7 +442,13 @@ impl ModelState {
         };
         let state = MessageState::Answered(response);
         if !self.messages.iter().any(|message| message.id == id && message.state == state) {
-            self.messages.push(Message { id, request: RequestKind::Acquire, is_awaited: true, state });
+            self.messages.push(Message {
+                id,
+                request: RequestKind::Acquire,
+                is_awaited: true,
+                term: self.term,
+                state,
+            });
         }
     }
 

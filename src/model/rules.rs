@@ -44,6 +44,7 @@ situations! {
     GrantAfterRelease: "a lease is released, and a waiter gets it",
     RenewalDuringExpiry: "a renewal arrives while the expiry of its lease is being proposed",
     RenewalAfterDeadline: "a renewal arrives after the leader's deadline, but before the timer wakes up, and succeeds",
+    RenewalByDeposedLeader: "a deposed leader confirms a renewal that was sent before the election",
     OldExpiryIgnored: "the lease table ignores the expiry of a deposed leader because of its term",
     ExpiryByNextLeader: "an expiry is committed by the next leader",
     ShortWait: "a waiter gets the lease so soon that it counts from its acquire",

@@ -130,6 +130,8 @@ pub(super) struct Message {
     pub(super) request: RequestKind,
     /// Whether the client still waits for the response.
     pub(super) is_awaited: bool,
+    /// The latest term when it was sent. A follower that forwards a renewal confirms the leader of that term.
+    pub(super) term: u64,
     pub(super) state: MessageState,
 }
 

@@ -26,7 +26,8 @@ const MIXED_CLOCKS: ClockRates = ClockRates::new([Slow, Fast], [Slow, Fast]);
 const EXACT_CLOCKS: ClockRates = ClockRates::new([Exact, Exact], [Exact, Exact]);
 
 /// The situations that every run with an election must reach.
-const WITH_ELECTION: [Situation; 13] = [
+const WITH_ELECTION: [Situation; 14] = [
+    Situation::RenewalByDeposedLeader,
     Situation::ShortWait,
     Situation::GrantAfterExpiry,
     Situation::GrantAfterRelease,

@@ -72,7 +72,13 @@ impl ModelState {
         let can_expire = self
             .expiry(node)
             .is_some_and(|expiry| expiry.deadline_views().any(|deadline| !deadline.expiring));
-        let has_message = self.messages.iter().any(|message| message.state.node() == Some(node));
+        let term = self.nodes[node].leader_role.as_ref().map(|role| role.term);
+        let can_arrive = |message: &Message| {
+            (message.request, message.state, Some(message.term))
+                == (RequestKind::Renew, MessageState::InNetwork, term)
+        };
+        let has_message =
+            self.messages.iter().any(|message| message.state.node() == Some(node) || can_arrive(message));
         let has_expiry = self.expiries.iter().any(|expiry| expiry.node == node);
         !can_expire && !has_message && !has_expiry
     }

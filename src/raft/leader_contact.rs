@@ -1,10 +1,17 @@
-//! Elects another leader as soon as the process of the present one has ended, instead of after the election timeout.
+//! Elects another leader sooner than openraft would: when the process of the present one has ended, and when it is silent.
 //!
-//! When a process ends, the operating system closes its connections. Each voter that sees this stops to protect the leader:
-//! it ends openraft's leader lease, which would refuse other candidates. Then one voter after the other asks for a pre-vote.
+//! **An ended process.** The operating system closes its connections. Each voter that sees this stops to protect the leader:
+//! it ends openraft's leader lease, which would refuse other candidates. Then one voter after the other asks the leader whether
+//! it still leads, and asks for a pre-vote if that fails.
 //!
-//! A connection can also break while the leader is well. That deposes no leader, for two reasons. The others refuse the pre-vote
-//! while they hear the leader. And a voter that hears the leader again protects it again, see [`protects_leader`].
+//! A connection can also break while the leader is well. That deposes no leader that can be reached half a heartbeat later.
+//! The leader answers. The
+//! others refuse the pre-vote while they hear the leader. And a voter that hears the leader again protects it again, see
+//! [`protects_leader`].
+//!
+//! **A silent leader.** openraft waits for the leader lease, and then for a whole election timeout, whose random length keeps
+//! candidates apart. Here the voters take turns instead, so half of the shortest one is enough. If that election fails,
+//! openraft's timeouts apply.
 //!
 //! [`protects_leader`]: LeaderContact::protects_leader
 
@@ -28,6 +35,8 @@ pub(super) struct LeaderContact {
     state: Arc<Mutex<State>>,
     heartbeat: Duration,
     leader_lease: Duration,
+    /// The first voter starts an election after this time without a message.
+    silence_max: Duration,
 }
 
 #[derive(Default)]
@@ -40,7 +49,8 @@ struct State {
 impl LeaderContact {
     pub(super) fn new(timing: &Timing) -> Self {
         let (heartbeat, leader_lease) = (timing.heartbeat, timing.election_timeout_max);
-        Self { state: Arc::default(), heartbeat, leader_lease }
+        let silence_max = leader_lease + timing.election_timeout_min / 2;
+        Self { state: Arc::default(), heartbeat, leader_lease, silence_max }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -75,11 +85,16 @@ impl LeaderContact {
         refusal.await.ok()?
     }
 
-    /// The connection over which this member sends Raft messages has closed. If it is the leader, and doesn't connect again
-    /// at once, this starts an election.
-    pub(super) async fn note_closed(&self, raft: &Handle, member: NodeId) {
+    /// The connection over which this member sends Raft messages has closed. If it is the leader, and `is_gone` resolves to
+    /// true, this starts an election.
+    pub(super) async fn note_closed(
+        &self,
+        raft: &Handle,
+        member: NodeId,
+        is_gone: impl Future<Output = bool>,
+    ) {
         let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
-        if !is_of_leader(&vote, member) {
+        if leader_of(&vote) != Some(member) {
             return;
         }
         let Some(rank) = rank_among_followers(raft, member) else { return };
@@ -88,20 +103,40 @@ impl LeaderContact {
         if raft.handle_transfer_leader(TransferLeaderRequest::new(vote, member, None)).await.is_err() {
             return;
         }
-        // A leader that only replaces its connections, for example after new certificates, sends its next heartbeat in time. If
-        // two voters begin at the same time, neither may win.
-        let since_message = self.last_message().map_or(Duration::ZERO, |heard| heard.elapsed());
-        let next_heartbeat = (self.heartbeat * 3 / 2).saturating_sub(since_message);
-        runtime::sleep(next_heartbeat + self.heartbeat / 2 * rank).await;
-        if self.state().is_closed {
+        // A proxy may be restarting, and the others may notice it a moment later. If two voters begin at the same time, neither
+        // may win.
+        runtime::sleep(self.heartbeat / 2 * (1 + rank)).await;
+        let is_closed = || self.state().is_closed;
+        if is_closed() && is_gone.await && is_closed() {
             tracing::info!(leader = %member, "the connection of the leader has closed, and it didn't return");
             let _ = raft.trigger().elect(true).await;
         }
     }
+
+    /// Starts an election if the leader is silent, and it is this voter's turn. Returns the time until then if its turn is
+    /// still to come.
+    pub(super) async fn elect_if_silent(&self, raft: &Handle) -> Option<Duration> {
+        self.last_message()?;
+        // openraft notes a message when it arrives, and this file only when it is on the disk.
+        let heard =
+            raft.with_raft_state(|state| Some((leader_of(state.vote_ref())?, state.vote_last_modified()?)));
+        let (leader, heard) = heard.await.ok()??;
+        let turn = self.silence_max + self.heartbeat * rank_among_followers(raft, leader)?;
+        let silence = heard.elapsed();
+        if silence < turn {
+            return Some(turn - silence);
+        }
+        // A voter that was stalled itself has missed its turn, and may have heartbeats in its socket.
+        if silence < turn + self.heartbeat / 2 {
+            tracing::info!(%leader, "the leader is silent");
+            let _ = raft.trigger().elect(true).await;
+        }
+        None
+    }
 }
 
-fn is_of_leader(vote: &Vote, member: NodeId) -> bool {
-    vote.committed && vote.leader_id.voted_for == member
+fn leader_of(vote: &Vote) -> Option<NodeId> {
+    vote.committed.then_some(vote.leader_id.voted_for)
 }
 
 /// The position of this node among the voters that don't lead. `None` if it is no voter.

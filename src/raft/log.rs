@@ -1,8 +1,8 @@
 //! Implements openraft's log storage over a [`Journal`].
 //!
-//! The journal writes bytes to disk. This file keeps the decoded entries since the last purge in memory, so that
-//! readers (one replication task per peer, and the state machine) never read from disk. The order of two steps
-//! matters:
+//! The journal writes bytes to disk. This file keeps the entries since the last purge in memory, so that
+//! readers (one replication task per peer, and the state machine) never read from disk. Only the latest ones stay decoded,
+//! because a decoded entry takes three times the memory, and is slow to free when it is old. The order of two steps matters:
 //!
 //! - An entry is readable before `append` returns. It is reported as flushed only when the journal has written it, so
 //!   that no acknowledged entry is lost (rule L9).
@@ -36,6 +36,9 @@ use crate::{
     types::limits::MEMBERSHIP_BYTES_PER_APPEND,
 };
 
+/// This many of the latest entries stay decoded.
+const DECODED_MAX: usize = 512;
+
 /// The log of one node. Clones share it: openraft uses one as the log, and others as readers.
 #[derive(Clone)]
 pub(crate) struct Log {
@@ -65,7 +68,9 @@ struct Cache {
     committed: Option<LogId>,
     purged: Option<LogId>,
     /// Without gaps. The first entry has the index after `purged`.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<(LogId, Bytes)>,
+    /// The last of these entries.
+    decoded: VecDeque<Entry>,
     /// Entries before this index are on disk.
     durable_end: u64,
 }
@@ -85,13 +90,31 @@ impl Cache {
     /// The index of the first entry. If the log is empty, the index of the next entry.
     fn first_index(&self) -> u64 {
         match self.entries.front() {
-            Some(entry) => entry.index(),
+            Some((id, _)) => id.index,
             None => self.purged.as_ref().map_or(0, |id| id.index + 1),
         }
     }
 
     fn end_index(&self) -> u64 {
         self.first_index() + self.entries.len() as u64
+    }
+
+    fn push(&mut self, entry: Entry, bytes: Bytes) {
+        self.entries.push_back((entry.log_id, bytes));
+        if self.decoded.len() == DECODED_MAX {
+            self.decoded.pop_front();
+        }
+        self.decoded.push_back(entry);
+    }
+
+    /// The existing entries of the range.
+    fn range(&self, range: &impl RangeBounds<u64>) -> impl Iterator<Item = io::Result<Entry>> {
+        let (start, end) = self.positions(range);
+        let first_decoded = self.entries.len() - self.decoded.len();
+        let old = self.entries.range(start.min(first_decoded)..end.min(first_decoded));
+        let latest =
+            self.decoded.range(start.saturating_sub(first_decoded)..end.saturating_sub(first_decoded));
+        old.map(|(_, bytes)| decode_entry(bytes)).chain(latest.cloned().map(Ok))
     }
 
     /// The existing entries of the range, as start and end positions in `entries`.
@@ -117,6 +140,10 @@ fn invalid(what: &str, error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what} in the log is unreadable: {error}"))
 }
 
+fn decode_entry(bytes: &[u8]) -> io::Result<Entry> {
+    codec::decode(bytes).map_err(|error| invalid("an entry", error))
+}
+
 fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: Option<Bytes>) -> io::Result<Option<T>> {
     bytes.map(|bytes| codec::decode(&bytes)).transpose().map_err(|error| invalid(what, error))
 }
@@ -138,6 +165,7 @@ impl Log {
             committed: decode("the commit mark", recovered.committed)?,
             purged: decode("the purge mark", recovered.purged.map(|(_, mark)| mark))?,
             entries: VecDeque::with_capacity(recovered.entries.len()),
+            decoded: VecDeque::new(),
             durable_end: 0,
         };
         // This file and openraft add 1 to indexes, which must not overflow.
@@ -145,7 +173,7 @@ impl Log {
             return Err(invalid("the purge mark", "its index is the largest possible one"));
         }
         for (index, bytes) in recovered.entries {
-            let entry: Entry = codec::decode(&bytes).map_err(|error| invalid("an entry", error))?;
+            let entry = decode_entry(&bytes)?;
             if index == u64::MAX {
                 return Err(invalid("an entry", "its index is the largest possible one"));
             }
@@ -159,8 +187,9 @@ impl Log {
                     ),
                 ));
             }
-            cache.entries.push_back(entry);
             growth.add(bytes.len());
+            // A copy, because the bytes share the memory of a whole file.
+            cache.push(entry, Bytes::copy_from_slice(&bytes));
         }
         cache.durable_end = cache.end_index();
         Ok(Self { journal, cache: Arc::new(RwLock::new(cache)), growth: Arc::new(growth) })
@@ -192,11 +221,22 @@ impl Log {
         let position =
             id.index.checked_sub(cache.first_index()).and_then(|offset| usize::try_from(offset).ok());
         match position.and_then(|position| cache.entries.get(position)) {
-            Some(entry) if entry.log_id() != *id => EntryStatus::Missing,
+            Some((found, _)) if found != id => EntryStatus::Missing,
             Some(_) if id.index < cache.durable_end => EntryStatus::Durable,
             Some(_) => EntryStatus::Writing,
             None => EntryStatus::Missing,
         }
+    }
+
+    /// The last entry that this node knows to be committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.read().committed
+    }
+
+    /// The term of the vote on disk. This node has helped to elect no leader of a later term: it saves each vote before it
+    /// answers. openraft's metrics can be older.
+    pub(super) fn term(&self) -> u64 {
+        self.read().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
     /// Whether a vote was ever stored. Then this node has taken part in an election.
@@ -210,9 +250,7 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let cache = self.read();
-        let (start, end) = cache.positions(&range);
-        Ok(cache.entries.range(start..end).cloned().collect())
+        self.read().range(&range).collect()
     }
 
     /// Returns entries for one follower. The network sends as many of them as fit into a message.
@@ -220,19 +258,17 @@ impl RaftLogReader<Types> for Log {
     /// An entry with a membership lists all members, so copying and encoding many of them would take long. Their size is
     /// limited here.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let cache = self.read();
-        let (start, end) = cache.positions(&(start..end));
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let fits = |entry: &io::Result<Entry>| {
             let before = bytes;
-            if let EntryPayload::Membership(membership) = &entry.payload {
+            if let Ok(Entry { payload: EntryPayload::Membership(membership), .. }) = entry {
                 // Besides the texts, a member has at most two node ids, two lengths and a flag.
                 let member_bytes = |(_, m): (&_, &Member)| m.agent.len() + m.addr.len() + 32;
                 bytes += membership.nodes().map(member_bytes).sum::<usize>();
             }
             before < MEMBERSHIP_BYTES_PER_APPEND
         };
-        Ok(cache.entries.range(start..end).take_while(fits).cloned().collect())
+        self.read().range(&(start..end)).take_while(fits).collect()
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -245,7 +281,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let cache = self.read();
-        let last = cache.entries.back().map(openraft::entry::RaftEntry::log_id).or(cache.purged);
+        let last = cache.entries.back().map(|(id, _)| *id).or(cache.purged);
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id: last })
     }
 
@@ -276,19 +312,29 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut records = Vec::new();
+        // The entries share one allocation.
+        let mut buffer = Vec::with_capacity(512);
+        let encode = |entry| {
+            let start = buffer.len();
+            codec::encode_into(&entry, &mut buffer);
+            (entry, start..buffer.len())
+        };
+        let entries: Vec<_> = entries.into_iter().map(encode).collect();
+        let buffer = Bytes::copy_from_slice(&buffer);
+        let mut records = Vec::with_capacity(entries.len());
         {
             let mut cache = self.write();
-            for entry in entries {
+            for (entry, range) in entries {
                 let (index, next) = (entry.index(), cache.end_index());
                 if index != next && !(cache.entries.is_empty() && cache.purged.is_none()) {
                     return Err(invalid("an entry", format!("index {index} does not follow {next}")));
                 }
-                records.push((index, Bytes::from(codec::encode(&entry))));
-                cache.entries.push_back(entry);
+                let bytes = buffer.slice(range);
+                records.push((index, bytes.clone()));
+                cache.push(entry, bytes);
             }
         }
-        self.growth.add(records.iter().map(|(_, record)| record.len()).sum());
+        self.growth.add(buffer.len());
         let end = records.last().map_or(0, |(index, _)| index + 1);
         // The callback holds only the cache. A clone of the log would own the journal, and the journal's own thread
         // must not drop its last owner.
@@ -311,6 +357,7 @@ impl RaftLogStorage<Types> for Log {
             let mut cache = self.write();
             let keep = last.map_or(0, |index| (index + 1).saturating_sub(cache.first_index()));
             cache.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+            cache.decoded.retain(|entry| Some(entry.index()) <= last);
             cache.durable_end = cache.durable_end.min(cache.end_index());
         }
         self.journal.truncate_after(last).await
@@ -322,6 +369,7 @@ impl RaftLogStorage<Types> for Log {
             let count = (log_id.index + 1).saturating_sub(cache.first_index());
             let count = usize::try_from(count).unwrap_or(usize::MAX).min(cache.entries.len());
             cache.entries.drain(..count);
+            cache.decoded.retain(|entry| entry.index() > log_id.index);
             cache.purged = Some(log_id);
         }
         self.journal.purge(log_id.index, codec::encode(&log_id).into()).await

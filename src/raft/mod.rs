@@ -3,13 +3,13 @@
 //! Types of openraft are used only in this folder. The rest of the crate uses [`Consensus`] to propose entries, to
 //! confirm that this node is the leader, and to find the leader.
 
+mod append_batcher;
 mod disaster_recovery;
 #[cfg(feature = "test-support")]
 pub(crate) mod fuzz;
 #[cfg(test)]
 mod goldens;
 mod leader_contact;
-mod learner_batcher;
 pub(crate) mod log;
 mod membership;
 pub(crate) mod membership_planner;
@@ -33,7 +33,7 @@ mod tests;
 mod types;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{
         Arc,
@@ -163,7 +163,8 @@ impl Consensus {
         let network = Network {
             transport,
             addresses: addresses.clone(),
-            replica: replica.clone(),
+            log: log.clone(),
+            urgent: replica.watch_urgent(),
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
@@ -189,7 +190,7 @@ impl Consensus {
 
     /// openraft checks five times per heartbeat whether an election or a heartbeat is due, which is most of the work of
     /// an idle agent. This task stops these ticks while the cluster is healthy and idle, and triggers the heartbeats itself.
-    /// A follower ticks again before an election can be due.
+    /// A follower ticks again before an election can be due, and watches for a silent leader.
     async fn stop_ticks_while_idle(self, timing: Timing) {
         let mut leadership = self.watch_leadership();
         let mut last_index = None;
@@ -200,13 +201,16 @@ impl Consensus {
             let is_idle =
                 std::mem::replace(&mut last_index, index) == index && silence < timing.heartbeat * 2;
             self.raft.runtime_config().tick(!is_idle);
-            let pause = if !is_idle {
-                timing.election_timeout_min
-            } else if leadership.now().is_leader {
-                let _ = self.raft.trigger().heartbeat().await;
-                timing.heartbeat
-            } else {
-                timing.election_timeout_min.saturating_sub(silence)
+            let pause = match (leadership.now().is_leader, is_idle) {
+                (true, true) => {
+                    let _ = self.raft.trigger().heartbeat().await;
+                    timing.heartbeat
+                }
+                (true, false) => timing.election_timeout_min,
+                (false, _) if silence < timing.election_timeout_min => timing.election_timeout_min - silence,
+                (false, _) => {
+                    self.contact.elect_if_silent(&self.raft).await.unwrap_or(timing.election_timeout_min)
+                }
             };
             if runtime::timeout(pause, leadership.changed()).await == Ok(None) {
                 return;
@@ -259,6 +263,34 @@ impl Consensus {
             }
             Err(RaftError::Fatal(error)) => Err(ConsensusError::Stopped(error.to_string())),
         }
+    }
+
+    /// The term that this node has not left yet, for [`confirm_leadership_with`](Self::confirm_leadership_with).
+    pub(crate) fn durable_term(&self) -> u64 {
+        self.log.term()
+    }
+
+    /// Confirms without a message that this node led when `voter` read its [term](Self::durable_term). `None` unless both are
+    /// in the same term, and are a quorum together, as two of three voters are.
+    ///
+    /// A leader of a later term needs the vote of one of the two, and neither had given it then. An acknowledged heartbeat
+    /// proves no more than that.
+    pub(crate) async fn confirm_leadership_with(&self, voter: NodeId, term: u64) -> Option<LeadershipProof> {
+        let leader = *self.raft.node_id();
+        let proof = self.raft.with_raft_state(move |state| {
+            let is_majority = |voters: &BTreeSet<NodeId>| {
+                voters.iter().filter(|node| [leader, voter].contains(node)).count() > voters.len() / 2
+            };
+            // There are two sets during a change of voters.
+            let is_quorum =
+                state.membership_state.effective().membership().get_joint_config().iter().all(is_majority);
+            injected!(AnyFollowerConfirms => let is_quorum = true);
+            // An entry of its own term comes after all that earlier leaders have committed.
+            let committed = state.local_committed().filter(|id| id.committed_leader_id().term == term)?;
+            let leads = state.server_state.is_leader() && state.vote_ref().leader_id.term == term;
+            (leads && is_quorum).then_some(LeadershipProof { term, read_index: committed.index })
+        });
+        proof.await.ok()?
     }
 
     /// The present leader, as far as this node knows. A node that has stopped is no leader.
@@ -360,14 +392,7 @@ impl Consensus {
                 return;
             }
             let mut watch = self.watch_leadership();
-            let transferred = async {
-                while watch.now().is_leader {
-                    if watch.changed().await.is_none() {
-                        return;
-                    }
-                }
-            };
-            if runtime::timeout(within_each, transferred).await.is_ok() {
+            if runtime::timeout(within_each, watch.wait_for(|now| !now.is_leader)).await.is_ok() {
                 return;
             }
             tracing::info!(%target, "a voter did not take over leadership in time");
@@ -411,6 +436,16 @@ impl LeadershipWatch {
             leader: server.current_leader,
             is_leader: server.state.is_leader(),
         }
+    }
+
+    /// Waits until the condition holds. Returns false if the node stops before. Cancel-safe.
+    pub(crate) async fn wait_for(&mut self, condition: impl Fn(LeaderInfo) -> bool) -> bool {
+        while !condition(self.now()) {
+            if self.changed().await.is_none() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Waits for a change. `None` if the node has stopped. Cancel-safe.

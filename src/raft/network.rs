@@ -9,7 +9,7 @@ use std::{
     pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -30,20 +30,20 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    append_batcher::{self, AppendBatcher},
     leader_contact::LeaderContact,
-    learner_batcher::{self, LearnerBatcher},
     log::{EntryStatus, Log},
     membership::AddressBook,
     message_size::{MessageSize, transfer_time_max},
     pipeline::{self, Pipeline},
-    replica::Replica,
+    replica::UrgentCommits,
     types::{Handle, LogId, Member, Snapshot, SnapshotMeta, Types, Vote},
 };
 use crate::{
     codec,
-    runtime::{self, Either, injected_bug::injected},
+    runtime::{self, Either, injected_bug::injected, watch},
     transport::{CallError, ConnectionClass, Method, Peer, Transport},
-    types::NodeId,
+    types::{NodeId, limits::ENTRIES_PER_APPEND_MAX},
 };
 
 /// The transport methods of Raft messages. The numbers are part of the wire format.
@@ -52,9 +52,6 @@ pub(crate) const VOTE: Method = Method(2);
 pub(crate) const PRE_VOTE: Method = Method(3);
 pub(crate) const TRANSFER: Method = Method(4);
 pub(crate) const SNAPSHOT: Method = Method(5);
-
-/// The longest time for which a commit notification waits for new entries; see `pipeline.rs`.
-const NOTIFICATION_PAUSE: Duration = Duration::from_millis(5);
 
 /// A part of a snapshot.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -81,7 +78,8 @@ pub(super) enum SnapshotProgress {
 pub(crate) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) addresses: AddressBook,
-    pub(super) replica: Arc<Replica>,
+    pub(super) log: Log,
+    pub(super) urgent: watch::Receiver<UrgentCommits>,
     pub(super) heartbeat: Duration,
     /// A peer that is further behind gets a snapshot instead of log entries.
     pub(super) lag_max: u64,
@@ -94,11 +92,14 @@ impl RaftNetworkFactory<Types> for Network {
         PeerClient {
             transport: self.transport.clone(),
             addresses: self.addresses.clone(),
-            replica: self.replica.clone(),
+            log: self.log.clone(),
+            urgent: self.urgent.clone(),
             heartbeat: self.heartbeat,
             message_size: MessageSize::new(self.heartbeat),
             lag_max: self.lag_max,
             was_interrupted: AtomicBool::new(false),
+            was_late: AtomicBool::new(false),
+            sent_commit: AtomicU64::new(0),
             peer: Peer { address: node.addr.clone(), node: Some(target) },
         }
     }
@@ -108,12 +109,17 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct PeerClient {
     transport: Arc<dyn Transport>,
     addresses: AddressBook,
-    replica: Arc<Replica>,
+    log: Log,
+    urgent: watch::Receiver<UrgentCommits>,
     heartbeat: Duration,
     message_size: MessageSize,
     lag_max: u64,
     /// See [`should_interrupt`](Self::should_interrupt).
     was_interrupted: AtomicBool,
+    /// Whether a commit didn't need the last answer; see `append_batcher.rs`.
+    was_late: AtomicBool,
+    /// The commit index in the last request.
+    sent_commit: AtomicU64,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
 }
@@ -170,28 +176,57 @@ impl PeerClient {
         }
         let (is_full, within) = (request.len() > bytes_max / 2, within + transfer_time_max(request.len()));
         let began = Types::now();
+        let known_commit =
+            self.sent_commit.swap(rpc.leader_commit.map_or(0, |id| id.index), Ordering::Relaxed);
+        // A follower with waiters needs many messages anyway. So it should be one of the fast ones.
+        let has_waiters = self.lacks_urgent_commit(known_commit)(&self.urgent.borrow());
         let response = self.call_encoded(ConnectionClass::Control, APPEND, request, within).await;
         match &response {
             Err(_) => self.message_size.adapt(None),
             Ok(_) if is_full => self.message_size.adapt(Some(began.elapsed())),
             Ok(_) => {}
         }
-        match response {
-            Ok(AppendEntriesResponse::Success) if is_cut => {
-                let last = rpc.entries.last().map(|entry| entry.log_id);
-                Ok(AppendEntriesResponse::PartialSuccess(last))
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        match (&response, last) {
+            (Ok(AppendEntriesResponse::Success), _) if is_cut => {
+                return Ok(AppendEntriesResponse::PartialSuccess(last));
             }
-            other => other,
+            (Ok(AppendEntriesResponse::Success), Some(last)) if (count as u64) < ENTRIES_PER_APPEND_MAX => {
+                // openraft has not seen this answer yet, so it has not counted for a commit.
+                let is_late = self.log.committed() >= Some(last) && !has_waiters || self.learners() > 0;
+                self.was_late.store(is_late, Ordering::Relaxed);
+            }
+            _ => {}
+        }
+        response
+    }
+
+    /// The number of learners in the cluster if the peer is one of them, else 0.
+    fn learners(&self) -> u32 {
+        self.peer.node.map_or(0, |node| self.addresses.learners_with(node))
+    }
+
+    /// Returns a test for whether the peer needs a later commit than this one at once.
+    fn lacks_urgent_commit(&self, known_commit: u64) -> impl Fn(&UrgentCommits) -> bool + use<> {
+        let (peer, addresses) = (self.peer.node, self.addresses.clone());
+        // A client has a node id of its own, and may wait at any member.
+        let is_elsewhere = move |node| Some(node) != peer && addresses.with_address(node, |_| ()).is_some();
+        move |urgent| {
+            urgent.index_for_all > known_commit
+                || urgent.index > known_commit && !urgent.node.is_some_and(&is_elsewhere)
         }
     }
 
-    /// The pause after a commit notification, from now on. A handoff ends it, because a waiter learns of its lease from its
-    /// own replica.
-    fn notification_pause(&self) -> pipeline::Pause {
-        let (began, handoff) = (Types::now(), self.replica.next_handoff());
+    /// A pause from now on. After `least`, it ends as soon as the peer lacks a commit that is [urgent](super::Replica::mark_urgent).
+    fn pause(&self, least: Duration) -> pipeline::Pause {
+        let (began, mut urgent) = (Types::now(), self.urgent.clone());
+        let lacks_commit = self.lacks_urgent_commit(self.sent_commit.load(Ordering::Relaxed));
         Box::pin(async move {
-            if let Some(left) = NOTIFICATION_PAUSE.checked_sub(began.elapsed()) {
-                let _ = runtime::timeout(left, handoff).await;
+            if !least.is_zero() {
+                runtime::sleep(least).await;
+            }
+            if let Some(left) = append_batcher::PAUSE.checked_sub(began.elapsed()) {
+                let _ = runtime::timeout(left, urgent.wait_for(lacks_commit)).await;
             }
         })
     }
@@ -239,12 +274,13 @@ impl RaftNetworkV2<Types> for PeerClient {
     {
         let (client, within) = (&*self, option.soft_ttl());
         let call = move |rpc| client.append(rpc, within);
-        let pause = || {
-            let learners = client.peer.node.map_or(0, |node| client.addresses.learners_with(node));
-            learner_batcher::pause(learners, client.heartbeat)
+        let batch_pause = || {
+            let pause = || client.pause(append_batcher::learner_pause(client.learners(), client.heartbeat));
+            client.was_late.swap(false, Ordering::Relaxed).then(pause)
         };
+        let input = AppendBatcher::new(input, batch_pause);
         let responses: BoxStream<'s, _> =
-            Box::pin(Pipeline::new(LearnerBatcher::new(input, pause), call, || client.notification_pause()));
+            Box::pin(Pipeline::new(input, call, || client.pause(Duration::ZERO)));
         Box::pin(async move { Ok(responses) })
     }
 
@@ -363,8 +399,9 @@ impl Receiver {
     }
 
     /// The connection over which this member sends Raft messages has closed.
-    pub(crate) async fn disconnected(&self, member: NodeId) {
-        self.contact.note_closed(&self.raft, member).await;
+    /// If it leads, `is_gone` asks it, and resolves to whether it has failed.
+    pub(crate) async fn disconnected(&self, member: NodeId, is_gone: impl Future<Output = bool>) {
+        self.contact.note_closed(&self.raft, member, is_gone).await;
     }
 
     /// Processes one message and returns the response. `None` if the method is not a Raft message.

@@ -120,13 +120,13 @@ where
             && let Some(request) = self.next_request(cx)
         {
             let last = request.entries.last().map(|entry| entry.log_id);
-            if last.is_none() {
-                self.pause = Some((self.start_pause)());
-            }
             let (prev, last) = (request.prev_log_id, last.or(request.prev_log_id));
             let call = Box::pin((self.call)(request));
             let mut request = Outstanding { prev, last, response: PendingResponse::Waiting(call) };
             request.poll(cx);
+            if last == prev {
+                self.pause = Some((self.start_pause)());
+            }
             self.outstanding.push_back(request);
         }
     }

@@ -6,22 +6,29 @@
 //! and of the cluster. They can exceed `waiters_per_name`, up to a fixed limit of the table. A known lease id is
 //! always accepted, so that a retry gets the response to the first request (rule L7).
 //!
-//! **Proposals in flight.** There are at most [`PROPOSALS_IN_FLIGHT_MAX`]. An entry stays in the log when its client
-//! gives up, and clients without a response retry. Without the limit, these retries would fill a slow log and make it
-//! even slower. In a test, 100,000 clients that asked for one name created 1.2 million entries, and the followers
-//! never caught up.
+//! **Batches.** The leader proposes one batch of at most [`PROPOSALS_IN_FLIGHT_MAX`] entries at a time. Entries wait in a
+//! queue until the last batch is applied, and a task proposes them as the next one. They lose no time, because a follower
+//! gets one batch at a time anyway (`pipeline.rs`), and they share a pass through openraft and a write to the disk.
 //!
-//! Each entry has a slot until it is committed or rejected. The slot is stored in the [`Responder`], which
+//! This also limits the log. An entry stays in it when its client gives up, and clients without a response retry. Without
+//! the limit, 100,000 clients that asked for one name created 1.2 million entries in a test, and the followers never caught up.
+//!
+//! A batch has the slot until it is applied or rejected. The slot is stored in the [`Responder`] of its last entry, which
 //! travels with the entry through openraft. It is not stored in a future, because a caller may keep a future without
-//! polling it, and would block the slot. An entry without a slot waits in a queue, and a task proposes it later.
-//! Acquires come last in the queue: releases and all other entries come first, because they free something. The
-//! leader's own entries, such as expiries, need no slot.
+//! polling it, and would block the slot. Acquires come last in the queue: releases and all other entries come first, because
+//! they free something. The leader's own entries, such as expiries, need no slot.
+//!
+//! **An acquire that will wait behind other waiters** starts no batch for [`WAITER_DELAY`]. Usually its caller has just
+//! released the name, and the release of the next holder would have to wait for that batch. So the two share one, and a handoff
+//! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use openraft::{OptionalSend, errors::ClientWriteError, raft::ClientWriteResult};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -32,7 +39,7 @@ use super::{
 use crate::{
     config::Quotas,
     raft::Replica,
-    runtime::{self, Either, Tasks},
+    runtime::{self, Either, Tasks, lock},
     state_machine::{Acquire, Command, Entry, LeaseIdState, LeaseTable, Outcome},
     types::{
         AgentName,
@@ -40,12 +47,15 @@ use crate::{
     },
 };
 
+/// See the module's documentation.
+const WAITER_DELAY: Duration = Duration::from_millis(2);
+
 type WriteResult = ClientWriteResult<Types>;
 
 /// Receives the result of an entry from openraft. openraft drops it if there will be no result.
 pub(crate) struct Responder<T> {
     sender: oneshot::Sender<T>,
-    /// Released when the entry is committed or rejected.
+    /// Only the last entry of a batch has it. Released when the entry is applied or rejected.
     slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -63,7 +73,7 @@ pub(super) struct ProposalQueue {
     replica: Arc<Replica>,
     quotas: Quotas,
     pending_acquires: Mutex<PendingAcquires>,
-    slots: Arc<Semaphore>,
+    slot: Arc<Semaphore>,
     queue: Mutex<WaitingProposals<PendingProposal>>,
     entry_queued: Notify,
     tasks: Tasks,
@@ -81,7 +91,7 @@ impl ProposalQueue {
             replica,
             quotas,
             pending_acquires: Mutex::default(),
-            slots: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
+            slot: Arc::new(Semaphore::new(1)),
             queue: Mutex::default(),
             entry_queued: Notify::new(),
             tasks: tasks.clone(),
@@ -106,28 +116,10 @@ impl ProposalQueue {
         Ok(is_counted.then(guard))
     }
 
-    /// Proposes the entry if a slot is free and the queue is empty. Otherwise puts it into the queue, until the
-    /// returned guard is dropped.
-    fn submit(&self, proposal: PendingProposal) -> Option<QueueGuard<'_, PendingProposal>> {
-        if self.is_queue_empty()
-            && let Ok(slot) = self.slots.clone().try_acquire_owned()
-        {
-            let mut proposing = Box::pin(propose(self.raft.clone(), proposal, Some(slot)));
-            // openraft's channel has room for more entries than there are slots, so one poll is usually enough. If
-            // not, a task continues, because the client's future may never be polled again.
-            if !runtime::is_ready(proposing.as_mut()) {
-                self.tasks.spawn(proposing);
-            }
-            return None;
-        }
-        let is_acquire = matches!(proposal.entry.command, Command::Acquire(_));
-        let guard = WaitingProposals::push(&self.queue, is_acquire, proposal);
-        self.entry_queued.notify_one();
-        Some(guard)
-    }
-
-    fn is_queue_empty(&self) -> bool {
-        lock(&self.queue).entries.is_empty()
+    /// Whether this is an acquire that will wait behind other waiters.
+    fn can_wait(&self, command: &Command) -> bool {
+        matches!(command, Command::Acquire(acquire)
+            if acquire.wait && self.replica.read().table().waiter_count(&acquire.name) > 0)
     }
 
     /// The task that proposes the entries in the queue.
@@ -135,19 +127,29 @@ impl ProposalQueue {
         let mut leadership = LeadershipWatch::new(&self.raft);
         loop {
             self.entry_queued.notified().await;
-            while !self.is_queue_empty() {
-                let slot = self.next_slot(&mut leadership).await;
-                let Some(proposal) = lock(&self.queue).pop() else { break };
-                propose(self.raft.clone(), proposal, slot).await;
+            if lock(&self.queue).entries.is_empty() {
+                continue;
             }
+            let slot = self.next_slot(&mut leadership).await;
+            // The entries of this batch may have left a notification.
+            let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
+            let mut batch = lock(&self.queue).take(PROPOSALS_IN_FLIGHT_MAX);
+            if batch.len() == PROPOSALS_IN_FLIGHT_MAX {
+                self.entry_queued.notify_one();
+            }
+            let Some(last) = batch.pop() else { continue };
+            for proposal in batch {
+                propose(self.raft.clone(), proposal, None).await;
+            }
+            propose(self.raft.clone(), last, slot).await;
         }
     }
 
-    /// Waits for a free slot. Returns `None` at once if this node is not the leader. The entry needs no slot
+    /// Waits until the slot is free. Returns `None` at once if this node is not the leader. A batch needs no slot
     /// then, because openraft rejects it and names the leader.
     async fn next_slot(&self, leadership: &mut LeadershipWatch) -> Option<OwnedSemaphorePermit> {
         while leadership.now().is_leader {
-            match runtime::select2(self.slots.clone().acquire_owned(), leadership.changed()).await {
+            match runtime::select2(self.slot.clone().acquire_owned(), leadership.changed()).await {
                 Either::First(slot) => return slot.ok(),
                 Either::Second(Some(_)) => {}
                 Either::Second(None) => break,
@@ -179,8 +181,16 @@ impl Consensus {
         let proposals = &self.proposals;
         let _pending = proposals.check_quotas(&entry.command)?;
         let (sender, result) = oneshot::channel();
-        let _queued = proposals.submit(PendingProposal { entry, sender });
-        match runtime::select2(result, proposals.tasks.stopping()).await {
+        let can_wait = proposals.can_wait(&entry.command);
+        let is_acquire = matches!(entry.command, Command::Acquire(_));
+        let _queued = WaitingProposals::push(&proposals.queue, is_acquire, PendingProposal { entry, sender });
+        let start_batch = async {
+            if can_wait {
+                runtime::sleep(WAITER_DELAY).await;
+            }
+            proposals.entry_queued.notify_one();
+        };
+        match runtime::select2(result, start_batch.then(|()| proposals.tasks.stopping())).await {
             Either::First(result) => outcome_of(result.ok()),
             Either::Second(()) => outcome_of(None),
         }
@@ -207,10 +217,6 @@ fn outcome_of(result: Option<WriteResult>) -> Result<Outcome, ConsensusError> {
         Some(Err(error)) => Err(ConsensusError::Unknown(error.to_string())),
         None => Err(ConsensusError::Unknown("the node stopped before the entry was committed".to_owned())),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Entries that wait for a slot, in the order of arrival, but acquires after all others. Its length needs no limit,
@@ -242,8 +248,9 @@ impl<T> WaitingProposals<T> {
         QueueGuard { queue, key }
     }
 
-    fn pop(&mut self) -> Option<T> {
-        self.entries.pop_first().map(|(_, entry)| entry)
+    /// Removes the first entries.
+    fn take(&mut self, count_max: usize) -> Vec<T> {
+        std::iter::from_fn(|| self.entries.pop_first()).take(count_max).map(|(_, entry)| entry).collect()
     }
 }
 
@@ -364,8 +371,8 @@ mod tests {
             .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, entry));
         // The client of this entry gives up.
         drop(d);
-        let order: Vec<_> = std::iter::from_fn(|| lock(&queue).pop()).collect();
-        assert_eq!(order, ["a", "b", "c", "e"]);
+        assert_eq!(lock(&queue).take(3), ["a", "b", "c"]);
+        assert_eq!(lock(&queue).take(3), ["e"]);
         drop((a, b, c, e));
         assert!(lock(&queue).entries.is_empty());
     }

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     codec::{self, OutdatedProgram},
     runtime::{injected_bug::injected, watch},
-    state_machine::{Command, Entry, Event, LeaseTable, Outcome},
+    state_machine::{Entry, Event, LeaseTable, Outcome},
     types::NodeId,
 };
 
@@ -51,9 +51,19 @@ pub(crate) struct Replica {
     state: RwLock<ReplicaState>,
     /// The index of the last applied entry, for tasks that wait for an entry.
     index: watch::Sender<u64>,
-    /// Changes when an entry has granted a lease to a waiter.
-    handoffs: watch::Sender<()>,
+    urgent: watch::Sender<UrgentCommits>,
     listener: OnceLock<Weak<dyn ApplyListener>>,
+}
+
+/// The commits that are [urgent](Replica::mark_urgent).
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct UrgentCommits {
+    /// The latest one.
+    pub(super) index: u64,
+    /// The node id of the agent or client that waits for it, if it is known.
+    pub(super) node: Option<NodeId>,
+    /// The latest one for another node. It counts for all, because that node is forgotten.
+    pub(super) index_for_all: u64,
 }
 
 struct ReplicaState {
@@ -94,7 +104,7 @@ impl Replica {
                 events: Vec::new(),
             }),
             index: watch::channel(0).0,
-            handoffs: watch::Sender::new(()),
+            urgent: watch::Sender::new(UrgentCommits::default()),
             listener: OnceLock::new(),
         })
     }
@@ -126,12 +136,12 @@ impl Replica {
         let outcome = state.table.apply(index, term, entry, &mut state.events);
         (state.index, state.term) = (index, term);
         self.notify_listener(state, entry.wall_unix_ms);
-        let is_grant = |event: &Event| matches!(event, Event::Granted { .. });
-        let is_handoff = !matches!(entry.command, Command::Acquire(_)) && state.events.iter().any(is_grant);
-        drop(guard);
-        if is_handoff {
-            self.handoffs.send_replace(());
+        for event in &state.events {
+            if let Event::Granted { from_queue: true, owner, .. } = event {
+                self.mark_urgent(index, Some(owner.node));
+            }
         }
+        drop(guard);
         self.publish_index(index);
         outcome
     }
@@ -206,12 +216,20 @@ impl Replica {
         self.publish_index(index);
     }
 
-    /// Resolves when an entry that is applied after this call has granted a lease to a waiter.
-    pub(super) fn next_handoff(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut handoffs = self.handoffs.subscribe();
-        async move {
-            let _ = handoffs.changed().await;
-        }
+    /// Makes the leader tell followers at once that this index is committed, because a caller waits for the replica of one
+    /// of them: a waiter that has got its lease, or a linearizable read. `node` is the caller's node id, if it is known.
+    pub(crate) fn mark_urgent(&self, index: u64, node: Option<NodeId>) {
+        self.urgent.send_modify(|urgent| {
+            if urgent.node != node {
+                urgent.index_for_all = urgent.index;
+            }
+            (urgent.index, urgent.node) = (urgent.index.max(index), node);
+        });
+    }
+
+    /// Watches the commits that are [urgent](Self::mark_urgent).
+    pub(super) fn watch_urgent(&self) -> watch::Receiver<UrgentCommits> {
+        self.urgent.subscribe()
     }
 
     /// Waits until the entry with this index is applied. Cancel-safe.

@@ -81,6 +81,68 @@ async fn openraft_suite_passes_on_disk() {
     Suite::test_all(OnDisk).await.unwrap();
 }
 
+/// Only the latest entries stay decoded.
+#[tokio::test]
+async fn long_log_is_read_in_any_range_also_after_a_truncation_and_a_purge() {
+    use openraft::{
+        RaftLogReader as _,
+        storage::{RaftLogStorage as _, RaftLogStorageExt as _},
+    };
+    let id = |term, index| types::LogId::new(types::leader_of(term), index);
+    let entries = |term, indexes: std::ops::Range<u64>| {
+        indexes.map(move |index| types::Entry {
+            log_id: id(term, index),
+            payload: openraft::EntryPayload::Blank,
+        })
+    };
+    let (mut log, _) = log_and_state_machine(Arc::new(MemoryJournal::new()), RecoveredState::default()).await;
+    let mut expected = Vec::new();
+    // The last index that is kept, the end of the new entries, and the last index that is purged.
+    for (term, (kept, end, purged)) in
+        (1..).zip([(None, 2_000, 10), (Some(1_900), 1_950, 20), (Some(700), 800, 750)])
+    {
+        log.truncate_after(kept.map(|index| id(1, index))).await.unwrap();
+        let start = kept.map_or(0, |index| index + 1);
+        log.blocking_append(entries(term, start..end)).await.unwrap();
+        expected.retain(|entry: &types::Entry| entry.log_id.index < start);
+        expected.extend(entries(term, start..end));
+        log.purge(id(term, purged)).await.unwrap();
+        expected.retain(|entry| entry.log_id.index > purged);
+        for range in [0..3_000, 30..40, 690..760, 1_400..1_600, 1_890..1_910] {
+            let wanted: Vec<_> =
+                expected.iter().filter(|entry| range.contains(&entry.log_id.index)).cloned().collect();
+            assert_eq!(log.try_get_log_entries(range).await.unwrap(), wanted);
+        }
+    }
+}
+
+/// A follower in a later term may have helped to elect another leader.
+#[tokio::test]
+async fn term_of_a_follower_confirms_only_the_leader_of_that_term() {
+    let (consensus, _) = start_node(Arc::new(MemoryJournal::new()), RecoveredState::default()).await;
+    let term = form_cluster(&consensus).await;
+    within_10_s(consensus.propose(bootstrap(7))).await.unwrap();
+    let follower = NodeId::from_bits(2);
+    assert_eq!(consensus.durable_term(), term);
+    assert_eq!(
+        consensus.confirm_leadership_with(follower, term).await,
+        consensus.confirm_leadership().await.ok()
+    );
+    for other in [term - 1, term + 1] {
+        assert_eq!(consensus.confirm_leadership_with(follower, other).await, None);
+    }
+    consensus.raft.runtime_config().elect(false);
+    let leader_id = openraft::impls::leader_id_std::LeaderId { term: term + 1, voted_for: follower };
+    let vote = Vote { leader_id, committed: true };
+    let append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    consensus.raft.append_entries(append).await.unwrap();
+    assert_eq!(consensus.durable_term(), term + 1);
+    for term in [term, term + 1] {
+        assert_eq!(consensus.confirm_leadership_with(follower, term).await, None);
+    }
+    consensus.shutdown().await;
+}
+
 #[test]
 fn settings_keep_their_safe_values() {
     for timing in [Timing::default(), Timing::fast_lan(), Timing::wan()] {
@@ -304,11 +366,12 @@ async fn slow_log_grows_only_by_the_proposals_in_flight() {
         let results = futures_util::future::join_all(proposals).await;
         assert!(results.iter().all(Result::is_err), "an entry was committed");
     }
-    assert_eq!(growth(), PROPOSALS_IN_FLIGHT_MAX);
+    let batch = growth();
+    assert!((1..=PROPOSALS_IN_FLIGHT_MAX).contains(&batch), "{batch}");
     // The leader's own entries don't wait, because it may have to expire leases.
     let own = runtime::timeout(Duration::from_millis(200), consensus.propose_in(term, bootstrap(9))).await;
     assert!(own.is_err());
-    assert_eq!(growth(), PROPOSALS_IN_FLIGHT_MAX + 1);
+    assert_eq!(growth(), batch + 1);
 
     let delayed = journal.delayed().take().unwrap();
     delayed.into_iter().for_each(|callback| callback(Ok(())));

@@ -65,7 +65,7 @@ impl RaftTypeConfig for Types {
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     /// The runtime: tokio, or a simulation.
     type AsyncRuntime = Runtime;
-    /// Returns the entry's permit when the entry is decided.
+    /// Frees the slot of a batch when its last entry is decided.
     type Responder<T: OptionalSend + 'static> = super::proposals::Responder<T>;
     type Batch<T: OptionalSend + 'static> = openraft::impls::InlineBatch<T>;
     type ErrorSource = openraft::impls::BoxedErrorSource;

@@ -14,11 +14,14 @@ use crate::{
     config::Timing,
     rpc::{Changes, Filter, PastEvent},
     state_machine::{
-        Acquire, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
+        Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
         TransferTo,
     },
     transport::Method,
-    types::{AgentName, ClusterId, LeaseId, Name, NodeId, Role, Token, limits::CAUGHT_UP_LAG_MAX},
+    types::{
+        AgentName, ClusterId, LeaseId, Name, NodeId, Role, Token,
+        limits::{BATCHED_METADATA_BYTES_MAX, CAUGHT_UP_LAG_MAX},
+    },
 };
 
 /// A [`Request`] to the leader, which other agents refuse. Only members can send it.
@@ -160,6 +163,39 @@ pub(crate) enum Request {
     History { filter: Filter, since_unix_ms: u64 },
     /// Asks the leader when these leases expire if they are not renewed. Only for display. Needs the role `member`.
     TimeLeft { leases: Vec<LeaseId> },
+    /// [`Renew`](Self::Renew), as a member forwards it. That member was still in this term after it had got the renewal.
+    RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
+    /// Requests that a follower forwards together. Each has its own log entry and its own result.
+    Batch(Vec<BatchedRequest>),
+}
+
+/// A [`Request`] in a batch. It is a type of its own, so that a batch can't contain batches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BatchedRequest {
+    Acquire(Acquire),
+    Release { lease_id: LeaseId, exit_code: Option<i32> },
+}
+
+impl BatchedRequest {
+    /// `None` if the request can't be in a batch.
+    pub(crate) fn new(request: &Request) -> Option<Self> {
+        match request {
+            Request::Acquire(acquire) if acquire.metadata.len() <= BATCHED_METADATA_BYTES_MAX => {
+                Some(Self::Acquire(acquire.clone()))
+            }
+            &Request::Release { lease_id, exit_code } => Some(Self::Release { lease_id, exit_code }),
+            _ => None,
+        }
+    }
+}
+
+impl From<BatchedRequest> for Command {
+    fn from(request: BatchedRequest) -> Self {
+        match request {
+            BatchedRequest::Acquire(acquire) => Self::Acquire(acquire),
+            BatchedRequest::Release { lease_id, exit_code } => Self::Release { lease_id, exit_code },
+        }
+    }
 }
 
 impl Request {
@@ -174,6 +210,8 @@ impl Request {
             | Self::CheckDirectory(_)
             | Self::ExpireNow { .. }
             | Self::TimeLeft { .. }
+            | Self::RenewInTerm { .. }
+            | Self::Batch(_)
             | Self::SetMemoryBudget { .. } => Role::Member,
             Self::Acquire(_)
             | Self::Release { .. }
@@ -211,6 +249,8 @@ impl Request {
             | Self::Release { .. }
             | Self::Cancel { .. }
             | Self::Renew { .. }
+            | Self::RenewInTerm { .. }
+            | Self::Batch(_)
             | Self::Transfer { .. }
             | Self::Revoke { .. }
             | Self::Join { .. }
@@ -289,6 +329,8 @@ pub(crate) enum Response {
     },
     /// The response to `TimeLeft`: a time for each lease id, in order. `None` if the lease has ended.
     TimeLeft(Vec<Option<Duration>>),
+    /// The result of each request in a batch.
+    Batch(Vec<Result<Outcome, RequestError>>),
 }
 
 /// The state of a member according to its data directory.

@@ -7,8 +7,8 @@ mod watch_event;
 
 pub(crate) use self::{
     message::{
-        BOOTSTRAP, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST, RenewRejection,
-        RenewResult, Request, RequestError, Response, TimedRequest, code,
+        BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
+        RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,
     },
     watch_event::{Changes, Filter},
 };

@@ -57,6 +57,8 @@ impl Request {
             Self::Release { .. }
             | Self::Cancel { .. }
             | Self::Renew { .. }
+            | Self::RenewInTerm { .. }
+            | Self::Batch(_)
             | Self::AwaitGrant { .. }
             | Self::Transfer { .. }
             | Self::ExpireNow { .. }

@@ -37,9 +37,13 @@ impl Filter {
     }
 
     pub(crate) fn matches(&self, name: &Name) -> bool {
+        self.matches_bytes(name.as_str().as_bytes())
+    }
+
+    pub(crate) fn matches_bytes(&self, name: &[u8]) -> bool {
         match self {
-            Self::Name(wanted) => wanted == name,
-            Self::Prefix(prefix) => name.as_str().starts_with(prefix),
+            Self::Name(wanted) => wanted.as_str().as_bytes() == name,
+            Self::Prefix(prefix) => name.starts_with(prefix.as_bytes()),
         }
     }
 }

@@ -59,6 +59,8 @@ mod switch {
         ReleaseAnsweredBeforeCommit,
         /// A leader confirms its leadership without asking anyone.
         LeaderConfirmsAlone,
+        /// A leader takes the term in a follower's renewal for a confirmation, although the two are no quorum.
+        AnyFollowerConfirms,
         /// The vote is not written to disk.
         VoteNotSaved,
         /// A holder counts its ttl from the answer to a renewal, instead of from before the request.

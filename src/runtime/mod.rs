@@ -17,6 +17,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::Pin,
+    sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::Duration,
 };
@@ -55,6 +56,11 @@ pub(crate) use futures_util::future::BoxFuture;
 /// after the deadline. For the last milliseconds, the error doesn't matter.
 pub(crate) fn sleep_before_deadline(left: Duration) -> Duration {
     if left < Duration::from_millis(5) { left } else { left - left / 8 }
+}
+
+/// Locks a mutex, also after a panic. Use it for values that no call leaves half changed.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The time was over before the future was ready.

@@ -27,12 +27,12 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState, Run, TableLimits,
-    Tombstones, Violation, Waiter, memory_budget::entry_memory,
+    LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState, Run, TableLimits, Tombstones,
+    Violation, Waiter, memory_budget::entry_memory, tombstones::Tombstone,
 };
 use crate::{
     codec::{CodecError, decode, encode},
-    types::{LeaseId, Name, Token, limits::SNAPSHOT_RECORDS_MAX},
+    types::{Name, Token, limits::SNAPSHOT_RECORDS_MAX},
 };
 
 const MAGIC: &[u8; 8] = b"LHTABLE\n";
@@ -46,7 +46,7 @@ pub(super) enum Record<L = (Name, LeaseRecord), W = (Name, Waiter)> {
     Leases(Vec<L>),
     LockDelays(Vec<(Name, LockDelay)>),
     Waiters(Vec<W>),
-    EndedIds(Vec<(u64, LeaseId, FinalState)>),
+    EndedIds(Vec<Tombstone>),
     Runs(Vec<(Name, Run)>),
 }
 
@@ -100,7 +100,7 @@ type BorrowedRecord<'a> = Record<(&'a Name, &'a LeaseRecord), (&'a Name, &'a Wai
 pub(crate) struct TableSnapshot {
     header: Header,
     names: BTreeMap<Name, Arc<NameState>>,
-    tombstones: Tombstones,
+    tombstones: Vec<Tombstone>,
     runs: BTreeMap<Name, Run>,
 }
 
@@ -121,7 +121,7 @@ impl TableSnapshot {
         writer.write_records(lock_delays, BorrowedRecord::LockDelays)?;
         let waiters = names().flat_map(|(name, state)| state.queue.iter().map(move |waiter| (name, waiter)));
         writer.write_records(waiters, BorrowedRecord::Waiters)?;
-        writer.write_records(self.tombstones.iter(), BorrowedRecord::EndedIds)?;
+        writer.write_records(self.tombstones.iter().copied(), BorrowedRecord::EndedIds)?;
         let runs = self.runs.iter().map(|(name, run)| (name.clone(), run.clone()));
         writer.write_records(runs, BorrowedRecord::Runs)?;
         let checksum = writer.hasher.finalize();
@@ -156,7 +156,7 @@ impl LeaseTable {
         TableSnapshot {
             header,
             names: self.names.clone(),
-            tombstones: self.tombstones.clone(),
+            tombstones: self.tombstones.iter().collect(),
             runs: self.runs.clone(),
         }
     }

@@ -53,12 +53,15 @@ use crate::{
     types::{LeaseId, limits::ENDED_IDS_MAX},
 };
 
+/// The index at which a lease id ended, the id, and how it ended.
+pub(super) type Tombstone = (u64, LeaseId, FinalState);
+
 /// The ended lease ids that the table remembers.
 #[derive(Debug, Clone)]
 pub(super) struct Tombstones {
     states: BTreeMap<LeaseId, FinalState>,
-    /// The ids with the index at which each ended, the oldest first.
-    order: VecDeque<(u64, LeaseId)>,
+    /// The same, the oldest first. A snapshot copies only these.
+    order: VecDeque<Tombstone>,
     horizon: u64,
     max: usize,
 }
@@ -100,29 +103,34 @@ impl Tombstones {
     pub(super) fn insert(&mut self, index: u64, id: LeaseId, state: FinalState) {
         let Entry::Vacant(entry) = self.states.entry(id) else { return };
         entry.insert(state);
-        self.order.push_back((index, id));
-        while self.order.len() > self.max {
-            let Some((index, id)) = self.order.pop_front() else { return };
+        let (new, is_full) = ((index, id, state), self.order.len() >= self.max);
+        // The oldest one leaves first, because one more than the limit would double the capacity.
+        let oldest = is_full.then(|| self.order.pop_front().unwrap_or(new));
+        if self.max > 0 {
+            self.order.push_back(new);
+        }
+        if let Some((index, id, _)) = oldest {
             self.states.remove(&id);
             self.horizon = self.horizon.max(index);
         }
     }
 
     /// All remembered ids, the oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, LeaseId, FinalState)> + '_ {
-        self.order.iter().filter_map(|(index, id)| Some((*index, *id, self.get(id)?)))
+    pub(super) fn iter(&self) -> impl Iterator<Item = Tombstone> + '_ {
+        self.order.iter().copied()
     }
 
     /// Checks invariant 5.
     pub(super) fn check(&self, applied: u64) -> Result<(), String> {
-        if self.order.len() != self.states.len() || self.iter().count() != self.order.len() {
+        let has_state = |(_, id, state): Tombstone| self.states.get(&id) == Some(&state);
+        if self.order.len() != self.states.len() || !self.iter().all(has_state) {
             return Err(format!("{} ids in order, {} ids with a state", self.order.len(), self.states.len()));
         }
         if self.order.len() > self.max {
             return Err(format!("{} ids, the limit is {}", self.order.len(), self.max));
         }
         let mut last = self.horizon;
-        for (index, id) in &self.order {
+        for (index, id, _) in &self.order {
             if *index < last {
                 return Err(format!("{id} ended at {index}, but comes after an id that ended at {last}"));
             }

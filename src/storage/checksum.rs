@@ -2,10 +2,13 @@
 
 const CHECKSUM_BYTES: usize = 4;
 
+pub(super) fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    crc32fast::hash(bytes).to_le_bytes()
+}
+
 /// Appends the checksum of all bytes.
 pub(super) fn append_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
-    let checksum = crc32fast::hash(&bytes);
-    bytes.extend_from_slice(&checksum.to_le_bytes());
+    bytes.extend(checksum(&bytes));
     bytes
 }
 

@@ -9,7 +9,7 @@ use std::{
     path::PathBuf,
 };
 
-use super::checksum::{append_checksum, verify_checksum};
+use super::checksum::{checksum, verify_checksum};
 
 const LENGTH_BYTES: usize = 4;
 
@@ -39,12 +39,12 @@ impl RecordFile {
         Ok(Self { path, file })
     }
 
-    pub(crate) fn append(&mut self, records: impl IntoIterator<Item = Vec<u8>>) -> io::Result<()> {
+    pub(crate) fn append(&mut self, records: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
         self.file.write_all(&encode_records(records))
     }
 
     /// Replaces all records.
-    pub(crate) fn replace(&mut self, records: impl IntoIterator<Item = Vec<u8>>) -> io::Result<()> {
+    pub(crate) fn replace(&mut self, records: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, encode_records(records))?;
         fs::rename(&temporary, &self.path)?;
@@ -53,12 +53,13 @@ impl RecordFile {
     }
 }
 
-fn encode_records(records: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+fn encode_records(records: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for record in records {
-        let record = append_checksum(record);
-        bytes.extend((record.len() as u32).to_le_bytes());
-        bytes.extend(record);
+        let (record, checksum) = (record.as_ref(), checksum(record.as_ref()));
+        bytes.extend_from_slice(&((record.len() + checksum.len()) as u32).to_le_bytes());
+        bytes.extend_from_slice(record);
+        bytes.extend_from_slice(&checksum);
     }
     bytes
 }

@@ -10,7 +10,7 @@ mod faults;
 use std::{
     collections::BTreeMap,
     future::{Future, pending},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::Poll,
     time::Duration,
 };
@@ -29,7 +29,7 @@ use super::{
     local_handshake::{LocalHandshake, no_listener, time_in_frame},
     request_future::{RequestOutcome, request_future, start_request},
 };
-use crate::runtime::{Either, Spawner, select2, sleep, watch};
+use crate::runtime::{Either, Spawner, lock, select2, sleep, watch};
 
 /// A network inside one process, for tests and demonstrations. Create one and give it to several agents.
 ///
@@ -202,10 +202,6 @@ impl NetworkState {
     fn present_delivery(&self, from: &str, to: &str) -> Delivery {
         lock(&self.faults).present_delivery(from, to)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// An agent or a client on the network.

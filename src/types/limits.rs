@@ -60,6 +60,10 @@ pub const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of lease ids in a renewal.
 pub const RENEW_MAX: usize = 4_096;
+/// The maximum number of acquires and releases that a follower forwards in one request.
+pub const BATCHED_REQUESTS_MAX: usize = 64;
+/// An acquire with more metadata than this, in bytes, is forwarded alone.
+pub const BATCHED_METADATA_BYTES_MAX: usize = 512;
 /// The maximum size of a request, in bytes: a full renewal fits. It is far below the limit of a frame,
 /// because a decoded request can take dozens of times its encoded size in memory.
 pub const REQUEST_BYTES_MAX: usize = 96 * 1024;
@@ -68,7 +72,7 @@ pub const REQUEST_BYTES_MAX: usize = 96 * 1024;
 pub const ACQUIRES_IN_FLIGHT_MAX: usize = 512;
 /// The maximum number of these acquires that the callers' futures send directly, without a task.
 pub const ACQUIRES_WITHOUT_TASK_MAX: usize = 64;
-/// The maximum number of client requests that a leader proposes at the same time. Later ones wait until one
+/// The maximum number of client requests that a leader proposes as one batch. Later ones wait until that
 /// is committed. So the log grows by a bounded number of entries while commits are slow.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
 
@@ -191,6 +195,10 @@ const _: () = {
     // A lease id takes at most 17 bytes.
     assert!(RENEW_MAX * 17 + 64 < REQUEST_BYTES_MAX && ENTRY_BYTES_MAX < REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX < FRAME_BYTES_MAX);
+    assert!(
+        BATCHED_REQUESTS_MAX * (NAME_BYTES_MAX + AGENT_NAME_BYTES_MAX + BATCHED_METADATA_BYTES_MAX + 256)
+            < REQUEST_BYTES_MAX
+    );
     assert!(MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
     // The largest log entry is a membership.
     assert!(MEMBERS_MAX * (AGENT_NAME_BYTES_MAX + ADDRESS_BYTES_MAX + 32) + 1_024 < FRAME_BYTES_MAX);

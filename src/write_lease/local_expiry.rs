@@ -9,7 +9,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use crate::{
     runtime::{
         self, Spawner,
         clock::{Clock as _, SystemClock},
+        lock,
     },
     types::{LeaseId, Moment},
 };
@@ -93,9 +94,4 @@ fn remaining_or_remove<R>(leases: &Mutex<BTreeMap<LeaseId, HeldLease<R>>>, id: L
         return None;
     }
     Some(remaining)
-}
-
-/// No call leaves the map half changed, so it is valid even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -145,7 +145,7 @@ fn another_leader_grants_leases_soon_after_the_process_of_the_old_one_has_ended(
         let crashed = sim.now();
         let lease = follower.acquire("orders.db").await.unwrap();
         // The shortest election timeout is 400 ms.
-        assert!(sim.now() - crashed < 250 * MS, "{:?}", sim.now() - crashed);
+        assert!(sim.now() - crashed < 150 * MS, "{:?}", sim.now() - crashed);
         drop(lease);
     });
 }
@@ -160,11 +160,11 @@ fn a_request_to_a_silent_leader_goes_to_the_next_one_when_that_is_elected() {
         sim.sleep(2 * S).await;
         sim.nemesis(NemesisOp::PowerLoss(leader));
         let began = sim.now();
-        sim.sleep(850 * MS).await;
+        sim.sleep(600 * MS).await;
         // In the follower's process, because the request reads its timers.
         let request = async move { follower.acquire("after").await.map(drop) };
         sim.spawn_on((leader + 1) % sim.agents(), request).await.unwrap().unwrap();
-        assert!(sim.now() - began < 1_200 * MS, "{:?}", sim.now() - began);
+        assert!(sim.now() - began < 900 * MS, "{:?}", sim.now() - began);
     });
 }
 

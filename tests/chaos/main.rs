@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `replay.rs` | every run of a seed is the same |
 //! | `cluster.rs` | a simulated cluster works like a real one, also in situations that take minutes in real time |
+//! | `batching.rs` | requests take few messages and commits |
 //! | `bootstrap.rs` | agents found one cluster, even with faults |
 //! | `membership.rs` | members join, leave and come back |
 //! | `copied_disks.rs` | agents recognize copied disks |
@@ -28,6 +29,7 @@
 
 use std::time::Duration;
 
+mod batching;
 mod bootstrap;
 mod cluster;
 mod copied_disks;

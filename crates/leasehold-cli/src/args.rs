@@ -226,9 +226,9 @@ pub(crate) enum LogFormat {
 /// See [`leasehold::Timing`].
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Profile {
-    /// A data centre: a new leader takes over in about 1 s
+    /// A data centre: a new leader takes over in about 0.8 s
     Default,
-    /// One network segment and fast disks: about 0.4 s
+    /// One network segment and fast disks: about 0.3 s
     FastLan,
     /// Round trips of up to 300 ms
     Wan,

@@ -174,7 +174,7 @@ fn failpoints_of(method: Method, payload: &[u8]) -> [Failpoint; 3] {
         TRANSFER => [BeforeTransferRequest, AfterTransferRequest, BeforeTransferAnswer],
         SNAPSHOT => [BeforeSnapshotRequest, AfterSnapshotRequest, BeforeSnapshotAnswer],
         BOOTSTRAP => [BeforeFoundingRequest, AfterFoundingRequest, BeforeFoundingAnswer],
-        LEADER_REQUEST if matches!(codec::decode(payload), Ok(Request::Renew { .. })) => {
+        LEADER_REQUEST if matches!(codec::decode(payload), Ok(Request::RenewInTerm { .. })) => {
             [BeforeRenewal, AfterRenewal, BeforeRenewalAnswer]
         }
         _ => [BeforeRequest, AfterRequest, BeforeRequestAnswer],

@@ -7,6 +7,7 @@ use super::*;
 use crate::{
     raft::types::{Entry, Proposal, leader_of},
     state_machine::{Command, Entry as TableEntry},
+    storage::{MemoryJournal, RecoveredState},
     transport::{Handler, Payload, error::NoResponseReason},
     types::{AgentName, Name, Token, limits::MESSAGE_BYTES_MAX},
 };
@@ -61,7 +62,8 @@ where
     let mut network = Network {
         transport: transport.clone(),
         addresses,
-        replica: Replica::new(),
+        log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), usize::MAX).unwrap(),
+        urgent: watch::channel(UrgentCommits::default()).1,
         heartbeat: HEARTBEAT,
         lag_max: 1_000,
     };

@@ -184,6 +184,11 @@ fn encoding_of_requests_matches_golden_files() {
         Request::SetMemoryBudget { bytes: LARGE, seen: LARGE + 1 },
         Request::History { filter: Filter::Name(name()), since_unix_ms: LARGE },
         Request::TimeLeft { leases: vec![id(0x11)] },
+        Request::RenewInTerm { leases: vec![id(0x11)], member: owner().node, term: LARGE },
+        Request::Batch(vec![
+            BatchedRequest::Acquire(acquire()),
+            BatchedRequest::Release { lease_id: id(0x22), exit_code: Some(-1) },
+        ]),
     ];
     let goldens = check_all("request", all, |request| match request {
         Request::Acquire(_) => "acquire",
@@ -211,6 +216,8 @@ fn encoding_of_requests_matches_golden_files() {
         Request::SetMemoryBudget { .. } => "set_memory_budget",
         Request::History { .. } => "history",
         Request::TimeLeft { .. } => "time_left",
+        Request::RenewInTerm { .. } => "renew_in_term",
+        Request::Batch(_) => "batch",
     });
     golden::check_all_variants::<Request>(&goldens);
     golden::check_decoder::<Request>(&goldens);
@@ -259,6 +266,7 @@ fn encoding_of_responses_matches_golden_files() {
         }),
         Response::History { events: past_event_kinds().into_iter().map(past_event).collect(), more: true },
         Response::TimeLeft(vec![Some(Duration::from_secs(2)), None]),
+        Response::Batch(vec![Ok(Outcome::Released), Err(RequestError::Refused("no".to_owned()))]),
     ];
     let goldens = check_all("response", all, |response| match response {
         Response::Outcome(_) => "outcome",
@@ -276,6 +284,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::DirectoryChecked(_) => "directory_checked",
         Response::History { .. } => "history",
         Response::TimeLeft(_) => "time_left",
+        Response::Batch(_) => "batch",
     });
     golden::check_all_variants::<Response>(&goldens);
     let kinds: Vec<_> = past_event_kinds().iter().map(codec::encode).collect();

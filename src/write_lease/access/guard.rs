@@ -3,7 +3,7 @@
 use std::{
     fmt,
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -11,7 +11,7 @@ use crate::{
     error::{AccessError, WriteLost},
     expiry::holder::LossReason,
     lease::{Error, LeaseState, Result},
-    runtime::{self, BoxFuture, Either, watch},
+    runtime::{self, BoxFuture, Either, lock, watch},
     types::{Moment, Token},
 };
 
@@ -231,11 +231,6 @@ impl GuardState {
         AccessError::ReleaseUnknown { lease: self.description.clone(), detail, ttl: self.lease_state.ttl() }
             .into()
     }
-}
-
-/// Each mutex here guards a single value, which is valid even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,0 +1,198 @@
+//! How many messages and commits a request takes. The network and the disks have fixed delays here, so the times are exact.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use leasehold::{
+    AcquireError, RenewError,
+    chaos::{
+        DiskFault, DiskLatency, InjectedBug, LinkConditions, MessageKind, NemesisOp, Sim, SimBuilder,
+        TraceEvent,
+    },
+};
+
+use crate::{MS, S, cluster::find_leader};
+
+/// The methods of the transport.
+const APPEND: u8 = 1;
+const LEADER_REQUEST: u8 = 16;
+
+const DELAY: Duration = Duration::from_micros(50);
+const SYNC: Duration = Duration::from_micros(500);
+/// An acquire at a follower: two round trips and a sync.
+const ACQUIRE: Duration = DELAY.saturating_mul(4).saturating_add(SYNC);
+
+fn cluster(agents: usize) -> SimBuilder {
+    let links = LinkConditions { delay: (DELAY, DELAY), slow: 0.0, ..LinkConditions::default() };
+    let disks = DiskLatency {
+        write: (Duration::ZERO, Duration::ZERO),
+        sync: (SYNC, SYNC),
+        slow: 0.0,
+        ..DiskLatency::default()
+    };
+    Sim::builder().agents(agents).link_conditions(links).disk_latency(disks).timer_delay_max(Duration::ZERO)
+}
+
+/// Makes the link from the leader to this follower slower, so that commits don't need the follower.
+fn make_late(sim: &Sim, leader: usize, follower: usize) {
+    let conditions = LinkConditions { delay: (3 * DELAY, 3 * DELAY), slow: 0.0, ..LinkConditions::default() };
+    sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: follower, conditions });
+}
+
+/// The number of requests with this method that an agent was sent since this time.
+fn requests(sim: &Sim, since: Duration, wanted: u8, receiver: usize) -> usize {
+    let is_wanted = |(at, event): &&(Duration, TraceEvent)| {
+        *at >= since
+            && matches!(event, TraceEvent::Sent { kind: MessageKind::Request, method, to, .. }
+                if (*method, *to) == (wanted, receiver))
+    };
+    sim.trace().events.iter().filter(is_wanted).count()
+}
+
+#[test]
+fn follower_that_commits_do_not_need_gets_batches_until_the_other_one_stalls() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let (fast, late) = ((leader + 1) % 3, (leader + 2) % 3);
+        make_late(&sim, leader, late);
+        let agent = sim.ready(leader).await;
+        let acquire_fifty = async || {
+            let began = sim.now();
+            for _ in 0..25 {
+                agent.acquire("x").await.unwrap().release().await.unwrap();
+            }
+            assert!(sim.now() - began < 50 * ACQUIRE + 10 * MS, "{:?}", sim.now() - began);
+            requests(&sim, began, APPEND, late)
+        };
+        let appends = acquire_fifty().await;
+        assert!(appends < 20, "{appends}");
+        sim.nemesis(NemesisOp::Disk { agent: fast, fault: DiskFault::Stall(270 * MS) });
+        assert!(acquire_fifty().await >= 49);
+    };
+    cluster(3).run(script).unwrap();
+}
+
+#[test]
+fn read_at_a_follower_does_not_wait_for_its_next_batch() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        make_late(&sim, leader, (leader + 1) % 3);
+        let (agent, late) = (sim.ready(leader).await, sim.ready((leader + 1) % 3).await);
+        for _ in 0..5 {
+            agent.acquire("x").await.unwrap().release().await.unwrap();
+            let lease = agent.acquire("x").await.unwrap();
+            let began = sim.now();
+            assert_eq!(late.holder("x").await.unwrap().unwrap().token, lease.token());
+            assert!(sim.now() - began < 2 * ACQUIRE, "{:?}", sim.now() - began);
+            lease.release().await.unwrap();
+        }
+    };
+    cluster(3).run(script).unwrap();
+}
+
+#[test]
+fn handoff_takes_one_commit() {
+    const TASKS: u32 = 4;
+    const TURNS: u32 = 20;
+    for offset in 0..3 {
+        let script = async |sim: Sim| {
+            let leader = find_leader(&sim).await;
+            make_late(&sim, leader, (leader + 1) % 3);
+            let agent = sim.ready((leader + offset) % 3).await;
+            let began = sim.now();
+            let take_turns = async |_| {
+                for _ in 0..TURNS {
+                    agent.acquire("x").await.unwrap().release().await.unwrap();
+                }
+            };
+            join_all((0..TASKS).map(take_turns)).await;
+            let each = (sim.now() - began) / (TASKS * TURNS);
+            assert!(each < ACQUIRE * 3 / 2, "{each:?} at agent {offset} after the leader");
+        };
+        cluster(3).run(script).unwrap();
+    }
+}
+
+#[test]
+fn follower_forwards_concurrent_requests_together_and_each_has_its_own_result() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let agent = sim.ready((leader + 1) % 3).await;
+        let _held = sim.ready(leader).await.acquire("7").await.unwrap();
+        let began = sim.now();
+        // Those with large metadata don't fit into one request.
+        let acquire = async |number: usize| {
+            let metadata = vec![0; if number < 30 { 10 } else { 4_096 }];
+            agent.lease(&number.to_string()).metadata(metadata).try_acquire().await
+        };
+        let mut results = join_all((0..60).map(acquire)).await;
+        assert!(matches!(results.remove(7), Err(AcquireError::Held { .. })));
+        let leases: Vec<_> = results.into_iter().map(Result::unwrap).collect();
+        assert!(requests(&sim, began, LEADER_REQUEST, leader) <= 32);
+        for lease in &leases {
+            assert_eq!(agent.holder(lease.name().as_str()).await.unwrap().unwrap().token, lease.token());
+        }
+        let began = sim.now();
+        try_join_all(leases.into_iter().map(|lease| lease.release())).await.unwrap();
+        assert!(requests(&sim, began, LEADER_REQUEST, leader) < 10);
+    };
+    cluster(3).run(script).unwrap();
+}
+
+#[test]
+fn renewal_at_a_follower_needs_a_heartbeat_only_with_more_than_three_voters() {
+    for agents in [3, 5] {
+        let script = async |sim: Sim| {
+            let leader = find_leader(&sim).await;
+            let follower = (leader + 1) % agents;
+            let lease = sim.ready(follower).await.acquire("x").await.unwrap();
+            let began = sim.now();
+            for _ in 0..20 {
+                lease.renew().await.unwrap();
+            }
+            let heartbeats = requests(&sim, began, APPEND, follower);
+            assert!(if agents == 3 { heartbeats < 5 } else { heartbeats >= 19 }, "{heartbeats}");
+        };
+        cluster(agents).run(script).unwrap();
+    }
+}
+
+/// The leader and another member are cut off from a majority, which may elect another leader. Panics if the leader still renews
+/// a lease of that member: a voter of five, or a learner.
+pub(crate) fn renew_in_a_minority(seed: u64, bug: Option<InjectedBug>) {
+    let voters = if seed % 2 == 0 { 5 } else { 3 };
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let is_suitable = |agent: &usize| {
+            let role = sim.agent(*agent).unwrap().status().role;
+            *agent != leader && (role == leasehold::MemberRole::Learner) == (voters == 3)
+        };
+        for agent in 0..5 {
+            sim.ready(agent).await;
+        }
+        sim.sleep(5 * S).await;
+        let holder = (0..5).find(is_suitable).unwrap();
+        let lease = sim.ready(holder).await.acquire("x").await.unwrap();
+        for other in (0..5).filter(|agent| ![leader, holder].contains(agent)) {
+            for cut_off in [leader, holder] {
+                sim.nemesis(NemesisOp::Cut { from: cut_off, to: other });
+                sim.nemesis(NemesisOp::Cut { from: other, to: cut_off });
+            }
+        }
+        let renewal = sim.spawn_on(holder, async move { lease.renew().await }).await.unwrap();
+        assert!(matches!(renewal, Err(RenewError::Unavailable { .. })), "{renewal:?}");
+    };
+    let cluster = cluster(5).seed(seed).voters_max(voters);
+    bug.into_iter().fold(cluster, SimBuilder::inject_bug).run(script).unwrap();
+}
+
+#[test]
+fn leader_and_one_member_that_are_no_quorum_renew_nothing() {
+    for seed in 0..2 {
+        renew_in_a_minority(seed, None);
+        assert!(
+            std::panic::catch_unwind(|| renew_in_a_minority(seed, Some(InjectedBug::AnyFollowerConfirms)))
+                .is_err()
+        );
+    }
+}

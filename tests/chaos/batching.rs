@@ -160,7 +160,7 @@ fn renewal_at_a_follower_needs_a_heartbeat_only_with_more_than_three_voters() {
 /// The leader and another member are cut off from a majority, which may elect another leader. Panics if the leader still renews
 /// a lease of that member: a voter of five, or a learner.
 pub(crate) fn renew_in_a_minority(seed: u64, bug: Option<InjectedBug>) {
-    let voters = if seed % 2 == 0 { 5 } else { 3 };
+    let voters = if seed.is_multiple_of(2) { 5 } else { 3 };
     let script = async |sim: Sim| {
         let leader = find_leader(&sim).await;
         let is_suitable = |agent: &usize| {

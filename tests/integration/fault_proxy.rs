@@ -79,6 +79,32 @@ async fn leases_are_granted_in_order_despite_delays_and_resets() {
     stop(agents).await;
 }
 
+/// Its next heartbeat may come too late, so a follower has to ask it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long; .ci/run runs it"]
+async fn idle_leader_stays_the_leader_when_all_connections_are_reset() {
+    let (proxy, ms) = (FaultProxy::new(5), Duration::from_millis);
+    let (election_timeout_min, election_timeout_max) = (ms(2_000), ms(2_100));
+    let ttl = 2 * election_timeout_max;
+    let timing = Timing {
+        heartbeat: ms(1_000),
+        election_timeout_min,
+        election_timeout_max,
+        ttl,
+        memory_ttl_max: ttl,
+        ..Timing::default()
+    };
+    let agents = start_cluster(&proxy, timing).await;
+    let term = agents[0].status().term;
+    // At different times between two heartbeats.
+    for _ in 0..6 {
+        proxy.reset_all();
+        sleep(ms(1_300)).await;
+    }
+    assert_eq!(agents[0].status().term, term);
+    stop(agents).await;
+}
+
 /// Its link carries 10 Mbit/s, so it needs 7 s for the metadata alone.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes long; .ci/run runs it"]

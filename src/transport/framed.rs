@@ -197,8 +197,7 @@ pub(super) enum ReadError {
 pub(super) struct FrameReader<R> {
     reader: R,
     pub(super) buffer: BytesMut,
-    /// A new value counts for the interval after the next tick.
-    pub(super) keepalive_interval: Duration,
+    keepalive_interval: Duration,
     keepalive_timer: Pin<Box<dyn Future<Output = ()> + Send>>,
     received_something: bool,
     silent_ticks: u32,

@@ -65,7 +65,7 @@ pub(crate) struct TcpSettings {
     /// A ping is sent when nothing was received for this long, and the connection is closed when nothing comes for
     /// another interval. Default 1 s: a peer that has vanished is detected within 3 s.
     pub(crate) keepalive_interval: Duration,
-    /// The same for connections to other agents that are in use, or are for Raft. Agents set it to half of the longest election timeout, so that a member
+    /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a member
     /// that has moved to another host is found there soon. Default 1 s.
     pub(crate) callee_keepalive_interval: Duration,
     /// A connection without calls is closed after about this long. Default 5 min.

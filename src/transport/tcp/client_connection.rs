@@ -12,7 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     super::{
-        ConnectionClass, LocalIdentity, Method,
+        LocalIdentity, Method,
         call::{CallFailure, CallProgress},
         error::{NoResponseReason, NotSentReason, sanitize},
         frame_codec::{Frame, FrameKind},
@@ -21,7 +21,7 @@ use super::{
         request_future::RequestOutcome,
         security::CurrentPermissions,
     },
-    TcpContext,
+    TcpContext, TcpSettings,
     connector::Connected,
     stream::{PeerCertificate, Reader},
 };
@@ -41,14 +41,14 @@ struct PendingCallsState {
     calls: BTreeMap<u64, (oneshot::Sender<CallResult>, OwnedSemaphorePermit)>,
     /// Set when the connection is lost. No call is added after that.
     lost: Option<NoResponseReason>,
-    /// The keepalive intervals since the last call.
-    idle: Duration,
+    /// Keepalive ticks since the last call.
+    idle_ticks: u32,
 }
 
 impl PendingCalls {
     fn new() -> Arc<Self> {
         let calls = BTreeMap::new();
-        Arc::new(Self(Mutex::new(PendingCallsState { next_id: 1, calls, lost: None, idle: Duration::ZERO })))
+        Arc::new(Self(Mutex::new(PendingCallsState { next_id: 1, calls, lost: None, idle_ticks: 0 })))
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingCallsState> {
@@ -67,7 +67,7 @@ impl PendingCalls {
         }
         let id = state.next_id;
         state.next_id += 1;
-        state.idle = Duration::ZERO;
+        state.idle_ticks = 0;
         state.calls.insert(id, (sender, permit));
         Some((PendingCall { calls: Arc::clone(self), id }, result))
     }
@@ -96,16 +96,16 @@ impl PendingCalls {
         self.lock().lost.is_some()
     }
 
-    /// Counts a keepalive interval of this length, and returns the time without calls. If that is longer than `idle_max`, it
-    /// marks the connection as lost and returns `None`. No call can be added in between.
-    fn count_idle_time(&self, interval: Duration, idle_max: Duration) -> Option<Duration> {
+    /// Counts a keepalive tick. If there were no calls for more than `idle_ticks_max` ticks, it marks the connection as
+    /// lost and returns `true`. No call can be added in between.
+    fn close_if_idle(&self, idle_ticks_max: u32) -> bool {
         let mut state = self.lock();
-        state.idle = if state.calls.is_empty() { state.idle + interval } else { Duration::ZERO };
-        if state.idle > idle_max {
+        state.idle_ticks = if state.calls.is_empty() { state.idle_ticks + 1 } else { 0 };
+        let is_idle = state.idle_ticks > idle_ticks_max;
+        if is_idle {
             state.lost = Some(NoResponseReason::ConnectionLost { detail: "it was idle".to_owned() });
-            return None;
         }
-        Some(state.idle)
+        is_idle
     }
 }
 
@@ -139,11 +139,7 @@ pub(super) struct ClientConnection {
 
 impl ClientConnection {
     /// Starts a task that writes requests. The caller must run the returned reader.
-    pub(super) fn start(
-        shared: &TcpContext,
-        connected: Connected,
-        class: ConnectionClass,
-    ) -> (Arc<Self>, ResponseReader) {
+    pub(super) fn start(shared: &TcpContext, connected: Connected) -> (Arc<Self>, ResponseReader) {
         let Connected { stream, certificate, callee, identity } = connected;
         let settings = &shared.settings;
         let (reader, writer) = stream.into_split();
@@ -169,15 +165,7 @@ impl ClientConnection {
             in_flight: Arc::clone(&in_flight),
             certificate: Arc::clone(&certificate),
             permissions: settings.security.permissions.clone(),
-            keepalive: KeepaliveTimes {
-                in_use: settings.callee_keepalive_interval,
-                // An election needs a control connection at once.
-                unused: match class {
-                    ConnectionClass::Control => settings.callee_keepalive_interval,
-                    _ => settings.keepalive_interval.max(settings.callee_keepalive_interval),
-                },
-                idle_max: settings.idle_timeout,
-            },
+            idle_ticks_max: idle_ticks(settings),
             close: close.clone(),
         };
         let _close = close.drop_guard();
@@ -213,13 +201,10 @@ impl ClientConnection {
     }
 }
 
-/// The times of a connection; see [`TcpSettings`](super::TcpSettings).
-#[derive(Clone, Copy)]
-struct KeepaliveTimes {
-    in_use: Duration,
-    /// The interval after this time without calls. Each ping wakes two idle agents.
-    unused: Duration,
-    idle_max: Duration,
+fn idle_ticks(settings: &TcpSettings) -> u32 {
+    let tick = settings.callee_keepalive_interval.as_nanos().max(1);
+    let ticks = settings.idle_timeout.as_nanos().div_ceil(tick);
+    u32::try_from(ticks).unwrap_or(u32::MAX)
 }
 
 /// Reads the responses of a connection.
@@ -230,7 +215,7 @@ pub(super) struct ResponseReader {
     in_flight: Arc<Semaphore>,
     certificate: Arc<PeerCertificate>,
     permissions: CurrentPermissions,
-    keepalive: KeepaliveTimes,
+    idle_ticks_max: u32,
     close: CancellationToken,
 }
 
@@ -244,9 +229,9 @@ pub(super) struct ConnectionEnd {
 impl ResponseReader {
     /// Passes the responses to their calls until the connection ends. The calls that still wait fail then.
     pub(super) async fn run(self) -> ConnectionEnd {
-        let Self { reader, calls, frames, in_flight, certificate, permissions, keepalive, close } = self;
+        let Self { reader, calls, frames, in_flight, certificate, permissions, idle_ticks_max, close } = self;
         let mut received_frames = false;
-        let reading = read_responses(reader, &calls, &frames, keepalive, &mut received_frames);
+        let reading = read_responses(reader, &calls, &frames, idle_ticks_max, &mut received_frames);
         // Only members answer calls.
         let rights = Rights::of_role(Role::Member);
         let reading = select2(certificate.until_refused(&permissions, &rights), reading);
@@ -267,18 +252,16 @@ async fn read_responses(
     mut reader: FrameReader<Reader>,
     calls: &PendingCalls,
     frames: &FrameSender,
-    keepalive: KeepaliveTimes,
+    idle_ticks_max: u32,
     received_frames: &mut bool,
 ) -> String {
     loop {
         let frame = match reader.next().await {
             Ok(ReadEvent::Frame(frame)) => frame,
             Ok(ReadEvent::KeepaliveTick { received_nothing }) => {
-                let Some(idle) = calls.count_idle_time(reader.keepalive_interval, keepalive.idle_max) else {
+                if calls.close_if_idle(idle_ticks_max) {
                     return "it was idle".to_owned();
-                };
-                reader.keepalive_interval =
-                    if idle > keepalive.unused { keepalive.unused } else { keepalive.in_use };
+                }
                 if received_nothing {
                     frames.send_or_drop(Frame::new(FrameKind::Ping, 0, Bytes::new()));
                 }
@@ -308,13 +291,6 @@ async fn read_responses(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    impl PendingCalls {
-        fn close_if_idle(&self, ticks_max: u32) -> bool {
-            let tick = Duration::from_secs(1);
-            self.count_idle_time(tick, tick * ticks_max).is_none()
-        }
-    }
 
     fn permits() -> impl Fn() -> OwnedSemaphorePermit {
         let limit = framed::in_flight_limit();

@@ -198,7 +198,7 @@ impl PersistentConnection {
 
     /// Offers a new connection to calls, and reads responses until it ends. `failures` attempts have failed before.
     async fn run(&self, shared: &TcpContext, connected: Connected, failures: u32) {
-        let (connection, reader) = ClientConnection::start(shared, connected, self.class);
+        let (connection, reader) = ClientConnection::start(shared, connected);
         // Keep only a weak reference, because the connection is closed when the last call has released it.
         let this_connection = Arc::downgrade(&connection);
         self.set_last_failure(None);

@@ -4,7 +4,7 @@
 //! follower a sync, and competes with the answers that count. So the leader pauses after a *late* answer: one from a learner,
 //! or one for entries that were committed without it. It then sends the entries that have arrived meanwhile together.
 //!
-//! No one chooses these followers. If a fast voter stalls, the commit waits for the end of another voter's pause. The answer of
+//! The leader doesn't choose these followers. If a fast voter stalls, the commit waits for the end of another voter's pause. The answer of
 //! that voter is not late, so it gets the next entries at once. A follower that is far behind gets full messages without a
 //! pause.
 //!

@@ -5,9 +5,8 @@
 //! it still leads, and asks for a pre-vote if that fails.
 //!
 //! A connection can also break while the leader is well. That deposes no leader that can be reached half a heartbeat later.
-//! The leader answers. The
-//! others refuse the pre-vote while they hear the leader. And a voter that hears the leader again protects it again, see
-//! [`protects_leader`].
+//! The leader answers the question. The others refuse the pre-vote while they hear the leader. And a voter that hears the leader
+//! again protects it again, see [`protects_leader`].
 //!
 //! **A silent leader.** openraft waits for the leader lease, and then for a whole election timeout, whose random length keeps
 //! candidates apart. Here the voters take turns instead, so half of the shortest one is enough. If that election fails,

@@ -17,7 +17,7 @@ pub(super) struct EncodedEvents {
     size: usize,
 }
 
-/// What is known of an event without decoding it.
+/// The data of an event that needs no decoding.
 #[derive(Clone, Copy)]
 pub(super) struct EventSummary {
     pub(super) unix_ms: i64,

@@ -23,7 +23,6 @@ mod builder;
 mod current_node;
 mod directory_check;
 pub mod disaster_recovery;
-mod forwarder;
 #[cfg(feature = "test-support")]
 pub(crate) mod fuzz;
 #[cfg(test)]

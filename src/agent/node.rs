@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    apply_notifier::ApplyNotifier, bootstrap::Bootstrapper, forwarder::Forwarder, history::HistoryLog,
-    lessor::Lessor, membership::MembershipManager,
+    apply_notifier::ApplyNotifier, bootstrap::Bootstrapper, history::HistoryLog, lessor::Lessor,
+    membership::MembershipManager, router::Forwarder,
 };
 use crate::{
     config::Timing,

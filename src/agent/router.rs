@@ -1,19 +1,24 @@
 //! Routes the requests of this agent and of its clients: to the leader, which may be another agent, or to the local
-//! replica. The requests of clients arrive in `server.rs`. Next: `forwarder.rs` on a follower, then `server.rs` on the leader.
+//! replica. The requests of clients arrive in `server.rs`. Next: `server.rs` on the leader.
 //!
 //! A request to the leader can be repeated without harm. [`RetryState`] explains why, and decides what is known about
 //! the request if the timeout passes without a response.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+
 use super::node::Node;
 use crate::{
+    codec,
     config::Timing,
-    lease::{FinalResponse, Requester, RetryState},
-    raft::LeaderInfo,
-    rpc::{Request, RequestError, Response},
-    runtime::{self, BoxFuture, Either, clock::Clock},
-    types::{AgentName, NodeId, round_to_ms},
+    lease::{CallBatcher, FinalResponse, Requester, RetryState, classify_call_error},
+    raft::{Consensus, LeaderInfo},
+    rpc::{BatchedRequest, LEADER_REQUEST, Request, RequestError, Response},
+    runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
+    state_machine::Outcome,
+    transport::{ConnectionClass, Payload, Peer, Transport},
+    types::{AgentName, NodeId, limits::BATCHED_REQUESTS_MAX, round_to_ms},
 };
 
 impl Requester for Node {
@@ -144,5 +149,107 @@ impl Node {
             Err(RequestError::Unknown(_)) => ask().await.is_err(),
             result => result.is_err(),
         }
+    }
+}
+
+/// Sends a request of a follower to the leader, once.
+///
+/// Acquires and releases at the same time share one message. A single one is sent at once. A renewal gets the follower's term,
+/// which saves the leader a round trip (`lessor.rs`).
+pub(crate) struct Forwarder {
+    node: NodeId,
+    consensus: Consensus,
+    transport: Arc<dyn Transport>,
+    tasks: Tasks,
+    /// Each acquire or release on its way has a clone.
+    in_flight: Arc<()>,
+    batcher: CallBatcher<BatchedRequest, Outcome>,
+}
+
+impl Forwarder {
+    pub(super) fn new(
+        node: NodeId,
+        consensus: Consensus,
+        transport: Arc<dyn Transport>,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        let (in_flight, batcher) = (Arc::new(()), CallBatcher::new(BATCHED_REQUESTS_MAX));
+        Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher })
+    }
+
+    /// Sends a request to this leader. A batch goes to the leader of its first request. If that is another one by now, the
+    /// request fails or times out like any other that comes too late. Cancel-safe.
+    pub(super) async fn forward(
+        self: &Arc<Self>,
+        request: &Request,
+        leader: NodeId,
+        timeout: Duration,
+    ) -> Result<Response, RequestError> {
+        let (renewal, in_flight);
+        let request = match request {
+            Request::Renew { leases } => {
+                let (member, term) = (self.node, self.consensus.durable_term());
+                renewal = Request::RenewInTerm { leases: leases.clone(), member, term };
+                &renewal
+            }
+            Request::Acquire(_) | Request::Release { .. } => {
+                in_flight = self.in_flight.clone();
+                let is_alone = Arc::strong_count(&in_flight) == 2;
+                if !is_alone && let Some(request) = BatchedRequest::new(request) {
+                    return self.call_in_batch(request, leader, timeout).await.map(Response::Outcome);
+                }
+                request
+            }
+            _ => request,
+        };
+        // Boxed, so that the futures of requests in a batch, and of those at the leader, stay small.
+        Box::pin(self.call(request, leader, timeout)).await
+    }
+
+    async fn call_in_batch(
+        self: &Arc<Self>,
+        request: BatchedRequest,
+        leader: NodeId,
+        timeout: Duration,
+    ) -> Result<Outcome, RequestError> {
+        let result = self.batcher.call(request, timeout, |batch| {
+            let forwarder = self.clone();
+            self.tasks.spawn(batch.send(move |requests| async move {
+                match forwarder.call(&Request::Batch(requests), leader, timeout).await? {
+                    Response::Batch(results) => Ok(results),
+                    other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
+                }
+            }));
+        });
+        result.await.map_err(error_of_leader)
+    }
+
+    async fn call(
+        &self,
+        request: &Request,
+        leader: NodeId,
+        timeout: Duration,
+    ) -> Result<Response, RequestError> {
+        let address = self.consensus.address_of(leader).ok_or(RequestError::NotLeader { leader: None })?;
+        let peer = Peer { address, node: Some(leader) };
+        let encode_for = |version| Bytes::from(codec::encode_for(version, request));
+        let (class, payload) = (ConnectionClass::Request, Payload::new(&encode_for));
+        let (transport, addresses) = (self.transport.as_ref(), self.consensus.addresses());
+        let response = addresses.call(transport, &peer, class, LEADER_REQUEST, payload, timeout).await;
+        match codec::decode(&response.map_err(|error| classify_call_error(&error))?) {
+            Ok(Response::Failed(error)) => Err(error_of_leader(error)),
+            Ok(response) => Ok(response),
+            Err(error) => {
+                Err(RequestError::Unknown(format!("the leader's response can't be decoded: {error}")))
+            }
+        }
+    }
+}
+
+fn error_of_leader(error: RequestError) -> RequestError {
+    match error {
+        // The leader did nothing, and there will be a new one.
+        RequestError::Stopped(detail) => RequestError::Unavailable(detail),
+        error => error,
     }
 }

@@ -13,13 +13,13 @@ use super::{
     backends::{Backends, MemberStorage},
     bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
     directory_check::{CheckedDirectory, DirectoryCheck},
-    forwarder::Forwarder,
     lessor::Lessor,
     lost_cluster::SILENT_ELECTIONS,
     membership::{self, MembershipManager},
     node::Node,
     progress_log::{Failures, ProgressLog},
     registration::RegistrationError,
+    router::Forwarder,
     server::AgentServer,
 };
 use crate::{

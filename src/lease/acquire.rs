@@ -276,6 +276,7 @@ impl LeaseRequest {
             lock_delay_ms,
             period_ms: self.period.map_or(0, ceil_ms),
             retry_failed: self.retry_failed,
+            open_cancels: 0.into(),
         })
     }
 }

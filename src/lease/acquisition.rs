@@ -24,7 +24,14 @@
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -81,6 +88,8 @@ pub(super) struct Acquisition {
     /// 0 if the job has no period.
     pub(super) period_ms: u64,
     pub(super) retry_failed: bool,
+    /// The cancellations in the background that are running, or that ended because the agent or client stopped.
+    pub(super) open_cancels: AtomicU32,
 }
 
 /// The cluster's answer for a lease id.
@@ -127,7 +136,7 @@ impl Acquisition {
         result
     }
 
-    /// The error of another attempt. The earlier ones are cancelled in the background. Until that is done, no error may
+    /// The error of another attempt. The earlier ones are cancelled in the background. Until that has succeeded, no error may
     /// promise that nothing is held.
     async fn error_after_retry(&self, error: AcquireError) -> AcquireError {
         if matches!(error, AcquireError::Stopped { .. } | AcquireError::Unknown { .. }) {
@@ -135,8 +144,8 @@ impl Acquisition {
         }
         let cancelled = self.context.pending_releases.wait(&self.name);
         match runtime::timeout(CANCEL_TIMEOUT, cancelled).await {
-            Ok(()) => error,
-            Err(runtime::TimedOut) => {
+            Ok(()) if self.open_cancels.load(Ordering::Acquire) == 0 => error,
+            _ => {
                 let detail =
                     format!("an earlier attempt of this call may still be in the queue; then: {error}");
                 self.error_of(RequestError::Unknown(detail))
@@ -229,7 +238,7 @@ impl Acquisition {
     }
 
     /// Draws a lease id, and requests the lease until there is an answer.
-    async fn request_lease(&self) -> Result<AcquireReply, AcquireError> {
+    async fn request_lease(self: &Arc<Self>) -> Result<AcquireReply, AcquireError> {
         let requester = &self.context.requester;
         let timeout = || self.remaining_up_to(NO_TIMEOUT);
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
@@ -491,28 +500,25 @@ impl QueuePosition<'_> {
 /// Cancels a lease id in the background when dropped, unless it was disarmed.
 struct CancelOnDrop {
     /// `None` if there is nothing to cancel any more.
-    context: Option<Arc<LeaseContext>>,
-    name: Name,
+    acquisition: Option<Arc<Acquisition>>,
     id: LeaseId,
     /// The node id that requested the lease.
     node: NodeId,
-    timeout: Duration,
 }
 
 impl CancelOnDrop {
-    fn new(acquisition: &Acquisition, id: LeaseId, node: NodeId) -> Self {
-        let (context, name) = (Some(acquisition.context.clone()), acquisition.name.clone());
-        Self { context, name, id, node, timeout: acquisition.ttl }
+    fn new(acquisition: &Arc<Acquisition>, id: LeaseId, node: NodeId) -> Self {
+        Self { acquisition: Some(acquisition.clone()), id, node }
     }
 
     fn disarm(&mut self) {
-        self.context = None;
+        self.acquisition = None;
     }
 
     /// Cancels the lease id now. A process can end right after a failed call, and would take the background task with it.
     /// If the cluster doesn't answer, returns the reason, and goes on in the background.
     async fn run(mut self) -> Option<RequestError> {
-        let context = self.context.clone()?;
+        let context = self.acquisition.as_ref()?.context.clone();
         let answer = context.requester.ask(&Request::Cancel { lease_id: self.id }, CANCEL_TIMEOUT).await;
         match answer.response {
             Response::Outcome(_) => {
@@ -527,13 +533,17 @@ impl CancelOnDrop {
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        let Some(context) = self.context.take() else { return };
-        let (id, timeout) = (self.id, self.timeout);
-        let release = PendingRelease::begin(&context, &self.name, id);
-        let sender = context.requester.clone();
-        context.requester.spawn(Box::pin(async move {
-            let answer = sender.ask(&Request::Cancel { lease_id: id }, timeout).await;
+        let Some(acquisition) = self.acquisition.take() else { return };
+        let (id, requester) = (self.id, acquisition.context.requester.clone());
+        let release = PendingRelease::begin(&acquisition.context, &acquisition.name, id);
+        acquisition.open_cancels.fetch_add(1, Ordering::AcqRel);
+        requester.spawn(Box::pin(async move {
+            let answer =
+                acquisition.context.requester.ask(&Request::Cancel { lease_id: id }, acquisition.ttl).await;
             tracing::debug!(%id, response = ?answer.response, "cancelled an acquire");
+            if !matches!(answer.response, Response::Failed(RequestError::Stopped(_))) {
+                acquisition.open_cancels.fetch_sub(1, Ordering::AcqRel);
+            }
             drop(release);
         }));
     }

@@ -119,8 +119,7 @@ async fn long_log_is_read_in_any_range_also_after_a_truncation_and_a_purge() {
 /// A follower in a later term may have helped to elect another leader.
 #[tokio::test]
 async fn term_of_a_follower_confirms_only_the_leader_of_that_term() {
-    let (consensus, _) = start_node(Arc::new(MemoryJournal::new()), RecoveredState::default()).await;
-    let term = form_cluster(&consensus).await;
+    let (consensus, term) = start_leader_without_elections(Arc::new(MemoryJournal::new())).await;
     within_10_s(consensus.propose(bootstrap(7))).await.unwrap();
     let follower = NodeId::from_bits(2);
     assert_eq!(consensus.durable_term(), term);
@@ -131,7 +130,6 @@ async fn term_of_a_follower_confirms_only_the_leader_of_that_term() {
     for other in [term - 1, term + 1] {
         assert_eq!(consensus.confirm_leadership_with(follower, other).await, None);
     }
-    consensus.raft.runtime_config().elect(false);
     let leader_id = openraft::impls::leader_id_std::LeaderId { term: term + 1, voted_for: follower };
     let vote = Vote { leader_id, committed: true };
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
@@ -157,13 +155,24 @@ fn settings_keep_their_safe_values() {
 
 /// Starts a node without peers.
 async fn start_node(journal: Arc<dyn Journal>, recovered: RecoveredState) -> (Consensus, Arc<Replica>) {
-    start_node_with(journal, recovered, Compaction::default()).await
+    start_node_with(journal, recovered, Compaction::default(), Timing::fast_lan()).await
+}
+
+/// Starts a leader that doesn't elect itself again when it is deposed, although it is the only voter. Returns its term.
+async fn start_leader_without_elections(journal: Arc<dyn Journal>) -> (Consensus, u64) {
+    let hour = Duration::from_secs(3_600);
+    let timing = Timing { election_timeout_min: hour, election_timeout_max: 2 * hour, ..Timing::fast_lan() };
+    let (consensus, _) =
+        start_node_with(journal, RecoveredState::default(), Compaction::default(), timing).await;
+    let term = form_cluster(&consensus).await;
+    (consensus, term)
 }
 
 async fn start_node_with(
     journal: Arc<dyn Journal>,
     recovered: RecoveredState,
     compaction: Compaction,
+    timing: Timing,
 ) -> (Consensus, Arc<Replica>) {
     let identity = LocalIdentity {
         cluster: None,
@@ -175,7 +184,6 @@ async fn start_node_with(
     let network = InProcessNetwork::new(1);
     let transport: Arc<dyn Transport> = Arc::new(network.bind("a:1", watch::channel(identity).1).unwrap());
     let replica = Replica::new();
-    let timing = Timing::fast_lan();
     let limits = (compaction, Quotas::default());
     let built = Consensus::build(
         NodeId::from_bits(1),
@@ -243,7 +251,8 @@ async fn restarted_leader_needs_a_new_election() {
 async fn log_with_large_entries_is_compacted_early() {
     let compaction = Compaction { entries: 1_000, bytes: 20_000, kept: 0 };
     let journal = Arc::new(MemoryJournal::new());
-    let (consensus, _) = start_node_with(journal.clone(), RecoveredState::default(), compaction).await;
+    let (consensus, _) =
+        start_node_with(journal.clone(), RecoveredState::default(), compaction, Timing::fast_lan()).await;
     form_cluster(&consensus).await;
     let reason = "r".repeat(500);
     let large = || Command::Revoke {
@@ -299,6 +308,22 @@ impl SlowJournal {
 
     fn delayed(&self) -> MutexGuard<'_, Option<Vec<WriteCallback>>> {
         self.delayed.lock().unwrap()
+    }
+
+    /// Stalls the disk, and polls the proposal until its entry is in the log. Returns the number of entries in the log.
+    async fn stall_with(&self, proposal: impl Future<Output = Result<Outcome, ConsensusError>>) -> usize {
+        self.delayed().get_or_insert_default();
+        let appended = || self.appended.load(Ordering::Relaxed);
+        let before = appended();
+        let is_appended = async {
+            while appended() == before {
+                runtime::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        if let Either::First(result) = within_10_s(runtime::select2(proposal, is_appended)).await {
+            panic!("the proposal ended without its disk: {result:?}");
+        }
+        appended()
     }
 }
 
@@ -357,21 +382,15 @@ async fn slow_log_grows_only_by_the_proposals_in_flight() {
     let term = form_cluster(&consensus).await;
     assert_eq!(within_10_s(consensus.propose(bootstrap(7))).await, Ok(Outcome::Bootstrapped));
 
-    *journal.delayed() = Some(Vec::new());
-    let before = journal.appended.load(Ordering::Relaxed);
-    let growth = || journal.appended.load(Ordering::Relaxed) - before;
+    let entries = journal.stall_with(consensus.propose(bootstrap(9))).await;
     for _ in 0..3 {
         let propose = || runtime::timeout(Duration::from_millis(200), consensus.propose(bootstrap(9)));
-        let proposals = (0..PROPOSALS_IN_FLIGHT_MAX).map(|_| propose());
-        let results = futures_util::future::join_all(proposals).await;
+        let results = futures_util::future::join_all((0..100).map(|_| propose())).await;
         assert!(results.iter().all(Result::is_err), "an entry was committed");
+        assert_eq!(journal.appended.load(Ordering::Relaxed), entries);
     }
-    let batch = growth();
-    assert!((1..=PROPOSALS_IN_FLIGHT_MAX).contains(&batch), "{batch}");
     // The leader's own entries don't wait, because it may have to expire leases.
-    let own = runtime::timeout(Duration::from_millis(200), consensus.propose_in(term, bootstrap(9))).await;
-    assert!(own.is_err());
-    assert_eq!(growth(), batch + 1);
+    assert_eq!(journal.stall_with(consensus.propose_in(term, bootstrap(9))).await, entries + 1);
 
     let delayed = journal.delayed().take().unwrap();
     delayed.into_iter().for_each(|callback| callback(Ok(())));
@@ -395,15 +414,10 @@ async fn proposals_continue_when_other_futures_are_not_polled() {
 #[tokio::test]
 async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     let journal = SlowJournal::new();
-    let (consensus, _) = start_node(journal.clone(), RecoveredState::default()).await;
-    let term = form_cluster(&consensus).await;
+    let (consensus, term) = start_leader_without_elections(journal.clone()).await;
+    assert_eq!(within_10_s(consensus.propose(bootstrap(7))).await, Ok(Outcome::Bootstrapped));
 
-    *journal.delayed() = Some(Vec::new());
-    let proposals = (0..2 * PROPOSALS_IN_FLIGHT_MAX).map(|_| consensus.propose(bootstrap(7)));
-    let mut proposals = Box::pin(futures_util::future::join_all(proposals));
-    assert!(runtime::timeout(Duration::from_millis(200), proposals.as_mut()).await.is_err());
-    // The node is the only voter, and would elect itself again.
-    consensus.raft.runtime_config().elect(false);
+    journal.stall_with(consensus.propose(bootstrap(7))).await;
     let (term, leader) = (term + 1, NodeId::from_bits(2));
     let leader_id = openraft::impls::leader_id_std::LeaderId { term, voted_for: leader };
     let append = AppendEntriesRequest::<Types> {
@@ -420,7 +434,6 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     });
     let Either::First(last) = within_10_s(last).await else { unreachable!() };
     assert!(matches!(last, Err(ConsensusError::NotLeader { .. })), "{last:?}");
-    drop(proposals);
     consensus.shutdown().await;
 }
 

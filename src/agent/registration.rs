@@ -69,8 +69,10 @@ impl Node {
             }
             let wanted = Member { start_number: self.start_number(), ..self.member.clone() };
             let is_registered = listed.is_some_and(|(member, _)| *member == wanted);
+            // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
+            // and no response tells it so.
             let has_leader =
-                self.consensus.last_leader_message() > last_message || self.consensus.leadership().is_leader;
+                self.consensus.last_leader_message() > last_message || self.consensus.has_recent_quorum_ack();
             if is_registered && has_leader || self.is_closing() {
                 return Ok(());
             }
@@ -145,7 +147,7 @@ impl Node {
         failures: &mut Failures,
         outdated: &mut Option<String>,
     ) -> Result<bool, RegistrationError> {
-        if self.consensus.leadership().is_leader {
+        if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
             return match self.ask(&self.join_request(), REQUEST_TIMEOUT).await.response {
                 Response::Done => Ok(true),

@@ -74,6 +74,35 @@ fn an_agent_that_left_ignores_a_deposed_leader() {
     }
 }
 
+/// A leader sends no heartbeats while it transfers its leadership, so no response tells it of a successor. If the successor
+/// didn't contact it either, it once counted as its own leader for ever, and never joined again.
+#[test]
+fn leader_that_was_removed_during_its_transfer_joins_again() {
+    let report = Sim::builder().agents(3).spares(1).run(|sim| async move {
+        sim.nemesis(NemesisOp::Join { agent: 3, learner_only: false });
+        sim.ready(3).await;
+        let old = leader_except(&sim, &[]).unwrap();
+        let node = sim.ready(old).await.status().node;
+        // The leader reads its clock while a lease is held, and starts a transfer if the clock went back.
+        let lease = sim.ready(3).await.acquire("orders.db").await.unwrap();
+        sim.sleep(S).await;
+        sim.nemesis(NemesisOp::ClockBack { agent: old, by: S });
+        sim.nemesis(NemesisOp::Isolate(old));
+        let is_member = async || {
+            let members = sim.ready(3).await.members().await;
+            members.ok().map(|members| members.iter().any(|member| member.node == node))
+        };
+        while is_member().await != Some(false) {
+            sim.sleep(S).await;
+        }
+        drop(lease);
+        sim.nemesis(NemesisOp::HealAll);
+        sim.sleep(20 * S).await;
+        is_member().await
+    });
+    assert_eq!(report.unwrap().value, Some(true));
+}
+
 /// The list of members once showed new voters during the joint configuration, which still needs the old one.
 #[test]
 fn old_voter_can_stop_as_soon_as_the_new_ones_are_listed() {

@@ -85,6 +85,7 @@ fn checkers_notice_clocks_that_differ_by_more_than_the_drift_bound() {
 /// - 241: an agent that failed to leave continued, but lost each new lease at once.
 /// - 2126, 2883: an acquire timed out and reported that nothing was held, and its request got the name later.
 /// - 1089: the same, because the agent's disk failed at that moment, and the failed cancellation counted as done.
+/// - 2338: a leader that had moved and was transferring its leadership never learned of its successor.
 /// - 554: a member left during a joint configuration, and the next change of voters was based on the wrong set.
 /// - 957: an agent did not start, because another one was starting with a copy of its disk.
 /// - 3462: an agent continued with an old copy of its disk, because the only other one that answered did not know its last
@@ -104,7 +105,7 @@ fn seeds_that_found_bugs() {
         let faults = faults.only(old_faults.map(|(number, _)| *number));
         cluster(seed, faults).fixed_membership().workload(workload::leases).run().unwrap();
     }
-    for seed in [222, 228, 241, 554, 957, 1089, 2126, 2883, 3160, 3462, 6651] {
+    for seed in [222, 228, 241, 554, 957, 1089, 2126, 2338, 2883, 3160, 3462, 6651] {
         run(seed).unwrap();
     }
 }

@@ -214,7 +214,7 @@ impl HistoryLog {
 /// The events of the history, encoded one after the other in one buffer.
 ///
 /// A busy agent adds and removes tens of thousands of events each second, and rarely reads one. As values they would take
-/// three times the memory, and each would keep small allocations that are slow to free later.
+/// more memory, and each would keep small allocations that are slow to free later.
 #[derive(Default)]
 struct EncodedEvents {
     /// The name of each event, and then the encoded event.

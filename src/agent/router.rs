@@ -161,7 +161,7 @@ pub(crate) struct Forwarder {
     consensus: Consensus,
     transport: Arc<dyn Transport>,
     tasks: Tasks,
-    /// Each acquire or release on its way has a clone.
+    /// Counts the acquires and releases on their way: each has a clone, which it also drops if it is cancelled.
     in_flight: Arc<()>,
     batcher: CallBatcher<BatchedRequest, Outcome>,
 }
@@ -185,7 +185,7 @@ impl Forwarder {
         leader: NodeId,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
-        let (renewal, in_flight);
+        let (renewal, _in_flight);
         let request = match request {
             Request::Renew { leases } => {
                 let (member, term) = (self.node, self.consensus.durable_term());
@@ -193,8 +193,8 @@ impl Forwarder {
                 &renewal
             }
             Request::Acquire(_) | Request::Release { .. } => {
-                in_flight = self.in_flight.clone();
-                let is_alone = Arc::strong_count(&in_flight) == 2;
+                let is_alone = Arc::strong_count(&self.in_flight) == 1;
+                _in_flight = self.in_flight.clone();
                 if !is_alone && let Some(request) = BatchedRequest::new(request) {
                     return self.call_in_batch(request, leader, timeout).await.map(Response::Outcome);
                 }

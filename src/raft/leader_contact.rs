@@ -15,7 +15,7 @@
 //! [`protects_leader`]: LeaderContact::protects_leader
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -53,7 +53,7 @@ impl LeaderContact {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        runtime::lock(&self.state)
     }
 
     /// Notes a message that was accepted from a leader. A rejected one may come from a leader that was deposed long ago.

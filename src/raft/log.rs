@@ -2,7 +2,7 @@
 //!
 //! The journal writes bytes to disk. This file keeps the entries since the last purge in memory, so that
 //! readers (one replication task per peer, and the state machine) never read from disk. Only the latest ones stay decoded,
-//! because a decoded entry takes three times the memory, and is slow to free when it is old. The order of two steps matters:
+//! because a decoded entry takes more memory, and is slow to free when it is old. The order of two steps matters:
 //!
 //! - An entry is readable before `append` returns. It is reported as flushed only when the journal has written it, so
 //!   that no acknowledged entry is lost (rule L9).

@@ -179,6 +179,11 @@ impl Consensus {
     /// [`ConsensusError::Refused`] names the quota that is used up.
     pub(crate) async fn propose(&self, entry: Entry) -> Result<Outcome, ConsensusError> {
         let proposals = &self.proposals;
+        // The last batch of a leader that is cut off never ends. Behind it, the effect of this entry would be unknown.
+        let is_cut_off = || self.quorum_ack_age().is_some_and(|age| age >= self.leader_lease);
+        if proposals.slot.available_permits() == 0 && is_cut_off() {
+            return Err(ConsensusError::NotLeader { leader: None });
+        }
         let _pending = proposals.check_quotas(&entry.command)?;
         let (sender, result) = oneshot::channel();
         let can_wait = proposals.can_wait(&entry.command);

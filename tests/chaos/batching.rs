@@ -196,3 +196,21 @@ fn leader_and_one_member_that_are_no_quorum_renew_nothing() {
         );
     }
 }
+
+/// The last batch of such a leader never ends. Requests that waited for it would have an unknown effect.
+#[test]
+fn leader_that_is_cut_off_rejects_requests_behind_its_last_batch() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let agent = sim.ready(leader).await;
+        sim.nemesis(NemesisOp::Isolate(leader));
+        let client = sim.spawn_on(leader, async move {
+            let acquire = async |name| agent.lease(name).wait_at_most(S).acquire().await.unwrap_err();
+            (acquire("first").await, acquire("second").await)
+        });
+        let (first, second) = client.await.unwrap();
+        assert!(matches!(first, AcquireError::Unknown { .. }), "{first}");
+        assert!(matches!(second, AcquireError::Unavailable { .. }), "{second}");
+    };
+    cluster(3).run(script).unwrap();
+}

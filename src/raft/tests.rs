@@ -165,6 +165,8 @@ async fn start_leader_without_elections(journal: Arc<dyn Journal>) -> (Consensus
     let (consensus, _) =
         start_node_with(journal, RecoveredState::default(), Compaction::default(), timing).await;
     let term = form_cluster(&consensus).await;
+    // openraft would elect the only voter at its next tick. The timeouts are for `leader_contact.rs`.
+    consensus.raft.runtime_config().elect(false);
     (consensus, term)
 }
 

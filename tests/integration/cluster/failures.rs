@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Fence, FenceError, Lease, LossReason, MemberRole};
+use leasehold::{AcquireError, Fence, FenceError, Lease, LossReason, MemberRole, Timing};
 
 use super::fixture::{Cluster, wait_until, with_timeout};
 
@@ -73,12 +73,15 @@ async fn leases_and_waiters_survive_a_leader_change() {
 /// This needs pre-vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_member_does_not_depose_the_leader() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::new_in_process(3);
+    // With shorter timeouts, a busy machine could cause an election.
+    cluster.timing = Timing::default();
+    cluster.start_all().await;
     let leader = cluster.leader().await;
     let isolated = cluster.followers().await[0];
     let term = cluster.agents[leader].status().term;
     cluster.isolate(isolated);
-    // Without pre-vote, the member would increase its term after each election timeout of 200 ms.
+    // Without pre-vote, the member would increase its term after each election timeout.
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.rejoin(isolated);
     let lease = cluster.agents[leader].acquire("x").await.unwrap();

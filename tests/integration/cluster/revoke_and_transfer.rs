@@ -138,18 +138,15 @@ async fn holder_can_transfer_its_lease_to_a_waiter_without_a_gap() {
     let first = tokio::spawn(cluster.agents[1].lease("x").acquire());
     cluster.wait_for_waiters(0, "x", 1).await;
     let second = tokio::spawn(cluster.agents[2].lease("x").acquire());
-    cluster.wait_for_waiters(0, "x", 2).await;
+    // The watch begins with the state of its own agent.
+    cluster.wait_for_waiters(1, "x", 2).await;
     let mut watch = cluster.agents[1].watch("x").await.unwrap();
     let to = lease.transfer(two).await.unwrap().to.expect("the lease was lost before its transfer");
     assert_eq!(to.agent.as_str(), "agent-2");
     let second = with_timeout("the chosen waiter's grant", second).await.unwrap().unwrap();
     assert_eq!(second.token(), to.token);
     assert!(to.token > token && !first.is_finished());
-    let mut ended = with_timeout("the end of the lease", watch.next()).await.unwrap();
-    // The watch may have begun before its agent had applied the second waiter.
-    while matches!(ended.kind, ChangeKind::Queued { .. }) {
-        ended = with_timeout("the end of the lease", watch.next()).await.unwrap();
-    }
+    let ended = with_timeout("the end of the lease", watch.next()).await.unwrap();
     assert!(
         matches!(ended.kind, ChangeKind::Ended { reason: EndReason::Transferred, token: t, .. } if t == token)
     );

@@ -19,6 +19,7 @@ use openraft::{
     storage::RaftLogStorage as _,
     testing::log::{StoreBuilder, Suite},
 };
+use tokio::sync::Notify;
 
 use super::{
     Compaction, Consensus, ConsensusError, Member,
@@ -300,12 +301,13 @@ struct SlowJournal {
     delayed: Mutex<Option<Vec<WriteCallback>>>,
     /// The number of entries so far.
     appended: AtomicUsize,
+    has_appended: Notify,
 }
 
 impl SlowJournal {
     fn new() -> Arc<Self> {
         let (delayed, appended) = (Mutex::new(None), AtomicUsize::new(0));
-        Arc::new(Self { journal: MemoryJournal::new(), delayed, appended })
+        Arc::new(Self { journal: MemoryJournal::new(), delayed, appended, has_appended: Notify::new() })
     }
 
     fn delayed(&self) -> MutexGuard<'_, Option<Vec<WriteCallback>>> {
@@ -319,7 +321,7 @@ impl SlowJournal {
         let before = appended();
         let is_appended = async {
             while appended() == before {
-                runtime::sleep(Duration::from_millis(1)).await;
+                self.has_appended.notified().await;
             }
         };
         if let Either::First(result) = within_10_s(runtime::select2(proposal, is_appended)).await {
@@ -333,6 +335,7 @@ impl SlowJournal {
 impl Journal for SlowJournal {
     async fn append(&self, entries: Vec<(u64, Bytes)>, callback: WriteCallback) -> io::Result<()> {
         self.appended.fetch_add(entries.len(), Ordering::Relaxed);
+        self.has_appended.notify_one();
         let callback = match &mut *self.delayed() {
             Some(delayed) => {
                 delayed.push(callback);

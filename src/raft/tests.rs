@@ -390,7 +390,8 @@ async fn slow_log_grows_only_by_the_proposals_in_flight() {
     let entries = journal.stall_with(consensus.propose(bootstrap(9))).await;
     for _ in 0..3 {
         let propose = || runtime::timeout(Duration::from_millis(200), consensus.propose(bootstrap(9)));
-        let results = futures_util::future::join_all((0..100).map(|_| propose())).await;
+        let proposals = (0..PROPOSALS_IN_FLIGHT_MAX).map(|_| propose());
+        let results = futures_util::future::join_all(proposals).await;
         assert!(results.iter().all(Result::is_err), "an entry was committed");
         assert_eq!(journal.appended.load(Ordering::Relaxed), entries);
     }
@@ -423,6 +424,10 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     assert_eq!(within_10_s(consensus.propose(bootstrap(7))).await, Ok(Outcome::Bootstrapped));
 
     journal.stall_with(consensus.propose(bootstrap(7))).await;
+    // The last proposal waits behind more than one batch.
+    let mut proposals: Vec<_> =
+        (0..2 * PROPOSALS_IN_FLIGHT_MAX).map(|_| Box::pin(consensus.propose(bootstrap(7)))).collect();
+    assert!(proposals.iter_mut().all(|proposal| proposal.as_mut().now_or_never().is_none()));
     let (term, leader) = (term + 1, NodeId::from_bits(2));
     let leader_id = openraft::impls::leader_id_std::LeaderId { term, voted_for: leader };
     let append = AppendEntriesRequest::<Types> {
@@ -439,6 +444,7 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     });
     let Either::First(last) = within_10_s(last).await else { unreachable!() };
     assert!(matches!(last, Err(ConsensusError::NotLeader { .. })), "{last:?}");
+    drop(proposals);
     consensus.shutdown().await;
 }
 

@@ -407,6 +407,22 @@ impl Cluster {
     }
 }
 
+impl Drop for Cluster {
+    /// Shows the state of the agents if the test fails, because their logs are removed with it.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for (index, agent) in self.agents.iter_mut().enumerate() {
+            let Some(agent) = agent else { continue };
+            println!("agent-{index}, exit status {:?}:\n{}", agent.child.try_wait(), agent.stderr());
+        }
+        if let Ok(status) = self.command(&["status", "--json"]).output() {
+            println!("{}", String::from_utf8_lossy(&status.stdout));
+        }
+    }
+}
+
 /// See [`Cluster::run`].
 pub(crate) struct Run {
     pub(crate) process: Process,

@@ -59,13 +59,16 @@ async fn fill(addresses: Vec<String>) -> (u64, String) {
     while let Some(task) = tasks.join_next().await {
         task.unwrap();
     }
+    // Dropping the client would release its leases.
+    std::mem::forget(client);
     let refusal = refusal.lock().unwrap().take().unwrap();
     (held.load(Ordering::Relaxed), refusal)
 }
 
 /// Waits until every agent has this number of leases.
+#[track_caller]
 fn wait_for_leases(cluster: &Cluster, leases: u64) {
-    wait_for("the leases", || {
+    wait_for(format!("{leases} leases"), || {
         let agents = cluster.statuses();
         (agents.len() == 3 && agents.iter().all(|agent| agent["leases"] == leases)).then_some(())
     });
@@ -81,14 +84,15 @@ fn fill_memory_budget(budget_mib: u64, memory_max_mib: u64) {
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (leases, refusal) = runtime.block_on(fill(cluster.addresses().to_vec()));
-    runtime.shutdown_background();
     assert!(refusal.contains("memory budget") && refusal.contains("leasehold memory-budget"), "{refusal}");
     // The other lease was renewed all the time.
     assert!(other.process.is_running() && other.started() == Some(started));
     other.process.signal(Signal::TERM);
     other.process.wait();
 
+    // The client dies only now, when it has cancelled the acquires that had no answer.
     wait_for_leases(&cluster, leases);
+    runtime.shutdown_background();
     for agent in cluster.statuses() {
         let [used, budget] = ["memory_used", "memory_budget"].map(|field| agent[field].as_u64().unwrap());
         assert!(budget == budget_mib << 20 && (budget * 9 / 10..=budget).contains(&used), "{agent}");

@@ -93,6 +93,8 @@ struct Deadline {
     /// `ttl × (1 + drift)` in milliseconds, rounded up.
     span_ms: u32,
     has_token: bool,
+    /// A waiter whose process has ended.
+    is_dead_waiter: bool,
     state: DeadlineState,
 }
 
@@ -210,20 +212,22 @@ impl LeaderExpiry {
 
     /// Starts a deadline: after a grant with its token, after joining a queue with `None`.
     ///
-    /// A waiter that becomes the holder gets a new deadline. Reporting the same grant again changes nothing.
+    /// A waiter that becomes the holder gets a new deadline, unless its process has [ended](Self::expire_now). Reporting
+    /// the same grant again changes nothing.
     pub(crate) fn start(&mut self, id: LeaseId, token: Option<Token>, ttl: Duration, now: Moment) {
         if self.deadlines.is_empty() {
             // The timer didn't run, because there was nothing to expire. That was no stall.
             self.last_wake = now;
         }
-        match self.deadlines.get(&id) {
+        let is_dead = match self.deadlines.get(&id) {
             // Not a newer grant: later grants have larger tokens, and `None < Some(_)`.
             Some(deadline) if token <= deadline.token() => return,
             Some(deadline) => {
                 self.by_time.remove(&DeadlineKey { at: deadline.at, id });
+                deadline.is_dead_waiter
             }
-            None => {}
-        }
+            None => false,
+        };
         let span_ms = whole_ms(self.drift.lengthen(ttl));
         let from = self.latest_reading(now);
         let at = self.stored(from, Duration::from_millis(span_ms.into()));
@@ -233,9 +237,13 @@ impl LeaderExpiry {
             span_ms,
             token: token.map_or(0, Token::get),
             has_token: token.is_some(),
+            is_dead_waiter: false,
             state: DeadlineState::Renewable,
         };
         self.deadlines.insert(id, deadline);
+        if is_dead {
+            self.expire_now(&id, now);
+        }
     }
 
     /// Removes the deadline of a lease, a waiter or a lock delay that has ended in the lease table.
@@ -275,7 +283,12 @@ impl LeaderExpiry {
 
     /// The process that had this lease or waiter has ended. It can't be renewed any more, and its deadline is now.
     /// Ignores lock delays, and what could not be renewed before.
+    ///
+    /// A waiter may get the lease before its expiry is committed. Then that lease expires at once, too.
     pub(crate) fn expire_now(&mut self, id: &LeaseId, now: Moment) {
+        if let Some(deadline) = self.deadlines.get_mut(id) {
+            deadline.is_dead_waiter = !deadline.has_token;
+        }
         let deadline = self.deadlines.get(id).filter(|deadline| deadline.state == DeadlineState::Renewable);
         if let Some(&deadline) = deadline {
             let at = self.stored(now, Duration::ZERO).min(deadline.at);

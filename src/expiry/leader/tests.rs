@@ -122,6 +122,23 @@ fn lease_of_an_ended_process_expires_now_but_its_lock_delay_does_not() {
     assert_eq!(expired(&mut d, at(1_000) + SPAN), [id(2)]);
 }
 
+/// After a restart of all agents, the expiry of one agent's lease can overtake that of another agent's waiter.
+#[test]
+fn waiter_of_an_ended_process_that_becomes_holder_expires_now() {
+    let mut d = leader();
+    d.start(id(2), None, TTL, at(1_000));
+    d.expire_now(&id(1), at(2_000));
+    assert_eq!(expired(&mut d, at(2_000)), [id(1)]);
+    d.expire_now(&id(2), at(2_000));
+    assert_eq!(expired(&mut d, at(2_000)), [id(2)]);
+    d.remove(&id(1));
+    d.start(id(2), token(8), TTL, at(2_001));
+    assert_eq!(d.take_expired(at(2_001), 9), [(id(2), token(8))]);
+    // Its lock delay is not shortened.
+    d.start(id(2), token(9), TTL, at(2_002));
+    assert_eq!(d.deadline(&id(2)), Some(at(2_002) + SPAN));
+}
+
 #[test]
 fn waiter_that_becomes_holder_gets_a_new_deadline() {
     let mut d = leader();

@@ -25,7 +25,7 @@ use openraft::{
     type_config::{TypeConfigExt as _, alias::InstantOf},
 };
 
-use super::types::{Handle, Types, Vote};
+use super::types::{Handle, Types, Vote, read_state};
 use crate::{config::Timing, runtime, types::NodeId};
 
 /// The last message of the leader, and whether its connection has closed since. Clones share this.
@@ -77,11 +77,11 @@ impl LeaderContact {
         if !self.protects_leader() {
             return None;
         }
-        let refusal = raft.with_raft_state(|state| {
+        let refusal = read_state(raft, |state| {
             let vote = state.vote_ref();
             vote.committed.then(|| VoteResponse::new(vote, None, false))
         });
-        refusal.await.ok()?
+        refusal.await?
     }
 
     /// The connection over which this member sends Raft messages has closed. If it is the leader, and `is_gone` resolves to
@@ -92,7 +92,7 @@ impl LeaderContact {
         member: NodeId,
         is_gone: impl Future<Output = bool>,
     ) {
-        let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
+        let Some(vote) = read_state(raft, |state| *state.vote_ref()).await else { return };
         if leader_of(&vote) != Some(member) {
             return;
         }
@@ -118,8 +118,8 @@ impl LeaderContact {
         self.last_message()?;
         // openraft notes a message when it arrives, and this file only when it is on the disk.
         let heard =
-            raft.with_raft_state(|state| Some((leader_of(state.vote_ref())?, state.vote_last_modified()?)));
-        let (leader, heard) = heard.await.ok()??;
+            read_state(raft, |state| Some((leader_of(state.vote_ref())?, state.vote_last_modified()?)));
+        let (leader, heard) = heard.await??;
         let turn = self.silence_max + self.heartbeat * rank_among_followers(raft, leader)?;
         let silence = heard.elapsed();
         if silence < turn {

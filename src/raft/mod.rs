@@ -277,7 +277,7 @@ impl Consensus {
     /// proves no more than that.
     pub(crate) async fn confirm_leadership_with(&self, voter: NodeId, term: u64) -> Option<LeadershipProof> {
         let leader = *self.raft.node_id();
-        let proof = self.raft.with_raft_state(move |state| {
+        let proof = types::read_state(&self.raft, move |state| {
             let is_majority = |voters: &BTreeSet<NodeId>| {
                 voters.iter().filter(|node| [leader, voter].contains(node)).count() > voters.len() / 2
             };
@@ -290,7 +290,7 @@ impl Consensus {
             let leads = state.server_state.is_leader() && state.vote_ref().leader_id.term == term;
             (leads && is_quorum).then_some(LeadershipProof { term, read_index: committed.index })
         });
-        proof.await.ok()?
+        proof.await?
     }
 
     /// The present leader, as far as this node knows. A node that has stopped is no leader.

@@ -464,8 +464,9 @@ impl Receiver {
         const PAUSE: Duration = Duration::from_millis(10);
         let Some(last) = meta.last_log_id else { return Ok(false) };
         for _ in 0..ATTEMPTS {
-            let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
-            if own_vote.map_err(|error| ReceiveError::Stopped(error.to_string()))? != vote {
+            let own_vote = super::types::read_state(&self.raft, |state| *state.vote_ref()).await;
+            if own_vote.ok_or_else(|| ReceiveError::Stopped("the Raft node has stopped".to_owned()))? != vote
+            {
                 return Ok(false);
             }
             match self.log.entry_status(&last) {

@@ -117,6 +117,20 @@ async fn long_log_is_read_in_any_range_also_after_a_truncation_and_a_purge() {
     }
 }
 
+/// Operators watch the log for errors, and a request that has timed out is none.
+#[tokio::test]
+async fn dropped_confirmation_logs_no_error() {
+    let (consensus, term) = start_leader_without_elections(Arc::new(MemoryJournal::new())).await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let errors = tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR);
+    let _guard = tracing::subscriber::set_default(errors.with_writer(log.reopen().unwrap()).finish());
+    let confirm = || consensus.confirm_leadership_with(NodeId::from_bits(2), term);
+    assert_eq!(confirm().now_or_never(), None);
+    // openraft handles this one after the first.
+    confirm().await;
+    assert_eq!(std::fs::read_to_string(log.path()).unwrap(), "");
+}
+
 /// A follower in a later term may have helped to elect another leader.
 #[tokio::test]
 async fn term_of_a_follower_confirms_only_the_leader_of_that_term() {

@@ -96,6 +96,17 @@ pub(super) fn leader_of(term: u64) -> openraft::type_config::alias::CommittedLea
     openraft::impls::leader_id_std::LeaderId { term, voted_for: NodeId::default() }.to_committed()
 }
 
+/// Reads the state of the node. `None` if it has stopped. Cancel-safe, whereas openraft's `with_raft_state` logs an error when
+/// its future is dropped.
+pub(super) async fn read_state<T: Send + 'static>(
+    raft: &Handle,
+    read: impl FnOnce(&openraft::RaftState<Types>) -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    raft.external_request(|state| drop(sender.send(read(state)))).await.ok()?;
+    result.await.ok()
+}
+
 /// An append request that tests and the fuzzer can compare. openraft's type does not implement `PartialEq`.
 #[cfg(any(test, feature = "test-support"))]
 #[derive(Debug, Serialize, Deserialize)]

@@ -292,7 +292,8 @@ impl DirectoryCheck {
                 Ok(Response::DirectoryChecked(evidence)) => evidence,
                 // For a copy, this is the reason that an operator must know. Otherwise the registration reports it.
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    let forgotten = is_copy.then(|| format!("the agent at {address} {reason}"));
+                    let forgotten =
+                        is_copy.then(|| format!("the cluster at {address} was recovered by force since"));
                     let (node, voters) = (self.node, BTreeSet::new());
                     DirectoryEvidence { forgotten, has_quorum: false, seen_at: None, node, voters }
                 }

@@ -58,10 +58,7 @@ impl AgentServer {
 
     fn node(&self) -> Result<&Arc<Node>, RequestRefusal> {
         self.node.get().ok_or_else(|| {
-            RequestRefusal::new(
-                code::NOT_SERVING,
-                "this agent doesn't belong to a cluster yet; try again later",
-            )
+            RequestRefusal::new(code::NOT_SERVING, "this agent is still starting; try again later")
         })
     }
 }

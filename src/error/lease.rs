@@ -89,7 +89,7 @@ pub enum AcquireError {
     /// *Nothing is held*: the name did not become free in time, and the call has left the queue. This also
     /// happens if the process sends too many acquires at the same time
     /// ([`ACQUIRES_IN_FLIGHT_MAX`](crate::types::limits::ACQUIRES_IN_FLIGHT_MAX)).
-    #[error("{name:?} did not become free within {within:?}; wait longer, or check who holds it")]
+    #[error("{name:?} was not granted within {within:?}; wait longer, or check who holds it")]
     TimedOut {
         /// The name.
         name: Name,

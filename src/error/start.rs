@@ -24,7 +24,7 @@ pub enum StartError {
     Storage(#[from] StorageError),
     /// The agent can't read its log.
     #[error(
-        "can't read the log of {dir}: {detail}; move the directory away and start the agent with an empty one, as a new member. Don't restore a copy: it has forgotten what the agent acknowledged later"
+        "can't read the log of {dir}: {detail}; move the directory away and start the agent with an empty one, as a new member, while a majority of the voters runs. Don't restore a copy: it has forgotten what the agent acknowledged later"
     )]
     UnreadableLog {
         /// The data directory, or "memory".
@@ -42,7 +42,7 @@ pub enum StartError {
     },
     /// The data directory is an old copy, and no majority of the cluster lives without this agent.
     #[error(
-        "the data directory {dir} is an old copy: {detail}. Start a majority of the other members first: then this agent comes back as a new member. If they are lost for good, see `leasehold disaster-recovery --help`"
+        "the data directory {dir} is an old copy: {detail}. Start a majority of the other members first: then this agent comes back as a new member. After a recovery, start it with an empty directory instead. If the others are lost for good, see `leasehold disaster-recovery --help`"
     )]
     OutdatedDirectory {
         /// The data directory.

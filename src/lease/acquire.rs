@@ -97,7 +97,9 @@ impl LeaseRequest {
         self
     }
 
-    /// Limits the time of the call. After it, the call leaves the queue and fails with [`AcquireError::TimedOut`].
+    /// Limits the time of the call. After it, the call leaves the queue and fails with [`AcquireError::TimedOut`]. Leaving
+    /// takes up to 0.5 s more. If the time ends while the cluster's answer is missing, the error is
+    /// [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow time for a commit, and for an election.
     ///
     /// With zero, the call doesn't wait in the queue: [`acquire`](Self::acquire) is the same as
     /// [`try_acquire`](Self::try_acquire), which has its default timeout for the cluster's answer.

@@ -39,7 +39,7 @@ macro_rules! if_lost_for_good {
 
 /// Why a cluster that answers can't serve.
 pub(crate) const NO_MAJORITY: &str = concat!(
-    "no majority of the voters is connected, so no lease can be acquired or renewed; start the missing agents, or check the network between them; ",
+    "no majority of the voters is connected, so no lease can be acquired or renewed; start the missing agents with their data (with an empty directory, an agent is not its former member), or check the network between them; ",
     if_lost_for_good!()
 );
 

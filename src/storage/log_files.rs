@@ -1,7 +1,7 @@
 //! The files of the log: `segment-0`, `segment-1` and so on, and `acknowledged`.
 //!
-//! A group of changes usually takes one write and one `fdatasync`. The files are filled with zeros before they are needed, or
-//! they are used again. So the sync writes data only, and neither a new size nor other metadata. (A file that was only
+//! A group of changes usually takes one write and one `fdatasync`. A new file is filled with zeros in large steps, and
+//! an old one is used again. So most syncs write data only, and neither a new size nor other metadata. (A file that was only
 //! allocated, with `fallocate`, would still get metadata with its first data.)
 //!
 //! When a file is full, the log continues in a file whose entries were all purged. sled then has the state at the start

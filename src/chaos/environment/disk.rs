@@ -1,6 +1,6 @@
 //! A simulated disk with a write cache.
 //!
-//! It replaces sled and its files, whose threads can't be simulated. `tests/integration/power_loss/` tests them. The
+//! It replaces the log files and sled, whose threads can't be simulated. `tests/integration/power_loss/` tests them. The
 //! unit here is a call of the [`Journal`](crate::storage::Journal), and the cache is a list of calls, the oldest first:
 //!
 //! | event | the content of the disk after it |

@@ -1,5 +1,5 @@
-//! Every state that a power loss can leave a log file in, and damage at every byte. `tests/integration/power_loss` does
-//! the same with whole journals, in random places.
+//! Every state that a power loss can leave a write in, and damage at every byte after the header of the file.
+//! `tests/integration/power_loss` does the same with whole journals, in random places.
 
 use super::{
     super::{

@@ -126,9 +126,9 @@ impl AgentBuilder {
     /// while more than half of its voters run and are connected.
     ///
     /// An agent that lost its data joins the others again. Hazard: if *all* founders lost their data, they form a new
-    /// cluster, even if agents that joined later still run the old one. It grants leases after 10 s
-    /// ([`memory_ttl_max`](Self::memory_ttl_max)), so stop the holders of longer leases first. A single founder without a
-    /// [`data_dir`](Self::data_dir) forms a new cluster at every restart.
+    /// cluster, even if agents that joined later still run the old one. Then a name can have two holders, so stop those
+    /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
+    /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.founders = addresses.into_iter().map(Into::into).collect();
         self

@@ -42,7 +42,7 @@ pub enum StartError {
     },
     /// The data directory is an old copy, and no majority of the cluster lives without this agent.
     #[error(
-        "the data directory {dir} is an old copy: {detail}. Start a majority of the other members first: then this agent comes back as a new member. After a recovery, start it with an empty directory instead. If the others are lost for good, see `leasehold disaster-recovery --help`"
+        "the data directory {dir} is an old copy: {detail}. If the cluster was recovered, start this agent with an empty directory. Otherwise start a majority of the other members first: then this agent comes back as a new member. If they are lost for good, see `leasehold disaster-recovery --help`"
     )]
     OutdatedDirectory {
         /// The data directory.

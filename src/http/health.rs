@@ -52,7 +52,7 @@ fn find_fault(status: &StatusReport) -> Option<String> {
         Some(reason) => format!("the agent has stopped: {reason}"),
         None if !status.has_quorum => {
             "a new cluster waits for about 10 s; if this one isn't new, no majority of the voters is connected: start the \
-             missing agents, or check the network between them"
+             missing agents with their data, or check the network between them"
                 .to_owned()
         }
         None => format!("the agent lacks {} log entries; wait until it has caught up", status.behind),

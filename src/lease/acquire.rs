@@ -98,7 +98,7 @@ impl LeaseRequest {
     }
 
     /// Limits the time of the call. After it, the call leaves the queue and fails with [`AcquireError::TimedOut`]. Leaving
-    /// takes up to 0.5 s more. If the time ends while the cluster's answer is missing, the error is
+    /// takes up to 1 s more. If the time ends while the cluster's answer is missing, the error is
     /// [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow time for a commit, and for an election.
     ///
     /// With zero, the call doesn't wait in the queue: [`acquire`](Self::acquire) is the same as

@@ -326,6 +326,9 @@ Use this only if a majority of the members is permanently lost, including their
 disks. It works on the data directory of a stopped agent: `survey` shows what
 the directory contains, `recover` makes a new cluster from it.
 
+If no directory is left, stop all holders of leases and all agents. Only then
+start the founders with empty directories.
+
 `accept-copy` is for data directories that were moved to other disks.
 
 Example:

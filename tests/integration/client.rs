@@ -286,18 +286,18 @@ async fn isolated_client_loses_its_lease_before_the_next_grant() {
     let cluster = Cluster::in_process().await;
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
     let lease = one.lease("x").ttl(Duration::from_secs(2)).acquire().await.unwrap();
-    let waiting = tokio::spawn(async move {
-        let lease = other.lease("x").wait_at_most(TIMEOUT).acquire().await.unwrap();
-        (std::time::Instant::now(), lease, other)
-    });
-    cluster.wait_for_waiter("x").await;
-    cluster.network.as_ref().unwrap().isolate("one");
-    let lost = lease.lost().await;
-    let lost_at = std::time::Instant::now();
+    let waiting = async {
+        let second = other.lease("x").wait_at_most(TIMEOUT).acquire().await.unwrap();
+        assert!(lease.check().is_err(), "the next client got the lease before the old holder lost it");
+        second
+    };
+    let isolation = async {
+        cluster.wait_for_waiter("x").await;
+        cluster.network.as_ref().unwrap().isolate("one");
+        lease.lost().await
+    };
+    let (second, lost) = tokio::join!(waiting, isolation);
     assert!(matches!(lost.reason, LossReason::RenewalTimeout { .. }), "{lost}");
-    assert!(lease.check().is_err());
-    let (granted_at, second, other) = waiting.await.unwrap();
-    assert!(lost_at < granted_at);
     assert!(second.token() > lease.token());
     drop(second);
     other.close().await;
@@ -377,8 +377,9 @@ async fn client_never_switches_to_another_cluster() {
     let start_single = async |address: &str| {
         Agent::builder("single").listen(address).founders([address]).network(&network).start().await.unwrap()
     };
-    let (first, second) = (start_single("a:1").await, start_single("b:1").await);
+    let first = start_single("a:1").await;
     let client = Client::builder("c").agents(["a:1", "b:1"]).network(&network).connect().await.unwrap();
+    let second = start_single("b:1").await;
     network.refuse("c", "a:1");
     let lease = client.lease("x").wait_at_most(Duration::from_millis(500)).try_acquire().await;
     assert!(lease.is_err(), "granted by another cluster");

@@ -171,7 +171,7 @@ async fn only_allowed_names_may_connect() {
     cluster.client("reader", "anybody").await.close().await;
     let tls = cluster.issue("client", "other");
     let builder = Client::builder("other").agents(cluster.addresses.clone()).tls(tls);
-    let error = builder.connect_within(Duration::from_millis(500)).connect().await.err().unwrap();
+    let error = builder.connect_within(Duration::from_secs(3)).connect().await.err().unwrap();
     assert!(error.to_string().contains("not among the names that are allowed"), "{error}");
     let [listen] = <[String; 1]>::try_from(free_addresses().split_off(2)).unwrap();
     let tls = cluster.issue("member", "d");

@@ -356,7 +356,8 @@ async fn connection_stays_while_the_other_side_does_not_accept_the_new_certifica
 async fn incomplete_and_malformed_tls_handshakes_are_closed() {
     let authority = Authority::new();
     let tls = settings(&tls_of(&authority, &authority.issue("member", "server")));
-    let (handler, server) = serve(TcpSettings { handshake_timeout: Duration::from_millis(150), ..tls }).await;
+    // Long enough for the good caller at the end, on a busy machine.
+    let (handler, server) = serve(TcpSettings { handshake_timeout: Duration::from_secs(1), ..tls }).await;
     let mut first = Vec::new();
     let config = client_config(&authority, None, &TLS13);
     let mut hello = ClientConnection::new(Arc::new(config), member_host()).unwrap();

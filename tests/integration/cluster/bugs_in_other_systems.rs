@@ -48,13 +48,18 @@ async fn waiter_never_gets_an_expired_lease() {
 async fn lease_can_be_renewed_after_a_lost_response() {
     let mut cluster = Cluster::start_in_process(3).await;
     let (leader, holder) = (cluster.leader().await, cluster.followers().await[0]);
-    let lease = cluster.agents[holder].lease("x").ttl(TTL).without_renewal().acquire().await.unwrap();
+    let lease = cluster.agents[holder].lease("x").ttl(4 * TTL).without_renewal().acquire().await.unwrap();
     for _ in 0..3 {
         // Requests arrive, but responses don't.
         cluster.network().cut(&cluster.addresses[leader], &cluster.addresses[holder]);
         assert!(lease.renew().await.is_err(), "the renewal succeeded without a response");
         cluster.network().heal(&cluster.addresses[leader], &cluster.addresses[holder]);
-        with_timeout("a renewal", async { while lease.renew().await.is_err() {} }).await;
+        let renewal = async {
+            while lease.renew().await.is_err() {
+                lease.check().unwrap();
+            }
+        };
+        with_timeout("a renewal", renewal).await;
         lease.check().unwrap();
     }
     assert_eq!(lease.release().await.unwrap(), Released::Released);
@@ -175,6 +180,8 @@ async fn failed_acquires_leave_no_lease_and_no_waiter() {
             "{result:?}"
         );
     }
+    // This waits for the cancellations in the background.
+    assert!(matches!(agent.try_acquire("x").await, Err(AcquireError::Held { .. })));
     wait_until("the queue to be empty", || cluster.agents[0].status().waiters == 0).await;
     assert_eq!(cluster.agents[0].status().leases, 1);
     held.release().await.unwrap();

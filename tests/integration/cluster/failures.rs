@@ -22,14 +22,14 @@ async fn isolated_holder_loses_its_lease_before_the_next_grant() {
         let fence = Fence::in_memory();
         fence.admit(lease.token()).unwrap();
         cluster.isolate(holder);
-        let next = tokio::spawn({
-            let agent = cluster.agents[others[0]].clone();
-            async move { agent.acquire("x").await.unwrap() }
-        });
-        let lost = with_timeout("the loss", lease.lost()).await;
+        let next = async {
+            let next = cluster.agents[others[0]].acquire("x").await.unwrap();
+            assert!(lease.check().is_err(), "the next agent got the lease before the old holder lost it");
+            next
+        };
+        let (lost, next) =
+            tokio::join!(with_timeout("the loss", lease.lost()), with_timeout("the next grant", next));
         assert!(matches!(lost.reason, LossReason::RenewalTimeout { .. }), "{lost}");
-        assert!(!next.is_finished(), "the next agent got the lease before the old holder lost it");
-        let next = with_timeout("the next grant", next).await.unwrap();
         assert!(next.token() > lease.token());
         fence.admit(next.token()).unwrap();
         assert!(matches!(fence.admit(lease.token()), Err(FenceError::Stale { .. })));

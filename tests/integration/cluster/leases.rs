@@ -107,15 +107,15 @@ async fn lease_without_renewal_expires_and_goes_to_the_next_waiter() {
     let mut cluster = Cluster::start_in_process(3).await;
     let ttl = Duration::from_secs(1);
     let lease = cluster.agents[0].lease("x").ttl(ttl).without_renewal().acquire().await.unwrap();
-    let waiter = tokio::spawn({
-        let agent = cluster.agents[1].clone();
-        async move { agent.acquire("x").await.unwrap() }
-    });
-    let lost = with_timeout("the loss", lease.lost()).await;
+    let waiter = async {
+        let next = cluster.agents[1].acquire("x").await.unwrap();
+        assert!(lease.check().is_err(), "the waiter got the lease before the holder lost it (L5)");
+        next
+    };
+    let (lost, next) =
+        tokio::join!(with_timeout("the loss", lease.lost()), with_timeout("the grant", waiter));
     assert_eq!(lost.reason, LossReason::RenewalTimeout { ttl });
     assert_eq!(lease.check().unwrap_err(), lost, "the reason must stay the same (L10)");
-    assert!(!waiter.is_finished(), "the waiter got the lease before the holder lost it (L5)");
-    let next = with_timeout("the waiter's grant", waiter).await.unwrap();
     assert!(next.token() > lease.token());
     assert!(matches!(lease.renew().await, Err(RenewError::Lost(_))));
     assert!(matches!(lease.release().await.unwrap(), Released::WasLost(_)), "a lost lease can be released");

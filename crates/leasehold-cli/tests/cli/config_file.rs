@@ -78,8 +78,8 @@ fn a_file_sets_flags_for_all_commands_or_for_one() {
     let _holder = agent.hold("y", "holder", &[]);
     let run = output(&["run", "y", "--", "true"]);
     assert!(run.code == 75 && run.stderr.contains("--no-wait"), "{run:?}");
-    let run = output(&["run", "y", "--wait", "200ms", "--", "true"]);
-    assert!(run.code == 75 && run.stderr.contains("200ms"), "{run:?}");
+    let run = output(&["run", "y", "--wait", "3s", "--", "true"]);
+    assert!(run.code == 75 && run.stderr.contains("3s"), "{run:?}");
     let run = output(&["run", "x", "--shared", "--", program, "holder", "x"]);
     assert!(run.stdout.contains("\"mode\":\"shared\""), "{run:?}");
 }

@@ -87,16 +87,18 @@ fn run_stubborn(agent: &SingleAgent, options: &[&str], then: &str) -> (Process, 
 #[test]
 fn processes_that_the_command_leaves_behind_are_ended() {
     let agent = SingleAgent::start("4s");
-    let (run, pids) = run_stubborn(&agent, &["--grace", "300ms"], "sleep 0.5; exit 7");
+    let end_on_request = "until test -e $DIR/end; do sleep 0.01; done; exit 7";
+    let (run, pids) = run_stubborn(&agent, &["--grace", "300ms"], end_on_request);
     let [command, orphan, daemon] = pids.wait_started(&run);
     let (group, session) = group_and_session(command);
     assert_eq!(group_and_session(orphan), (group.clone(), session.clone()));
     let of_daemon = group_and_session(daemon);
     assert!(of_daemon.0 != group && of_daemon.1 != session, "the daemon must have left both");
+    let requested = Instant::now();
+    fs::write(pids.path().join("end"), "").unwrap();
     wait_for("the end of the command", || all_ended(&[command]));
-    let command_ended = Instant::now();
     wait_for("the end of the others", || all_ended(&[orphan, daemon]));
-    assert!(command_ended.elapsed() > Duration::from_millis(200), "they have the grace period");
+    assert!(requested.elapsed() >= Duration::from_millis(300), "they have the grace period");
     let output = run.wait();
     assert_eq!(output.code, 7);
     assert!(output.stderr.contains("start it in the foreground"), "{output:?}");
@@ -142,13 +144,13 @@ fn the_command_ends_when_run_is_killed() {
 
 #[test]
 fn the_command_ends_when_run_is_stopped() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start("8s");
     let (run, pids) = run_stubborn(&agent, &[], KEEP_RUNNING);
     let all = pids.wait_started(&run);
     let stopped = Instant::now();
     run.signal(Signal::STOP);
     wait_for("the end of all processes", || all_ended(&all));
-    assert!(stopped.elapsed() < Duration::from_secs(2), "{:?}", stopped.elapsed());
+    assert!(stopped.elapsed() < Duration::from_secs(8), "{:?}", stopped.elapsed());
     run.signal(Signal::CONT);
     assert_eq!(run.wait().code, 76);
 }
@@ -168,7 +170,7 @@ fn the_command_ends_when_the_guard_is_killed() {
 
 #[test]
 fn the_command_ends_when_the_guard_is_stopped_and_no_agent_answers() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start("8s");
     let pids = Pids::new();
     let script = format!("{STUBBORN_COMMAND}{KEEP_RUNNING}");
     let mut command = cluster.command(&["run", "x", "--", "sh", "-c", &script]);
@@ -178,7 +180,7 @@ fn the_command_ends_when_the_guard_is_stopped_and_no_agent_answers() {
     cluster.signal_all(Signal::STOP);
     let silent = Instant::now();
     wait_for("the end of all processes", || all_ended(&all));
-    assert!(silent.elapsed() < Duration::from_secs(2), "{:?}", silent.elapsed());
+    assert!(silent.elapsed() < Duration::from_secs(8), "{:?}", silent.elapsed());
     cluster.signal_all(Signal::CONT);
     assert_eq!(run.wait().code, 76);
 }

@@ -180,8 +180,9 @@ impl Drop for Process {
 
 /// Whether a process is alive that is not a child of the test.
 pub(crate) fn is_alive(pid: i32) -> bool {
-    let is_zombie = || proc_stat(pid).is_some_and(|fields| fields[0] == "Z");
-    test_kill_process(Pid::from_raw(pid).unwrap()).is_ok() && !is_zombie()
+    // Read first, because a zombie can disappear between the two.
+    let is_zombie = proc_stat(pid).is_some_and(|fields| matches!(&*fields[0], "Z" | "X"));
+    !is_zombie && test_kill_process(Pid::from_raw(pid).unwrap()).is_ok()
 }
 
 /// The fields of `/proc/<pid>/stat` after the name: state, parent, process group, session, and so on.

@@ -17,7 +17,7 @@ fn a_revoked_command_ends_gracefully_before_the_next_one_starts() {
     // It takes a while to end.
     let script = "trap 'echo terminated >> $LOG; sleep 0.4; echo ended >> $LOG; exit' TERM; \
                   echo started >> $LOG; echo $$; while :; do sleep 0.05; done";
-    let first = ["run", "x", "--as", "one", "--", "sh", "-c", script];
+    let first = ["run", "x", "--as", "one", "--ttl", "20s", "--", "sh", "-c", script];
     let first = Process::spawn(cluster.command(&first).env("LOG", &log));
     let pid: i32 = wait_for("the command to start", || first.stdout().trim().parse().ok());
     let second = ["run", "x", "--as", "two", "--", "sh", "-c", "echo next >> $LOG"];

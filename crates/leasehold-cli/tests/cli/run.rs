@@ -94,8 +94,8 @@ fn a_held_lease_is_not_acquired_in_time() {
     }
     let free = agent.output(&["run", "free", "--wait", "0", "--", "true"]);
     assert_eq!(free.code, 0, "{free:?}");
-    let late = agent.output(&["run", "x", "--wait", "300ms", "--", "true"]);
-    assert!(late.code == 75 && late.stderr.contains("300ms"), "{late:?}");
+    let late = agent.output(&["run", "x", "--wait", "3s", "--", "true"]);
+    assert!(late.code == 75 && late.stderr.contains("3s"), "{late:?}");
     // A waiter that gives up leaves the queue.
     agent.wait_for_waiters("x", 0);
     let waiter = agent.queue("x", "second", &[]);
@@ -114,8 +114,9 @@ fn the_next_command_starts_after_the_command_of_a_stopped_run_has_ended() {
     cluster.wait_for_waiters("x", 1);
     run.process.signal(Signal::STOP);
     wait_for("the command to end", || {
-        let is_alive = is_alive(pid);
-        assert!(!is_alive || next.started().is_none(), "two commands at once");
+        // In this order: the next command may start right after the first one was seen alive.
+        let (has_next_started, is_alive) = (next.started().is_some(), is_alive(pid));
+        assert!(!(has_next_started && is_alive), "two commands at once");
         (!is_alive).then_some(())
     });
     assert!(next.wait_started().1 > token);
@@ -128,7 +129,8 @@ fn the_next_command_starts_after_the_command_of_a_stopped_run_has_ended() {
 
 #[test]
 fn the_command_is_killed_before_the_deadline_if_no_agent_answers() {
-    let cluster = Cluster::start("2s");
+    // With a longer ttl, SIGKILL comes earlier before the deadline, so the test has time to notice it.
+    let cluster = Cluster::start("8s");
     let file = cluster.path("terminated");
     // It ignores SIGTERM, so SIGKILL has to come.
     let script = "trap 'echo > $FILE' TERM; echo $$; while :; do sleep 0.05; done";
@@ -138,7 +140,7 @@ fn the_command_is_killed_before_the_deadline_if_no_agent_answers() {
     let silent = Instant::now();
     wait_for("the command to end", || (!is_alive(pid)).then_some(()));
     // The last renewal was before the silence, so the deadline is at most one ttl after its begin.
-    assert!(silent.elapsed() < TTL, "{:?}", silent.elapsed());
+    assert!(silent.elapsed() < Duration::from_secs(8), "{:?}", silent.elapsed());
     assert!(file.exists(), "SIGTERM comes first");
     cluster.signal_all(Signal::CONT);
     let output = run.wait();

@@ -59,7 +59,7 @@ fn frequent_signals_to_the_guard_do_not_delay_the_end_of_the_command() {
         }
     });
     let overlap = wait_for("the command to end", || {
-        let overlap = is_alive(pid) && next.started().is_some();
+        let overlap = next.started().is_some() && is_alive(pid);
         (overlap || !is_alive(pid)).then_some(overlap)
     });
     is_done.store(true, Ordering::Relaxed);

@@ -158,7 +158,7 @@ fn run_ends_the_command_if_the_guard_is_stopped_and_its_socket_is_full() {
     }
     let next = agent.queue("x", "next", &[]);
     wait_for("the end of `run`", || {
-        assert!(!is_alive(pid) || !next.stdout().contains("started"), "two commands at once");
+        assert!(!next.stdout().contains("started") || !is_alive(pid), "two commands at once");
         (!run.is_running()).then_some(())
     });
     assert!(!is_alive(pid) && !is_alive(guard));

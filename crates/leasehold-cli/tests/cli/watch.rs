@@ -30,7 +30,9 @@ fn watch_prints_all_fields_of_each_change() {
     let agent = SingleAgent::start("2s");
     let watch = agent.spawn(&["watch", "--prefix", "orders/", "--current", "--json"]);
     let other_watch = agent.spawn(&["watch", "invoices"]);
-    let text_watch = agent.spawn(&["watch", "orders/eu"]);
+    let text_watch = agent.spawn(&["watch", "orders/eu", "--current"]);
+    // A watch that is still connecting would miss the first change.
+    wait_for("the current leases", || text_watch.stdout().contains('\n').then_some(()));
     let current = &changes(&watch, 1)[0];
     assert_eq!(
         (&current["event"], &current["leases"]),
@@ -68,10 +70,11 @@ fn watch_prints_all_fields_of_each_change() {
     let since = agent.spawn(&["watch", "orders/eu", "--json", "--since", &all[4]["index"].to_string()]);
     assert_eq!(events(&changes(&since, 3)), ["revoked", "ended", "granted"]);
 
+    wait_for("its command", || second.stdout().contains("started").then_some(()));
     second.signal(Signal::TERM);
     assert_eq!(second.wait().code, 128 + 15);
     let text = wait_for("the release", || Some(text_watch.stdout()).filter(|text| text.contains("released")));
-    assert!(text.lines().next().unwrap().contains("orders/eu  granted  one  token "), "{text}");
+    assert!(text.lines().nth(1).unwrap().contains("orders/eu  granted  one  token "), "{text}");
     assert!(text.contains("being revoked by ops (a test)  one"), "{text}");
     assert!(!text.contains('\x1b'), "colours are for terminals");
     assert_eq!(other_watch.stdout(), "", "another name");
@@ -95,14 +98,15 @@ impl Drop for KillOnDrop {
 #[test]
 fn watch_ends_when_its_output_is_closed() {
     let agent = SingleAgent::start("2s");
-    let mut watch = KillOnDrop(agent.command(&["watch"]).stdout(Stdio::piped()).spawn().unwrap());
+    let mut watch =
+        KillOnDrop(agent.command(&["watch", "--current"]).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines();
-    // The watch may miss the first changes, because it is still connecting.
-    wait_for("some changes", || {
-        assert_eq!(agent.output(&["run", "x", "--", "true"]).code, 0);
-        agent.json(&["status"])["applied"].as_u64().filter(|&applied| applied > 6)
-    });
-    assert!(lines.next().unwrap().unwrap().contains('x'));
+    // After the current leases, the watch misses no change.
+    lines.next().unwrap().unwrap();
+    assert_eq!(agent.output(&["run", "x", "--", "true"]).code, 0);
+    for change in ["x  granted", "x  released"] {
+        assert!(lines.next().unwrap().unwrap().contains(change));
+    }
     // From now on nothing changes, so no write fails.
     drop(lines);
     let status = wait_for("the end of the watch", || watch.0.try_wait().unwrap());

@@ -16,7 +16,10 @@ def test_watch_reports_changes_in_order(client: Client, other: Client, name: str
     assert (ended.kind, ended.agent, ended.reason) == ("ended", client.name, "released")
     # Another watch continues there.
     assert next(client.watch(name[:10], prefix=True, since=granted.index)) == ended
+    own = client.watch(name)
     with client.lock(name):
+        # The client's agent may learn of the grant a moment after the client.
+        assert next(own).kind == "granted"
         current = next(client.watch(name, current=True))
         assert current.kind == "current_leases" and current.leases and current.leases[0][0] == name
 

@@ -115,6 +115,8 @@ class Cluster:
 
         - `prefix`: reports the changes of all names that start with `name`.
         - `current`: reports the current leases first.
+
+        A watch may be behind the leader, also for the leases of this process.
         """
         return Watch(self._handle, self._handle.watch(name, prefix, since, current).wait())
 

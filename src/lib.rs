@@ -1,7 +1,8 @@
 // The README defines these links, too, for readers on GitHub. In this documentation they lead to its own pages, because
 // the first definition of a link counts.
 //! [guide]: crate::guide
-//! [limits]: crate::guide#limits
+//! [limits]: crate::guide::leases#limits
+//! [performance]: crate::operations::performance
 //! [ai-agents]: https://docs.rs/crate/leasehold/latest/source/docs/ai-agents.md
 //! [operations]: crate::operations
 //! [architecture]: https://docs.rs/crate/leasehold/latest/source/ARCHITECTURE.md
@@ -117,20 +118,43 @@ pub use crate::write_lease::conformance;
 #[cfg(feature = "tls")]
 pub use crate::transport::{Certificate, Tls};
 
-/// [operations]: crate::operations
-/// [operations-clocks]: crate::operations#clocks
-/// [operations-memory]: crate::operations#agents-without-a-data-directory
-/// [operations-memory-budget]: crate::operations#memory
-///
-#[doc = include_str!("../docs/guide.md")]
-pub mod guide {}
+/// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
+macro_rules! pages {
+    ($($module:ident: $file:literal,)*) => {$(
+        #[doc = include_str!("manual_links.md")]
+        #[doc = include_str!(concat!("../docs/", $file))]
+        pub mod $module {}
+    )*};
+}
 
-/// [alerts]: https://docs.rs/crate/leasehold/latest/source/deploy/prometheus/alerts.yml
-/// [container]: https://docs.rs/crate/leasehold/latest/source/deploy/container/Containerfile
-/// [run-unit]: https://docs.rs/crate/leasehold/latest/source/deploy/systemd/leasehold-run@.service
-/// [unit]: https://docs.rs/crate/leasehold/latest/source/deploy/systemd/leasehold.service
-/// [guide-http]: crate::guide#http
-/// [security]: https://docs.rs/crate/leasehold/latest/source/SECURITY.md
-///
+#[doc = include_str!("manual_links.md")]
+#[doc = include_str!("../docs/guide.md")]
+pub mod guide {
+    pages! {
+        fencing: "fencing.md",
+        http: "http.md",
+        leases: "leases.md",
+        other_systems: "other-systems.md",
+        testing_your_program: "testing-your-program.md",
+        write_leases: "write-leases.md",
+    }
+}
+
+#[doc = include_str!("manual_links.md")]
 #[doc = include_str!("../docs/operations.md")]
-pub mod operations {}
+pub mod operations {
+    pages! {
+        clocks: "clocks.md",
+        configuration: "configuration.md",
+        deployment: "deployment.md",
+        membership: "membership.md",
+        monitoring: "monitoring.md",
+        performance: "performance.md",
+        quotas: "quotas.md",
+        recovery: "recovery.md",
+        run: "run.md",
+        tls: "tls.md",
+        troubleshooting: "troubleshooting.md",
+        upgrades: "upgrades.md",
+    }
+}

@@ -25,7 +25,7 @@
 //! member. Otherwise all members may have been moved to other disks at once, and if all became new members, the cluster
 //! would be lost. So the agent refuses to start, and an operator decides.
 //!
-//! `docs/operations.md` lists the copies that can't be recognized.
+//! `docs/recovery.md` lists the copies that can't be recognized.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -16,7 +16,7 @@
 //! # drop(listener); agent.shutdown().await; Ok(()) }
 //! ```
 //!
-//! The [user guide](crate::guide#http) shows how to use leases over HTTP, and `GET /v1/openapi.json` describes every
+//! The [user guide](crate::guide::http) shows how to use leases over HTTP, and `GET /v1/openapi.json` describes every
 //! request.
 //!
 //! # Errors

@@ -79,7 +79,7 @@ pub(super) trait Store: Send + Sync + 'static {
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
 /// - [`token`](Self::token) returns the fencing token of a guard.
 ///
-/// The constructors don't connect. [The guide](crate::guide#write-leases-from-other-systems) says what each system can't promise.
+/// The constructors don't connect. [The guide](crate::guide::write_leases#write-leases-from-other-systems) says what each system can't promise.
 ///
 /// ```no_run
 /// use leasehold::{Access, StoreLease, WriteLease};

@@ -1,5 +1,5 @@
-//! The recipes for fencing in `docs/guide.md`, with concurrent writers. The protected resource must refuse every
-//! holder with an older token. The guide's own examples show that each recipe works with one writer.
+//! The recipes for fencing in `docs/fencing.md`, with concurrent writers. The protected resource must refuse every
+//! holder with an older token. The page's own examples show that each recipe works with one writer.
 
 use std::{
     collections::BTreeMap,

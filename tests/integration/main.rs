@@ -7,7 +7,7 @@
 //! | `client` | leases of a process without an agent |
 //! | `cluster` | elections, leases, membership, restarts and failures of a cluster of agents |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
-//! | `fence_recipes` | the guide's recipes for fencing, with concurrent writers |
+//! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `power_loss` | acknowledged writes survive a power loss |
 //! | `stores` | write leases from files and from servers such as Redis |

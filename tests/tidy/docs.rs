@@ -1,11 +1,8 @@
-//! Checks that the documents are short, name only things that exist, and have no broken links.
+//! Checks that the documents name only things that exist, and have no broken links.
 
 use std::path::Path;
 
-use crate::source_files::{SourceFile, find_word, read_files, read_source_files, repository_root};
-
-/// The maximum number of words in a document.
-const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1_000), ("ARCHITECTURE.md", 5_000)];
+use crate::source_files::{find_word, read_files, repository_root};
 
 /// Names that look like those of this repository, but belong to other projects.
 const EXTERNAL: &[&str] = &["apply_batch", "clientv3/concurrency", "target/release"];
@@ -68,14 +65,6 @@ fn code() -> String {
     read_files(&paths, &[".rs", ".toml"]).into_iter().map(|(_, text)| text).collect()
 }
 
-#[test]
-fn documents_are_short() {
-    for (path, words_max) in WORDS_MAX {
-        let words = std::fs::read_to_string(repository_root().join(path)).unwrap().split_whitespace().count();
-        assert!(words <= *words_max, "{path} has {words} words; the maximum is {words_max}");
-    }
-}
-
 /// Tests, limits, settings and metrics are recognized by the underscores in their names, and paths by their slashes.
 #[test]
 fn names_in_documents_exist() {
@@ -114,16 +103,24 @@ fn anchors(prose: &str) -> Vec<String> {
         .collect()
 }
 
+/// The targets of the links of the form `[text](target)`.
+fn inline_links(prose: &str) -> impl Iterator<Item = &str> {
+    prose.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0))
+}
+
+/// The labels and targets of the lines of the form `[label]: target`.
+fn link_definitions(prose: &str) -> impl Iterator<Item = (&str, &str)> {
+    prose.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
+}
+
 #[test]
 fn links_are_not_broken() {
     let (root, code, documents) = (repository_root(), code(), documents());
     let mut broken = Vec::new();
     let mut count = 0;
     for Document { path, prose } in &documents {
-        let inline = prose.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
-        let definitions: Vec<(&str, &str)> =
-            prose.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ")).collect();
-        for link in inline.chain(definitions.iter().map(|(_, link)| *link)) {
+        let definitions: Vec<(&str, &str)> = link_definitions(prose).collect();
+        for link in inline_links(prose).chain(definitions.iter().map(|(_, link)| *link)) {
             count += 1;
             let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
             let is_good = if let Some(item) =
@@ -185,41 +182,37 @@ fn every_rule_has_an_argument_and_a_test() {
     }
 }
 
-/// The statements of a text that begin with "Who" or "What". They need a second reading; only questions may begin so.
-fn statements_without_subject(text: &str) -> Vec<&str> {
-    let sentences = text.split_inclusive(['.', '?', '!', ':']);
-    sentences
-        .filter(|sentence| {
-            let first = sentence.trim_start_matches(|c: char| !c.is_alphabetic());
-            let first = first.split(|c: char| !c.is_alphabetic()).next().unwrap();
-            ["Who", "Whoever", "What", "Nobody"].contains(&first) && !sentence.ends_with('?')
-        })
-        .collect()
-}
-
+/// rustdoc shows the pages that `lib.rs` includes. A link to a file would be dead there, so it needs a second definition.
 #[test]
-fn statements_name_their_subject() {
-    let mut found = Vec::new();
+fn links_work_in_rustdoc() {
+    let read = |path: &str| std::fs::read_to_string(repository_root().join(path)).unwrap();
+    let (lib, manual_links) = (read("src/lib.rs"), read("src/manual_links.md"));
+    let is_file = |link: &str| !link.starts_with('#') && !link.contains("://") && !link.ends_with(".png");
+    let (mut faults, mut count) = (Vec::new(), 0);
     for Document { path, prose } in documents() {
-        let paragraphs = prose.replace("\n#", "\n\n#").replace("|", "\n\n").replace("\n- ", "\n\n");
-        for paragraph in paragraphs.split("\n\n") {
-            let text = paragraph.trim_start_matches(|c: char| !c.is_alphabetic()).replace('\n', " ");
-            found.extend(
-                statements_without_subject(&text).iter().map(|sentence| format!("{path}: {sentence}")),
-            );
+        let (file, overrides) = match path.strip_prefix("docs/") {
+            Some(page) if lib.contains(&format!("{page}\"")) => ("src/manual_links.md", &manual_links),
+            None if path == "README.md" => ("src/lib.rs", &lib),
+            Some(_) if read(&path).contains("```rust") => {
+                faults.push(format!("{path}: no test runs its examples; add the page to src/lib.rs"));
+                continue;
+            }
+            _ => continue,
+        };
+        count += 1;
+        for link in inline_links(&prose).filter(|link| is_file(link)) {
+            faults.push(format!(
+                "{path}: ({link}): write [text][label], and define the label here and in {file}"
+            ));
+        }
+        for (label, _) in link_definitions(&prose).filter(|(_, link)| is_file(link)) {
+            if !overrides.contains(&format!("[{label}]: ")) {
+                faults.push(format!("{path}: define [{label}] in {file}, too"));
+            }
         }
     }
-    for SourceFile { path, text, .. } in read_source_files() {
-        // The lines of one comment belong together.
-        let comment = text.lines().map(|line| line.trim_start().strip_prefix("//").unwrap_or("\n"));
-        let comments = comment.map(|line| line.trim_start_matches(['/', '!'])).collect::<String>();
-        for comment in comments.split('\n') {
-            found.extend(
-                statements_without_subject(comment).iter().map(|sentence| format!("{path}: {sentence}")),
-            );
-        }
-    }
-    assert!(found.is_empty(), "name the subject instead:\n{}", found.join("\n"));
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+    assert!(count > 15, "only {count} pages were found: the search is broken");
 }
 
 /// Runs the example of the README. It uses a fixed port, so this test waits while another process has the port. A

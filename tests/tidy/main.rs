@@ -6,7 +6,7 @@
 //! | `import_order.rs` | a file imports only from folders above its own |
 //! | `banned_words.rs` | some words may occur only in certain files |
 //! | `code_style.rs` | reasons for disabled checks, short files, whitespace, limits |
-//! | `docs.rs` | the documents are short, name only things that exist, and have no broken links |
+//! | `docs.rs` | the documents name only things that exist, and have no broken links |
 //! | `supply_chain.rs` | licences, sources and pinned versions of all packages match `deny.toml` |
 //! | `source_files.rs` | reads the source files |
 

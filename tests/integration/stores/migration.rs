@@ -1,4 +1,4 @@
-//! The guide's way from another system to a cluster of agents (section "Moving the write lease to a cluster").
+//! The way from another system to a cluster of agents: "Moving the write lease to a cluster" in `docs/write-leases.md`.
 
 use std::path::Path;
 

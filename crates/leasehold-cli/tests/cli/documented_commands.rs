@@ -3,6 +3,8 @@
 //! A fenced `sh` block below a comment that begins with `<!-- run by` is run by this test, in any document. The blocks
 //! of one document are one session: they run in order, in one empty directory. Every other command in a fenced `sh`
 //! block must be a step of a script in `.ci/`. Use `text` for blocks that can't run.
+//!
+//! If a comment goes on with `with the cluster of deployment.md`, the session begins with the agents of that page.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +21,7 @@ use tempfile::TempDir;
 use crate::harness::{TIMEOUT, command};
 
 const MARK: &str = "<!-- run by";
+const NEEDS_CLUSTER: &str = "with the cluster of deployment.md -->";
 
 /// A fenced block of shell commands.
 struct Block {
@@ -243,12 +246,25 @@ fn parse_token(line: &str) -> u64 {
     token.unwrap_or_else(|| panic!("not a token: {line:?}"))
 }
 
+fn marked_commands(document: &Path) -> Vec<String> {
+    blocks(document).into_iter().filter(|block| block.is_marked).flat_map(|block| block.commands).collect()
+}
+
+/// The commands that start the agents which the document takes for granted, and tell other commands their addresses.
+fn cluster_for(document: &Path) -> Vec<String> {
+    if !fs::read_to_string(document).unwrap().contains(NEEDS_CLUSTER) {
+        return Vec::new();
+    }
+    let mut commands = marked_commands(&repository().join("docs/deployment.md"));
+    commands.retain(|command| command.starts_with("leasehold agent ") || command.starts_with("export "));
+    commands
+}
+
 #[test]
 fn the_marked_commands_of_every_document_work() {
     let mut count = 0;
     for document in documents() {
-        let marked = blocks(&document).into_iter().filter(|block| block.is_marked);
-        let commands: Vec<String> = marked.flat_map(|block| block.commands).collect();
+        let commands = [cluster_for(&document), marked_commands(&document)].concat();
         let mut session = Session::new(&commands);
         commands.iter().for_each(|command| session.run(command));
         assert!(session.tokens.is_sorted_by(|a, b| a < b), "tokens must grow: {:?}", session.tokens);

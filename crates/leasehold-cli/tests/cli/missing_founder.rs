@@ -1,4 +1,4 @@
-//! On the first day, one of three machines is broken: steps of the operations guide.
+//! On the first day, one of three machines is broken: the steps in `docs/deployment.md`.
 
 use rustix::process::Signal;
 

@@ -13,6 +13,9 @@
     reason = "a test uses the real clock and tokio directly, and fails by panicking"
 )]
 
+#[path = "common/addresses.rs"]
+mod addresses;
+
 use std::{
     net::SocketAddr,
     sync::{
@@ -51,10 +54,7 @@ fn flood_duration() -> Duration {
 }
 
 async fn start_agents(quotas: Quotas) -> (Vec<Agent>, Vec<String>) {
-    let listeners: Vec<_> = (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let addresses: Vec<String> =
-        listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
-    drop(listeners);
+    let addresses = addresses::free_addresses(3);
     let starts = addresses.iter().enumerate().map(|(at, address)| {
         Agent::builder(format!("agent-{at}"))
             .listen(address)

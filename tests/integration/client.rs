@@ -25,10 +25,7 @@ impl Cluster {
     }
 
     async fn over_tcp() -> Self {
-        let listeners: Vec<_> = (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
-        drop(listeners);
-        Self::start(None, addresses).await
+        Self::start(None, crate::addresses::free_addresses(3)).await
     }
 
     async fn start(network: Option<InProcessNetwork>, addresses: Vec<String>) -> Self {

@@ -1,6 +1,6 @@
 //! Agents with a [`FaultProxy`] between them: the proxy injects its faults, and leases stay correct.
 
-use std::{net::TcpListener, time::Duration};
+use std::time::Duration;
 
 use leasehold::{
     Agent, LossReason, MemberRole, Timing,
@@ -18,10 +18,7 @@ fn fast_timing() -> Timing {
 
 /// Starts the agents `a`, `b` and `c`, each behind the proxy.
 async fn start_cluster(proxy: &FaultProxy, timing: Timing) -> Vec<Agent> {
-    let addresses: Vec<String> = {
-        let listeners: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
-    };
+    let addresses = crate::addresses::free_addresses(NAMES.len());
     let mut proxy_addresses = Vec::new();
     for (name, address) in NAMES.iter().zip(&addresses) {
         proxy_addresses.push(proxy.add_agent(name, address).await.unwrap());

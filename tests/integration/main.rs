@@ -24,6 +24,8 @@
 )]
 
 mod access;
+#[path = "../common/addresses.rs"]
+mod addresses;
 mod client;
 mod cluster;
 mod fault_proxy;

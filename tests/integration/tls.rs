@@ -13,15 +13,10 @@ use leasehold::{
 };
 use tempfile::TempDir;
 
+use crate::addresses::free_addresses;
+
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Free addresses for all agents.
-fn free_addresses() -> Vec<String> {
-    let listeners: Vec<_> =
-        NAMES.iter().map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
-}
 
 struct Cluster {
     addresses: Vec<String>,
@@ -45,7 +40,8 @@ fn timing() -> Timing {
 
 impl Cluster {
     async fn start(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> Self {
-        let (addresses, authority, dir) = (free_addresses(), Authority::new(), tempfile::tempdir().unwrap());
+        let (addresses, authority, dir) =
+            (free_addresses(NAMES.len()), Authority::new(), tempfile::tempdir().unwrap());
         let timing = timing();
         let mut starts = Vec::new();
         let mut member_tls = Vec::new();
@@ -173,7 +169,7 @@ async fn only_allowed_names_may_connect() {
     let builder = Client::builder("other").agents(cluster.addresses.clone()).tls(tls);
     let error = builder.connect_within(Duration::from_secs(3)).connect().await.err().unwrap();
     assert!(error.to_string().contains("not among the names that are allowed"), "{error}");
-    let [listen] = <[String; 1]>::try_from(free_addresses().split_off(2)).unwrap();
+    let [listen] = <[String; 1]>::try_from(free_addresses(1)).unwrap();
     let tls = cluster.issue("member", "d");
     let joining = Agent::builder("d").listen(&listen).join(cluster.addresses.clone()).tls(tls);
     let timing = timing();

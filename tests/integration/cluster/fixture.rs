@@ -1,13 +1,10 @@
 //! Clusters for tests: in memory, with an in-process network that injects faults, or over TCP with data directories.
 
-use std::{
-    future::Future,
-    path::PathBuf,
-    sync::atomic::{AtomicU32, Ordering},
-    time::Duration,
-};
+use std::{future::Future, path::PathBuf, time::Duration};
 
 use leasehold::{Agent, AgentBuilder, InProcessNetwork, MemberRole, Timing};
+
+pub(crate) use crate::addresses::free_addresses;
 
 /// Long enough for each step of a test, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,24 +24,6 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         }
     })
     .await;
-}
-
-/// Addresses that no other test uses. On Linux, each process has its own part of the loopback network 127.0.0.0/8.
-pub fn free_addresses(count: usize) -> Vec<String> {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    let process = std::process::id();
-    (0..count)
-        .map(|_| {
-            let n = NEXT.fetch_add(1, Ordering::Relaxed);
-            assert!(n < 250, "this process has used all of its addresses");
-            if cfg!(target_os = "linux") {
-                format!("127.{}.{}.{n}:7101", 2 + process % 250, process / 250 % 250)
-            } else {
-                let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-                listener.local_addr().unwrap().to_string()
-            }
-        })
-        .collect()
 }
 
 /// Agents that bootstrap a cluster together. They are identified by their position in `agents`.

@@ -336,6 +336,7 @@ impl Node {
                 self.memory_ttl_max
             )));
         }
+        let command = command.for_version(|| self.lessor.cluster_version());
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
         let proposed_at = self.clock.now();
         let outcome = self.consensus.propose(entry).await?;

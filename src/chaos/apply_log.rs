@@ -80,6 +80,7 @@ struct ChangeLine {
     mode: Mode,
     lock_delay_ms: u64,
     period_ms: u64,
+    tick_unix_ms: Option<u64>,
 }
 
 impl ApplyLog {
@@ -136,6 +137,7 @@ impl raft::ApplyListener for ApplyLogWriter {
                 mode: changed.mode,
                 lock_delay_ms: floor_ms(changed.lock_delay),
                 period_ms: floor_ms(changed.period),
+                tick_unix_ms: changed.tick_unix_ms,
             };
             LogLine::Applied {
                 at_ns,
@@ -258,6 +260,7 @@ impl ChangeLine {
             mode: self.mode,
             lock_delay: Duration::from_millis(self.lock_delay_ms),
             period: Duration::from_millis(self.period_ms),
+            tick_unix_ms: self.tick_unix_ms,
         }
     }
 }

@@ -305,7 +305,7 @@ pub(super) fn texts(events: &[Event]) -> (Vec<String>, u64) {
 /// The modes, lock delays and periods of all leases and waiters so far. A lease that ended in the last entry is no longer in the
 /// table.
 #[derive(Default)]
-pub(super) struct LeaseOptions(BTreeMap<LeaseId, (Mode, u64, u64)>);
+pub(super) struct LeaseOptions(BTreeMap<LeaseId, (Mode, crate::state_machine::RareOptions)>);
 
 impl LeaseOptions {
     /// The changes of an entry. `table` is the state after it.
@@ -330,10 +330,16 @@ impl LeaseOptions {
                 | Event::Revoked { lease_id, .. } => (*lease_id, false),
             };
             self.add(lease_id, table);
-            let (mode, lock_delay_ms, period_ms) = self.0.get(&lease_id).copied().unwrap_or_default();
-            let (lock_delay, period) =
-                (Duration::from_millis(lock_delay_ms), Duration::from_millis(period_ms));
-            Some(LoggedChange { change, lease_id, from_queue, mode, lock_delay, period })
+            let (mode, options) = self.0.get(&lease_id).copied().unwrap_or_default();
+            Some(LoggedChange {
+                change,
+                lease_id,
+                from_queue,
+                mode,
+                lock_delay: Duration::from_millis(options.lock_delay_ms),
+                period: Duration::from_millis(options.period_ms),
+                tick_unix_ms: Some(options.tick_unix_ms).filter(|tick| *tick > 0),
+            })
         };
         events.iter().filter_map(to_change).collect()
     }

@@ -270,6 +270,12 @@ impl Sim {
         self.cluster().ready(agent).await
     }
 
+    /// A [`Client`](crate::Client) on the machine of this agent, with its clock and its links. It connects to the other
+    /// founders. Connect and use it in [`spawn_on`](Self::spawn_on) of the same agent.
+    pub fn client(&self, agent: usize, name: &str) -> crate::ClientBuilder {
+        self.cluster().client(agent, name)
+    }
+
     /// Why the last start of the agent failed. `None` while it starts, and after it started.
     #[must_use]
     pub fn start_error(&self, agent: usize) -> Option<String> {

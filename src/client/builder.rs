@@ -29,7 +29,7 @@ pub struct ClientBuilder {
     addresses: Vec<String>,
     connect_within: Duration,
     clock: Arc<dyn Clock>,
-    network: Option<InProcessNetwork>,
+    network: Option<super::connection::Network>,
     security: Security,
 }
 
@@ -67,8 +67,13 @@ impl ClientBuilder {
 
     /// A network inside this process instead of TCP, where the client's name is its address. For tests and
     /// demonstrations.
-    pub fn network(mut self, network: &InProcessNetwork) -> Self {
-        self.network = Some(network.clone());
+    pub fn network(self, network: &InProcessNetwork) -> Self {
+        let network = network.clone();
+        self.any_network(Arc::new(move |name, identity| Arc::new(network.caller(name, identity))))
+    }
+
+    pub(crate) fn any_network(mut self, network: super::connection::Network) -> Self {
+        self.network = Some(network);
         self
     }
 

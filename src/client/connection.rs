@@ -27,7 +27,7 @@ use crate::{
     lease::{ask_once, try_ask_once},
     rpc::{MemberRole, Request, Response, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
-    transport::{InProcessNetwork, LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
+    transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
     types::{AgentName, ClusterId, NodeId},
 };
 
@@ -50,12 +50,16 @@ pub(super) struct ClusterConnection {
     pub(super) transport: Arc<dyn Transport>,
 }
 
+/// Makes the transport of a client with this name, on another network than TCP.
+pub(crate) type Network =
+    Arc<dyn Fn(&str, watch::Receiver<LocalIdentity>) -> Arc<dyn Transport> + Send + Sync>;
+
 /// Connects to clusters.
 pub(super) struct Connector {
     pub(super) addresses: Vec<String>,
     pub(super) name: AgentName,
     pub(super) role: Role,
-    pub(super) network: Option<InProcessNetwork>,
+    pub(super) network: Option<Network>,
     pub(super) security: Security,
 }
 
@@ -70,7 +74,7 @@ impl Connector {
             version: codec::newest_version(),
         });
         let transport: Arc<dyn Transport> = match &self.network {
-            Some(network) => Arc::new(network.caller(self.name.as_str(), identity_changes)),
+            Some(network) => network(self.name.as_str(), identity_changes),
             None => {
                 let settings = TcpSettings { security: self.security.clone(), ..TcpSettings::default() };
                 Arc::new(TcpTransport::caller(identity_changes, settings))

@@ -1,11 +1,11 @@
-//! The artificial format version 2, which only tests use. It proves that a release can change formats and rules while a
-//! cluster runs, before there is a release that does:
+//! The artificial format version, one above the newest, which only tests use. It proves that the next release can change
+//! formats and rules while a cluster runs:
 //!
 //! - a field of requests and one of responses has another encoding ([`Changed`]);
 //! - the log has a new command, `Command::SkipTokens`;
 //! - each grant takes every second token (`src/state_machine/grant.rs`).
 //!
-//! A thread is part of a program that knows version 2, or of one that doesn't.
+//! A thread is part of a program that knows this version, or of one that doesn't.
 
 use std::cell::Cell;
 

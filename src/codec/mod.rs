@@ -21,9 +21,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::bounded::Bounded;
 #[cfg(feature = "test-support")]
 pub(crate) use self::version::FORMAT_VERSION;
-#[cfg_attr(not(feature = "test-support"), expect(unused_imports, reason = "no format was changed yet"))]
-pub(crate) use self::version::Since;
-pub(crate) use self::version::{OLDEST_FORMAT_VERSION, OutdatedProgram, is_supported, newest_version};
+pub(crate) use self::version::{
+    OLDEST_FORMAT_VERSION, OutdatedProgram, Since, is_retired, is_supported, newest_version,
+};
 use crate::types::limits::DECODED_BYTES_MAX;
 
 /// Why bytes can't be decoded.
@@ -31,10 +31,7 @@ use crate::types::limits::DECODED_BYTES_MAX;
 #[non_exhaustive]
 pub enum CodecError {
     /// Another version of the program wrote the bytes, in a format that this one doesn't know.
-    #[error(
-        "the format version is {found}, and this program reads versions {OLDEST_FORMAT_VERSION} to {newest}; use the version of the program that wrote the data, or upgrade this one",
-        newest = newest_version()
-    )]
+    #[error("the format version is {found}, {}", version_advice(*found))]
     Version {
         /// The version in the bytes.
         found: u8,
@@ -47,6 +44,17 @@ pub enum CodecError {
         /// The decoder's error.
         detail: String,
     },
+}
+
+fn version_advice(found: u8) -> String {
+    if is_retired(found) {
+        return "of a program that is older than release 0.1.0; upgrade that program".to_owned();
+    }
+    format!(
+        "and this program reads versions {OLDEST_FORMAT_VERSION} to {}; use the version of the program that wrote the data, \
+         or upgrade this one",
+        newest_version()
+    )
 }
 
 /// Most requests and entries fit, so a buffer of this size rarely has to grow.

@@ -1,4 +1,4 @@
-//! Format versions: how a release and the one before it read each other's messages and files.
+//! Format versions: how releases read each other's messages and files.
 //!
 //! One number stands for everything that two programs must agree on: the encoding of messages and files, and the
 //! rules of the state machine. A value is encoded in the version that its reader knows:
@@ -12,14 +12,21 @@
 //! ([`LeaseTable::version`](crate::state_machine::LeaseTable::version)). So until then, every member can go back to the
 //! release before. `CONTRIBUTING.md` describes how to change a format.
 
-use std::cell::Cell;
+use std::{cell::Cell, ops::RangeInclusive};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest format version that this release knows.
-pub(crate) const FORMAT_VERSION: u8 = 1;
-/// The oldest one that it still supports: the newest one of the release before.
+pub(crate) const FORMAT_VERSION: u8 = 4;
+/// The version of release 0.1.0. Every later release supports it.
 pub(crate) const OLDEST_FORMAT_VERSION: u8 = 1;
+/// The versions of programs before release 0.1.0. They have another encoding, and no later release speaks them.
+const RETIRED_VERSIONS: RangeInclusive<u8> = 2..=3;
+
+/// Whether this is a version of a program before release 0.1.0.
+pub(crate) fn is_retired(version: u8) -> bool {
+    RETIRED_VERSIONS.contains(&version)
+}
 
 /// The newest format version that this program knows.
 #[cfg(not(feature = "test-support"))]
@@ -31,7 +38,7 @@ pub(crate) use super::artificial_version::newest_version;
 
 /// Whether this program can read this version.
 pub(crate) fn is_supported(version: u8) -> bool {
-    (OLDEST_FORMAT_VERSION..=newest_version()).contains(&version)
+    (OLDEST_FORMAT_VERSION..=newest_version()).contains(&version) && !is_retired(version)
 }
 
 /// An agent's program knows only older format versions than the cluster uses.
@@ -78,11 +85,10 @@ pub(super) fn in_version<T>(version: u8, code: impl FnOnce() -> T) -> (T, u8) {
     (result, CODING.replace(outer).complete_since)
 }
 
-/// Marks a field that older versions than this one lack: `#[serde(with = "Since::<2>")]`. They read and write it as its
+/// Marks a field that older versions than this one lack: `#[serde(with = "Since::<4>")]`. They read and write it as its
 /// default.
 pub(crate) struct Since<const VERSION: u8>;
 
-#[cfg_attr(not(feature = "test-support"), expect(dead_code, reason = "no format was changed yet"))]
 impl<const VERSION: u8> Since<VERSION> {
     pub(crate) fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
     where
@@ -114,11 +120,11 @@ mod tests {
     use super::*;
     use crate::codec::{CodecError, artificial_version::enter_program, decode, encode, encode_for};
 
-    /// A value that got a field in version 2.
+    /// A value that got a field in version 4.
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
     struct Extended {
         first: u8,
-        #[serde(with = "Since::<2>")]
+        #[serde(with = "Since::<4>")]
         added: Option<String>,
         last: u8,
     }
@@ -129,9 +135,8 @@ mod tests {
 
     #[test]
     fn stored_value_has_the_oldest_version_that_has_all_of_its_data() {
-        let _newer_program = enter_program(2);
         assert_eq!(encode(&value(None)), [1, 7, 9]);
-        assert_eq!(encode(&value(Some("x"))), [2, 7, 1, 1, b'x', 9]);
+        assert_eq!(encode(&value(Some("x"))), [4, 7, 1, 1, b'x', 9]);
         for value in [value(None), value(Some("x"))] {
             assert_eq!(decode(&encode(&value)), Ok(value));
         }
@@ -141,20 +146,27 @@ mod tests {
 
     #[test]
     fn older_program_reads_what_does_not_need_the_newer_version() {
-        let newer_program = enter_program(2);
         let [old, new] = [None, Some("x")].map(|added| encode(&value(added)));
-        drop(newer_program);
+        let _older_program = enter_program(1);
         assert_eq!(decode(&old), Ok(value(None)));
-        assert_eq!(decode::<Extended>(&new), Err(CodecError::Version { found: 2 }));
+        assert_eq!(decode::<Extended>(&new), Err(CodecError::Version { found: 4 }));
     }
 
     #[test]
     fn message_for_an_older_program_lacks_the_new_field() {
-        let newer_program = enter_program(2);
         let message = encode_for(1, &value(Some("x")));
-        assert_eq!(decode(&encode_for(2, &value(None))), Ok(value(None)));
-        drop(newer_program);
+        assert_eq!(decode(&encode_for(4, &value(None))), Ok(value(None)));
+        let _older_program = enter_program(1);
         assert_eq!(decode(&message), Ok(value(None)));
+    }
+
+    #[test]
+    fn versions_before_the_first_release_are_refused() {
+        for found in [2, 3] {
+            let error = decode::<Extended>(&[found, 7, 9]).unwrap_err();
+            assert_eq!(error, CodecError::Version { found });
+            assert!(error.to_string().contains("older than release 0.1.0"), "{error}");
+        }
     }
 
     #[test]

@@ -85,6 +85,9 @@ struct AcquireBody {
     once_per_ms: u64,
     #[serde(default)]
     retry_failed: bool,
+    /// The time since the job's tick.
+    #[serde(default)]
+    late_ms: u64,
     /// A log index that was applied before the caller chose the lease id.
     seen: Option<u64>,
 }
@@ -170,6 +173,7 @@ pub(super) async fn acquire(
         lock_delay_ms: body.lock_delay_ms,
         period_ms: body.once_per_ms,
         retry_failed: body.retry_failed,
+        late_ms: body.late_ms,
     });
     if body.retry_failed && body.once_per_ms == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));

@@ -53,6 +53,7 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
 /// | [`retry_failed`](Self::retry_failed) | no | repeats a failed run in the same period |
+/// | [`late_by`](Self::late_by) | zero | how long ago a job was due |
 /// | [`on_wait`](Self::on_wait) | none | a callback for the position in the queue |
 #[must_use = "call acquire() or try_acquire() to send the request"]
 pub struct LeaseRequest {
@@ -66,6 +67,7 @@ pub struct LeaseRequest {
     lock_delay: Duration,
     period: Option<Duration>,
     retry_failed: bool,
+    late_by: Duration,
     on_wait: Option<OnWait>,
 }
 
@@ -82,6 +84,7 @@ impl LeaseRequest {
             lock_delay: Duration::ZERO,
             period: None,
             retry_failed: false,
+            late_by: Duration::ZERO,
             on_wait: None,
         }
     }
@@ -157,8 +160,10 @@ impl LeaseRequest {
     /// The acquires of all others fail with [`AcquireError::AlreadyRan`], also after the run. From 1 ms to 366 days, only
     /// for exclusive leases. All hosts should use the same period.
     ///
-    /// The next run can start after 90 % of the period, so that hosts whose clocks differ don't skip their turn. Only the
-    /// leader's wall clock counts. The cluster remembers the run for ten periods, also over restarts.
+    /// Call it at each *tick* of the schedule. The moment of the call decides, not the start of the run: a run that an outage
+    /// or a long run has delayed neither repeats its tick nor costs the next one. A tick is due after 90 % of the last run's
+    /// period, so that hosts whose clocks differ don't skip their turn, and at least half a period after that run's tick.
+    /// Only the leader's wall clock counts. The cluster remembers the run for ten periods, also over restarts.
     ///
     /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
     /// lease is dropped or lost.
@@ -188,6 +193,13 @@ impl LeaseRequest {
     /// runs, other hosts wait for the result.
     pub fn retry_failed(mut self) -> Self {
         self.retry_failed = true;
+        self
+    }
+
+    /// With [`once_per`](Self::once_per): the tick of the schedule was this long before the call, for example because
+    /// the program had to connect first. The request then counts for that tick.
+    pub fn late_by(mut self, span: Duration) -> Self {
+        self.late_by = span;
         self
     }
 
@@ -278,6 +290,7 @@ impl LeaseRequest {
             lock_delay_ms,
             period_ms: self.period.map_or(0, ceil_ms),
             retry_failed: self.retry_failed,
+            late_by: self.late_by,
             open_cancels: 0.into(),
         })
     }

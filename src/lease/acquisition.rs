@@ -21,6 +21,12 @@
 //! - **Granted later, or after a retry:** the holder renews the lease once, and counts from before that
 //!   renewal. So it never returns a lease that has already expired.
 //!
+//! # Why a run counts for its own tick
+//!
+//! The request of a job that runs once per period says how late it is (`src/state_machine/runs.rs`). A request that was
+//! under way for long says too little, and could pass for the next tick. So its answer doesn't count: the next attempt asks
+//! with the present lateness.
+//!
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
@@ -88,6 +94,8 @@ pub(super) struct Acquisition {
     /// 0 if the job has no period.
     pub(super) period_ms: u64,
     pub(super) retry_failed: bool,
+    /// How long the job's tick was before `started_at`.
+    pub(super) late_by: Duration,
     /// The cancellations in the background that are running, or that ended because the agent or client stopped.
     pub(super) open_cancels: AtomicU32,
 }
@@ -121,11 +129,13 @@ impl Acquisition {
 
     async fn acquire(self: Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
         let mut has_retried = false;
+        // Well within the tenth of a period by which a tick may be off.
+        let mut tick_error_max = Duration::from_millis(self.period_ms / 20).max(SHORT_WAIT);
         let result = loop {
             if let Err(error) = self.wait_for_own_releases().await {
                 break Err(error);
             }
-            match self.attempt(on_wait).await {
+            match self.attempt(on_wait, &mut tick_error_max).await {
                 Ok(Attempt::Granted(lease)) => break Ok(lease),
                 Ok(Attempt::Retry) => has_retried = true,
                 Err(error) if has_retried => break Err(self.error_after_retry(error).await),
@@ -168,10 +178,21 @@ impl Acquisition {
         )
     }
 
-    /// Tries to acquire the lease with a new lease id.
-    async fn attempt(self: &Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Attempt, AcquireError> {
+    /// Tries to acquire the lease with a new lease id. For a run, the answer must come within `tick_error_max`.
+    async fn attempt(
+        self: &Arc<Self>,
+        on_wait: &mut Option<OnWait>,
+        tick_error_max: &mut Duration,
+    ) -> Result<Attempt, AcquireError> {
         let AcquireReply { id, outcome, sent, repeated, mut cancel } = self.request_in_slot().await?;
         match outcome {
+            Outcome::Granted { .. } | Outcome::Queued { .. } | Outcome::AlreadyRan(_)
+                if self.period_ms > 0 && self.now().since(sent) > *tick_error_max =>
+            {
+                // A cluster that is always this slow must run the job, too.
+                *tick_error_max = tick_error_max.saturating_mul(2);
+                Ok(Attempt::Retry)
+            }
             Outcome::Granted { token } => {
                 self.accept_grant(id, token, (!repeated).then_some(sent), cancel).await
             }
@@ -252,6 +273,8 @@ impl Acquisition {
         let timeout = timeout()?;
         let id = LeaseId::from_bits(runtime::random_u128());
         let mut cancel = CancelOnDrop::new(self, id, owner.node);
+        let sent = self.now();
+        let late = self.late_by.saturating_add(sent.since(self.started_at));
         let request = Request::Acquire(Acquire {
             name: self.name.clone(),
             lease_id: id,
@@ -264,8 +287,8 @@ impl Acquisition {
             lock_delay_ms: self.lock_delay_ms,
             period_ms: self.period_ms,
             retry_failed: self.retry_failed,
+            late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
         });
-        let sent = self.now();
         let answer = requester.ask(&request, timeout).await;
         let repeated = answer.repeated;
         match answer.response {

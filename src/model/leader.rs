@@ -405,6 +405,7 @@ impl ModelState {
                 lock_delay_ms: 0,
                 period_ms: 0,
                 retry_failed: false,
+                late_ms: 0,
             }),
         }
     }

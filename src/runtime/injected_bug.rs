@@ -131,6 +131,8 @@ mod switch {
         MissingFounderAwaited,
         /// Leases are granted beyond the memory budget.
         MemoryBudgetIgnored,
+        /// The period of a job begins with its run, however late that is.
+        RunsWithoutTicks,
     }
 
     thread_local! {

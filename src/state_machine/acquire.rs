@@ -85,9 +85,18 @@ impl LeaseTable {
 
     /// The answer if the job has run in this period, or runs now.
     fn too_early(&self, now_unix_ms: u64, acquire: &Acquire) -> Option<Outcome> {
-        let Acquire { name, period_ms, retry_failed, .. } = acquire;
-        let run = self.run_in_the_way(now_unix_ms, name, *period_ms, *retry_failed)?;
+        let run =
+            self.run_in_the_way(now_unix_ms, &acquire.name, &self.rare_options(now_unix_ms, acquire))?;
         Some(Outcome::AlreadyRan(Box::new(run)))
+    }
+
+    fn rare_options(&self, now_unix_ms: u64, acquire: &Acquire) -> RareOptions {
+        RareOptions {
+            lock_delay_ms: acquire.lock_delay_ms,
+            period_ms: acquire.period_ms,
+            retry_failed: acquire.retry_failed,
+            tick_unix_ms: self.tick_of(now_unix_ms, acquire),
+        }
     }
 
     /// The holder or the lock delay that keeps other agents from getting this name.
@@ -112,7 +121,7 @@ impl LeaseTable {
         }
         let is_run = acquire.period_ms > 0;
         if is_run {
-            self.update_runs(ctx.wall_unix_ms);
+            self.update_runs(ctx.wall_unix_ms, &acquire.name);
             if let Some(outcome) = self.too_early(ctx.wall_unix_ms, acquire) {
                 return Err(outcome);
             }
@@ -151,12 +160,7 @@ impl LeaseTable {
             metadata: acquire.metadata.clone().into(),
             queued_at_index: index,
             mode: acquire.mode,
-            options: RareOptions {
-                lock_delay_ms: acquire.lock_delay_ms,
-                period_ms: acquire.period_ms,
-                retry_failed: acquire.retry_failed,
-            }
-            .into(),
+            options: self.rare_options(ctx.wall_unix_ms, acquire).into(),
         };
         if is_run {
             self.usage.add_run();

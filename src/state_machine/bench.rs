@@ -64,6 +64,7 @@ impl TableBench {
             lock_delay_ms: 0,
             period_ms: 0,
             retry_failed: false,
+            late_ms: 0,
         }));
         lease_id
     }

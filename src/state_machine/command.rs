@@ -22,9 +22,13 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::runs::TICKS_VERSION;
 #[cfg(feature = "test-support")]
-use crate::codec::{Since, artificial_version::ARTIFICIAL_VERSION};
-use crate::types::{AgentName, LeaseId, Mode, Name, NodeId, Token};
+use crate::codec::artificial_version::ARTIFICIAL_VERSION;
+use crate::{
+    codec::Since,
+    types::{AgentName, LeaseId, Mode, Name, NodeId, Token},
+};
 
 /// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +123,20 @@ pub(crate) enum Command {
     },
 }
 
+impl Command {
+    /// The command without the fields that are newer than the format version of the cluster, so that every member can
+    /// read its log entry.
+    pub(crate) fn for_version(mut self, version: impl FnOnce() -> u8) -> Self {
+        if let Self::Acquire(acquire) = &mut self
+            && acquire.late_ms > 0
+            && version() < TICKS_VERSION
+        {
+            acquire.late_ms = 0;
+        }
+        self
+    }
+}
+
 /// Asks for a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acquire {
@@ -147,6 +165,10 @@ pub(crate) struct Acquire {
     pub period_ms: u64,
     /// Whether the job runs again in the same period if the last run failed.
     pub retry_failed: bool,
+    /// For a job that runs once per period: the time since the caller's tick. The leader [removes](Command::for_version) it
+    /// while a member doesn't know it.
+    #[serde(with = "Since::<TICKS_VERSION>")]
+    pub late_ms: u64,
 }
 
 /// The owner of a lease or of a place in a queue.

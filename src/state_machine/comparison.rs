@@ -82,7 +82,7 @@ pub(super) enum Operation {
     },
     /// Replaces the table by what its snapshot restores to.
     Restore,
-    /// Applies an entry without a command, and starts a new term.
+    /// Applies an entry without a command, and starts a new term. From then on, runs have ticks.
     Skip,
 }
 
@@ -179,6 +179,7 @@ impl Comparison {
                     // The time of ten entries.
                     period_ms: if *run > 0 && mode == Mode::Exclusive { 100 } else { 0 },
                     retry_failed: *run == 2,
+                    late_ms: 40 * (*a as u64 % 4),
                 });
                 self.modes.insert(lease_id, mode);
                 if !sent {
@@ -317,6 +318,10 @@ impl Comparison {
                 self.term += 1;
                 self.table.skip(self.index);
                 self.replica.skip(self.index);
+                // The entry changes the membership: the last member was upgraded.
+                self.table.raise_version(runs::TICKS_VERSION);
+                self.replica.raise_version(runs::TICKS_VERSION);
+                self.model.has_ticks = true;
             }
             operation => {
                 if let Some(command) = self.command(operation) {

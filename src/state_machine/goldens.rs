@@ -46,6 +46,7 @@ fn acquire() -> Acquire {
         lock_delay_ms: 0,
         period_ms: 0,
         retry_failed: false,
+        late_ms: 0,
     }
 }
 
@@ -231,6 +232,25 @@ fn encoding_of_commands_matches_golden_files() {
     commands_alone.push(codec::encode(&Command::SkipTokens { count: 0 }));
     golden::check_all_variants::<Command>(&commands_alone);
     golden::check_decoder::<Entry>(&goldens);
+}
+
+#[test]
+fn encoding_of_ticks_matches_golden_files() {
+    const NOW: u64 = 1_700_000_000_000;
+    let run = |n| {
+        Command::Acquire(Acquire { lease_id: id(n), seen: 0, period_ms: 1_000, late_ms: 300, ..acquire() })
+    };
+    golden::check("table/command_acquire_late", &Entry { wall_unix_ms: NOW, command: run(1) });
+    let mut table = LeaseTable::new();
+    table.raise_version(runs::TICKS_VERSION);
+    let release = Command::Release { lease_id: id(1), exit_code: Some(0) };
+    let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, run(1), release, run(2), run(3)];
+    for (index, command) in (1..).zip(commands) {
+        table.apply(index, 1, &Entry { wall_unix_ms: NOW + 1_000 * index, command }, &mut Vec::new());
+    }
+    assert_eq!((table.runs.len(), table.counts().leases, table.counts().waiters), (1, 1, 1));
+    let golden = golden::check_unversioned("v4/table/snapshot", &table.snapshot().to_bytes());
+    assert_eq!(LeaseTable::restore(&golden).unwrap().snapshot().to_bytes(), golden);
 }
 
 #[test]

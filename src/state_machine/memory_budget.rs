@@ -213,6 +213,7 @@ mod tests {
                     lock_delay_ms: 0,
                     period_ms: 0,
                     retry_failed: false,
+                    late_ms: 0,
                 }));
                 if let (true, Outcome::Granted { token }) = (leases.are_revoked, outcome) {
                     let by = AgentName::new("operator").unwrap();

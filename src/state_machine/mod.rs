@@ -92,6 +92,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "chaos")]
+pub(crate) use self::rare_options::RareOptions;
 pub use self::{
     command::TransferTo,
     event::{EndReason, Revocation},

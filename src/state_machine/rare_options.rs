@@ -4,12 +4,18 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::runs::TICKS_VERSION;
+use crate::codec::Since;
+
 /// See the fields of [`Acquire`](super::Acquire) with the same names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RareOptions {
     pub lock_delay_ms: u64,
     pub period_ms: u64,
     pub retry_failed: bool,
+    /// The tick of a run, by the leader's wall clock: see `runs.rs`. 0 for other leases, and in an older format version.
+    #[serde(with = "Since::<TICKS_VERSION>")]
+    pub tick_unix_ms: u64,
 }
 
 /// Dereferences to the options, and is encoded like them.
@@ -20,7 +26,8 @@ impl Deref for BoxedOptions {
     type Target = RareOptions;
 
     fn deref(&self) -> &RareOptions {
-        const DEFAULT: &RareOptions = &RareOptions { lock_delay_ms: 0, period_ms: 0, retry_failed: false };
+        const DEFAULT: &RareOptions =
+            &RareOptions { lock_delay_ms: 0, period_ms: 0, retry_failed: false, tick_unix_ms: 0 };
         self.0.as_deref().unwrap_or(DEFAULT)
     }
 }

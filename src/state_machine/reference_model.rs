@@ -31,6 +31,7 @@ pub(super) struct ModelLease {
     delay_ms: u64,
     period_ms: u64,
     retry_failed: bool,
+    tick: Option<u64>,
 }
 
 /// Everything lives in vectors, in the order in which it came.
@@ -41,6 +42,8 @@ pub(super) struct ReferenceModel {
     pub(super) leases: Vec<ModelLease>,
     pub(super) lock_delays: Vec<(Name, LockDelay)>,
     runs: Vec<ModelRun>,
+    /// Whether the cluster has the format version with ticks.
+    pub(super) has_ticks: bool,
     /// Every lease id that has ever ended, with the index.
     pub(super) ended: Vec<(u64, LeaseId, FinalState)>,
     /// In bytes.
@@ -57,6 +60,7 @@ impl ReferenceModel {
             leases: vec![],
             lock_delays: vec![],
             runs: vec![],
+            has_ticks: false,
             ended: vec![],
             memory_budget: 268_435_456,
             budget_set_at: 0,
@@ -227,7 +231,7 @@ impl ReferenceModel {
             self.runs.push(ModelRun { duration, exit_code, ..run });
             let waiters: Vec<_> = self.waiters(&name).into_iter().cloned().collect();
             for waiter in waiters {
-                if !self.can_run(&name, waiter.period_ms, waiter.retry_failed, wall) {
+                if !self.can_run(&name, waiter.period_ms, waiter.retry_failed, waiter.tick.unwrap_or(wall)) {
                     self.remove_waiter(index, waiter.id, FinalState::Refused, out);
                 }
             }
@@ -481,9 +485,10 @@ impl ReferenceModel {
                 None => Outcome::Queued { position: self.position(a.lease_id) },
             };
         }
+        let tick = (self.has_ticks && a.period_ms > 0).then(|| wall.saturating_sub(a.late_ms).max(1));
         let started_delay = self.lock_delays.iter().any(|(_, delay)| delay.lease_id == a.lease_id);
         let state = self.final_state(a.lease_id).or(started_delay.then_some(FinalState::Expired));
-        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, wall);
+        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
         let ran = self.run_in_the_way(&a.name, a.period_ms).filter(|_| !can_run);
         match (state, ran.map(|run| Outcome::AlreadyRan(Box::new(run))).or_else(|| self.obstacle(&a.name))) {
             (Some(FinalState::Refused), Some(outcome)) => return outcome,
@@ -495,12 +500,9 @@ impl ReferenceModel {
         }
         let is_valid = a.seen < index && self.last_token.is_some();
         if is_valid && a.period_ms > 0 {
-            for run in &mut self.runs {
-                run.period_start = run.period_start.min(wall);
-            }
-            self.runs.retain(|run| wall < run.period_start.saturating_add(run.period_ms * 10));
+            self.update_runs(wall, &a.name);
         }
-        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, wall);
+        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
         let has_run = self.runs.iter().any(|run| run.name == a.name);
         let full = self.leases.len() + self.lock_delays.len() >= self.limits.leases;
         let used = self.memory_used();
@@ -550,6 +552,7 @@ impl ReferenceModel {
             delay_ms: a.lock_delay_ms,
             period_ms: a.period_ms,
             retry_failed: a.retry_failed,
+            tick,
         });
         if !free {
             let (name, lease_id) = (a.name.clone(), a.lease_id);

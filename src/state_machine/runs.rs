@@ -3,12 +3,28 @@
 //! Such a run is a lease whose acquire names a period. The lease keeps other agents out while the job runs. When it
 //! ends, the table remembers the run, and refuses each acquire that comes too early for the next one.
 //!
-//! # Only the leader's wall clock decides
+//! # Ticks decide, not the starts of runs
 //!
-//! Each log entry contains it, so all replicas agree, and a change of leader changes nothing. The next run can start
-//! after 90 % of the period. With 100 %, an agent whose clock is slightly ahead would skip its turn.
+//! A *tick* is the moment at which a host's scheduler wanted to run the job. The run may start much later: after an outage,
+//! or behind a long run. If that start counted, the hosts that wait for one tick would run one after the other, and the
+//! next tick would come too early. So an acquire says how late it is, as a duration on the host's own clock. Its tick is
+//! the leader's wall clock in the log entry, less this duration. All replicas agree on it, a change of leader changes
+//! nothing, and the wall clocks of hosts don't matter.
 //!
-//! So a wrong wall clock does no harm if it is wrong by less than a tenth of the period. Otherwise the harm is bounded:
+//! A tick is due if both of these hold:
+//!
+//! - 90 % of the period of the last run have passed. With 100 %, a host whose clock is slightly ahead would skip its turn.
+//! - Half a period has passed since the tick of the last run. Hosts that try within less belong to one tick.
+//!
+//! A period begins where the periods before it end, or at its tick if that is earlier. So a host that doesn't know that it
+//! is late, because its scheduler was, doesn't move the next period either. A period never begins after its tick, so a tick
+//! that comes 90 % of the period after the last one is always due.
+//!
+//! Before [`TICKS_VERSION`], nothing has a tick: a period begins with its run, and the time of each decision counts.
+//!
+//! # Wrong clocks
+//!
+//! A leader's wall clock does no harm if it is wrong by less than a tenth of the period. Otherwise the harm is bounded:
 //!
 //! - If the clock jumps forward, each job may run once too early.
 //! - If it jumps back, the last run seems to lie in the future. Then it counts as if it started at the next
@@ -22,21 +38,28 @@
 //!
 //! # Memory
 //!
-//! A run counts [`RUN_MEMORY`] from its acquire on, so its end never needs more. The table forgets a run after
-//! [`RUN_PERIODS_KEPT`] periods.
+//! A run counts [`RUN_MEMORY`] from its acquire on, so its end never needs more. The table forgets a run
+//! [`RUN_PERIODS_KEPT`] periods after its end.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FinalState, LeaseRecord, LeaseTable, Owner, RunInfo, apply::ApplyContext, name_report::time_of,
-    queue::Ticket,
+    Acquire, FinalState, LeaseRecord, LeaseTable, Owner, RunInfo, apply::ApplyContext, name_report::time_of,
+    queue::Ticket, rare_options::RareOptions,
 };
-use crate::types::{
-    Name, Token,
-    limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX, RUN_PERIODS_KEPT},
+use crate::{
+    codec::Since,
+    runtime::injected_bug::injected,
+    types::{
+        Name, Token,
+        limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX, RUN_PERIODS_KEPT},
+    },
 };
+
+/// The format version from which runs have ticks.
+pub(super) const TICKS_VERSION: u8 = 4;
 
 /// The bytes that a run counts: more than it takes, also with the longest names.
 pub(super) const RUN_MEMORY: u64 = 1_024 + (NAME_BYTES_MAX + AGENT_NAME_BYTES_MAX) as u64;
@@ -47,19 +70,30 @@ pub(crate) struct Run {
     pub(super) owner: Owner,
     pub(super) token: Token,
     pub(super) period_ms: u64,
-    /// The start of this run, or of the failed run in the same period that it repeats.
+    /// The start of the period that this run belongs to.
     pub(super) period_start_unix_ms: u64,
     pub(super) started_unix_ms: u64,
     /// `None` while it runs.
     pub(super) duration_ms: Option<u64>,
     /// `None` while it runs, and if its holder reported none, for example because it died.
     pub(super) exit_code: Option<i32>,
+    /// The tick of this run, or of the failed run that it repeats. 0 if it has none.
+    #[serde(with = "Since::<TICKS_VERSION>")]
+    pub(super) tick_unix_ms: u64,
 }
 
 impl Run {
-    /// When the next run can start, with this period.
+    /// The earliest tick that is due after this run, with this period.
     fn next_unix_ms(&self, period_ms: u64) -> u64 {
-        self.period_start_unix_ms.saturating_add(period_ms - period_ms / 10)
+        let next_period = self.period_start_unix_ms.saturating_add(period_ms - period_ms / 10);
+        next_period.max(self.tick_unix_ms.saturating_add(period_ms / 2))
+    }
+
+    /// The start of the period of a tick that is due after this run.
+    fn later_period_start(&self, tick_unix_ms: u64) -> u64 {
+        let since_start = tick_unix_ms.saturating_sub(self.period_start_unix_ms);
+        let periods = since_start.saturating_add(self.period_ms / 10) / self.period_ms;
+        tick_unix_ms.min(self.period_start_unix_ms.saturating_add(periods * self.period_ms))
     }
 
     fn info(&self) -> RunInfo {
@@ -76,6 +110,13 @@ impl Run {
     }
 }
 
+impl RareOptions {
+    /// The tick, or else this time.
+    fn tick_or(&self, unix_ms: u64) -> u64 {
+        if self.tick_unix_ms > 0 { self.tick_unix_ms } else { unix_ms }
+    }
+}
+
 impl LeaseTable {
     /// The present run of a job, or else its last one.
     pub(crate) fn last_run(&self, name: &Name) -> Option<RunInfo> {
@@ -89,40 +130,62 @@ impl LeaseTable {
 
     /// The run of a lease that has not ended.
     fn run_of(&self, name: &Name, lease: &LeaseRecord) -> Run {
-        let (period_ms, started_unix_ms) = (lease.options.period_ms, lease.granted_at_unix_ms);
-        // Only a repeated run starts before the next period.
-        let repeated = self.runs.get(name).filter(|last| started_unix_ms < last.next_unix_ms(period_ms));
+        let RareOptions { period_ms, tick_unix_ms, .. } = *lease.options;
+        let time = lease.options.tick_or(lease.granted_at_unix_ms);
+        let (period_start_unix_ms, tick_unix_ms) = match self.runs.get(name) {
+            // Only a repeated run is not due.
+            Some(last) if time < last.next_unix_ms(period_ms) => {
+                (last.period_start_unix_ms, last.tick_unix_ms)
+            }
+            Some(last) if tick_unix_ms > 0 && last.period_ms == period_ms => {
+                (last.later_period_start(tick_unix_ms), tick_unix_ms)
+            }
+            _ => (time, tick_unix_ms),
+        };
         Run {
             owner: lease.owner.as_ref().clone(),
             token: lease.token,
             period_ms,
-            period_start_unix_ms: repeated.map_or(started_unix_ms, |last| last.period_start_unix_ms),
-            started_unix_ms,
+            period_start_unix_ms,
+            started_unix_ms: lease.granted_at_unix_ms,
             duration_ms: None,
             exit_code: None,
+            tick_unix_ms,
         }
     }
 
-    /// The run because of which another one can't start now, with the time at which one with this period can.
+    /// The tick of an acquire that the leader proposed at this time. 0 if it has none.
+    pub(super) fn tick_of(&self, now_unix_ms: u64, acquire: &Acquire) -> u64 {
+        injected!(RunsWithoutTicks => return 0);
+        let has_tick = acquire.period_ms > 0 && self.version() >= TICKS_VERSION;
+        if has_tick { now_unix_ms.saturating_sub(acquire.late_ms).max(1) } else { 0 }
+    }
+
+    /// The run because of which one with these options can't start, with the earliest tick for which it can.
     pub(super) fn run_in_the_way(
         &self,
         now_unix_ms: u64,
         name: &Name,
-        period_ms: u64,
-        retry_failed: bool,
+        options: &RareOptions,
     ) -> Option<RunInfo> {
-        let last = if period_ms > 0 { self.latest_run(name) } else { None }?;
-        let is_due = now_unix_ms >= last.next_unix_ms(period_ms);
-        let can_run = is_due || retry_failed && last.exit_code != Some(0);
-        (!can_run).then(|| RunInfo { next: time_of(last.next_unix_ms(period_ms)), ..last.info() })
+        let last = if options.period_ms > 0 { self.latest_run(name) } else { None }?;
+        let next_unix_ms = last.next_unix_ms(options.period_ms);
+        let is_due = options.tick_or(now_unix_ms) >= next_unix_ms;
+        let can_run = is_due || options.retry_failed && last.exit_code != Some(0);
+        (!can_run).then(|| RunInfo { next: time_of(next_unix_ms), ..last.info() })
     }
 
-    /// Forgets old runs, and corrects those that lie in the future, because a wall clock was wrong.
-    pub(super) fn update_runs(&mut self, now_unix_ms: u64) {
+    /// Forgets old runs, and corrects those that lie in the future, because a wall clock was wrong. The job `asked` keeps
+    /// its run: its acquire may be as old.
+    pub(super) fn update_runs(&mut self, now_unix_ms: u64, asked: &Name) {
         let count = self.runs.len();
-        self.runs.retain(|_, run| {
+        self.runs.retain(|name, run| {
             run.period_start_unix_ms = run.period_start_unix_ms.min(now_unix_ms);
-            now_unix_ms - run.period_start_unix_ms < run.period_ms.saturating_mul(RUN_PERIODS_KEPT)
+            run.tick_unix_ms = run.tick_unix_ms.min(now_unix_ms);
+            let is_recent =
+                |time: u64| now_unix_ms.abs_diff(time) < run.period_ms.saturating_mul(RUN_PERIODS_KEPT);
+            let end = run.started_unix_ms.saturating_add(run.duration_ms.unwrap_or(0));
+            is_recent(run.period_start_unix_ms) || run.tick_unix_ms > 0 && (name == asked || is_recent(end))
         });
         (self.runs.len()..count).for_each(|_| self.usage.remove_run());
     }
@@ -145,8 +208,7 @@ impl LeaseTable {
         }
         let Some(state) = self.names.get(name) else { return };
         let can_not_run = |(ticket, waiter): (Ticket, &super::Waiter)| {
-            self.run_in_the_way(now, name, waiter.options.period_ms, waiter.options.retry_failed)
-                .map(|_| ticket)
+            self.run_in_the_way(now, name, &waiter.options).map(|_| ticket)
         };
         let removed: Vec<Ticket> = state.queue.tickets().filter_map(can_not_run).collect();
         for ticket in removed {

@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use super::{LeaseLocation, LeaseTable, Tombstones};
+use super::{LeaseLocation, LeaseTable, RareOptions, Tombstones};
 use crate::{
     runtime::injected_bug::{InjectedBug, injected, is_injected},
     types::{LeaseId, Mode, Token},
 };
 
 impl LeaseTable {
-    /// The mode, the lock delay and the period of a holder or waiter. Both times are in milliseconds.
-    pub(crate) fn options_of(&self, id: &LeaseId) -> Option<(Mode, u64, u64)> {
+    /// The mode and the options of a holder or waiter.
+    pub(crate) fn options_of(&self, id: &LeaseId) -> Option<(Mode, RareOptions)> {
         match self.locations.get(id)? {
             LeaseLocation::Holder(name, token) => {
                 let lease = self.names.get(name)?.holders.get(*token)?;
-                Some((lease.mode, lease.options.lock_delay_ms, lease.options.period_ms))
+                Some((lease.mode, *lease.options))
             }
             LeaseLocation::Waiter(name, ticket) => {
                 let waiter = self.names.get(name)?.queue.get(*ticket)?;
-                Some((waiter.mode, waiter.options.lock_delay_ms, waiter.options.period_ms))
+                Some((waiter.mode, *waiter.options))
             }
         }
     }

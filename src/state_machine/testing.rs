@@ -25,6 +25,7 @@ impl Acquire {
             lock_delay_ms: 0,
             period_ms: 0,
             retry_failed: false,
+            late_ms: 0,
         }
     }
 }

@@ -26,7 +26,9 @@ use crate::codec;
 /// Checks that the value is encoded as in the golden file, and that the file decodes to the value. Returns
 /// the bytes of the file.
 pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) -> Vec<u8> {
-    let golden = check_bytes(name, &codec::encode(value));
+    let bytes = codec::encode(value);
+    // The first byte is the format version.
+    let golden = check_file(&folder(bytes[0]).join(format!("{name}.hex")), &bytes);
     let decoded: T = codec::decode(&golden).unwrap_or_else(|error| panic!("golden file {name}: {error}"));
     assert_eq!(&decoded, value, "golden file {name} decodes to something else");
     golden

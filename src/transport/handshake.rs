@@ -108,7 +108,7 @@ fn supported_versions(newest: u8) -> RangeInclusive<u16> {
 fn common_version(ours: &RangeInclusive<u16>, theirs: &RangeInclusive<u16>) -> Option<u8> {
     let version = *ours.end().min(theirs.end());
     let is_common = ours.contains(&version) && theirs.contains(&version);
-    u8::try_from(version).ok().filter(|_| is_common)
+    u8::try_from(version).ok().filter(|version| is_common && !codec::is_retired(*version))
 }
 
 /// The fields of a hello or a welcome.
@@ -271,6 +271,10 @@ pub(super) fn check_hello(
     // Checked before the fields, which may have another meaning in other versions.
     let versions = supported_versions(ours.version);
     let Some(version) = common_version(&versions, &header.versions) else {
+        if u8::try_from(*header.versions.end()).is_ok_and(codec::is_retired) {
+            let text = "the caller is older than release 0.1.0, and can't work with this agent; upgrade it";
+            return reject(RejectionCode::Version, text.to_owned());
+        }
         return reject(
             RejectionCode::Version,
             format!(
@@ -353,7 +357,9 @@ pub(super) fn check_reply(
     }
     let (start, chosen) = (*header.versions.start(), *header.versions.end());
     let is_offered = start == chosen && supported_versions(ours.version).contains(&chosen);
-    let Some(version) = u8::try_from(chosen).ok().filter(|_| is_offered) else {
+    let Some(version) =
+        u8::try_from(chosen).ok().filter(|version| is_offered && !codec::is_retired(*version))
+    else {
         return Err(failed(format!("it chose format version {chosen}, which was not offered")));
     };
     let fields = Fields::decode(body).map_err(|error| failed(error.0))?;

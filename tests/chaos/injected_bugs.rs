@@ -14,7 +14,7 @@ use leasehold::{
     },
 };
 
-use crate::{MS, S, batching, deployment, redeployment, slow_links, swarm};
+use crate::{MS, S, batching, deployment, redeployment, schedules, slow_links, swarm};
 
 /// Each bug must be found with this many seeds.
 pub(crate) const SEEDS_MAX: u64 = 200;
@@ -81,6 +81,10 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if bug == InjectedBug::AnyFollowerConfirms {
         batching::renew_in_a_minority(seed, is_injected.then_some(bug));
+        return Ok(());
+    }
+    if bug == InjectedBug::RunsWithoutTicks {
+        schedules::run(seed, is_injected.then_some(bug)).unwrap();
         return Ok(());
     }
     if bug == InjectedBug::AppendsOfAnySize {

@@ -11,6 +11,8 @@
 //! | `deployment.rs` | restarts, new addresses, replaced and missing machines, and a client that takes all memory |
 //! | `redeployment.rs` | clusters without data directories survive restarts |
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
+//! | `schedules.rs` | each tick of a schedule runs once, with outages and slow jobs |
+//! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
@@ -38,12 +40,14 @@ mod failpoints;
 mod injected_bugs;
 #[cfg(extended_tests)]
 mod linearizability;
+mod loss_before_grant;
 mod many_agents;
 mod membership;
 mod mixed_releases;
 mod random_script;
 mod redeployment;
 mod replay;
+mod schedules;
 mod seeds;
 mod shrink;
 mod slow_links;

@@ -13,17 +13,19 @@ use crate::{
 /// The wall clocks of simulated leaders differ by up to 200 ms.
 const CLOCK_TOLERANCE_MS: u64 = 250;
 
-/// When the period of a run may have started. A run near the end of a period can be the last one in it, or the first one in
-/// the next. The log doesn't tell.
-fn period_starts(now: u64, last: &[u64], next: u64) -> Vec<u64> {
-    let age = |start: &u64| now.saturating_sub(*start);
-    let starts_period = last.iter().any(|start| age(start) + CLOCK_TOLERANCE_MS >= next);
-    let repeats = last.iter().copied().filter(|start| age(start) <= next + CLOCK_TOLERANCE_MS);
-    repeats.chain(starts_period.then_some(now)).collect()
+/// The earliest tick that can be due after a run, if the run was due itself. Before it, `earliest` was due; `None` if that is
+/// unknown. The log doesn't tell when a period began, but it began less than 90 % of a period before its tick, and not before
+/// that tick was due.
+fn next_due(tick: Option<u64>, granted: u64, earliest: Option<u64>, period: u64) -> u64 {
+    let most = period / 10 * 9;
+    let Some(tick) = tick else { return granted + most };
+    // Each later leader may correct the start by the difference of the clocks.
+    let period_start = earliest.unwrap_or(0).saturating_sub(CLOCK_TOLERANCE_MS).min(tick);
+    (period_start + most).max(tick + period / 2)
 }
 
-/// After a successful run of a job, no other one starts in the same period. Periods are measured by the wall clocks of the
-/// leaders, as the log has them. After a clock has jumped back, the check continues with the run after a successful one.
+/// After a successful run of a job, no other one starts for a tick in the same period. Periods are measured by the wall clocks
+/// of the leaders, as the log has them. After a clock has jumped back, the check continues with the run after a successful one.
 #[must_use]
 pub fn once_per_period(history: &History) -> Vec<Violation> {
     let released = history.calls.iter().filter_map(|call| match &call.request {
@@ -31,8 +33,8 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
         _ => None,
     });
     let released: BTreeSet<LeaseId> = released.collect();
-    // The period of the last run of each job, if it is known, and whether the run has succeeded.
-    let mut periods: BTreeMap<&Name, (Option<Vec<u64>>, bool)> = BTreeMap::new();
+    // The earliest tick that can be due for each job, if it is known, and whether its last run has succeeded.
+    let mut periods: BTreeMap<&Name, (Option<u64>, bool)> = BTreeMap::new();
     let mut running = BTreeMap::new();
     let mut found = Vec::new();
     let mut latest_unix_ms = 0;
@@ -40,34 +42,33 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
         let now = entry.wall_unix_ms;
         if now + CLOCK_TOLERANCE_MS < latest_unix_ms {
             // The cluster keeps starts that lie in the past, corrects others later, and may have forgotten some.
-            periods.values_mut().for_each(|(starts, _)| *starts = None);
-            running.values_mut().for_each(|starts| *starts = None);
+            periods.values_mut().for_each(|(due, _)| *due = None);
+            running.values_mut().for_each(|due| *due = None);
             latest_unix_ms = now;
         }
         latest_unix_ms = latest_unix_ms.max(now);
         for changed in entry.changes.iter().filter(|changed| !changed.period.is_zero()) {
-            let next = floor_ms(changed.period) / 10 * 9;
             match &changed.change.kind {
                 ChangeKind::Granted { name, .. } => {
-                    let (last, has_succeeded) = periods.get(name).cloned().unwrap_or((None, true));
-                    let Some(last) = last else {
-                        // The first run starts a period, and so does each one after a successful run.
-                        running.insert(changed.lease_id, has_succeeded.then(|| vec![now]));
-                        continue;
-                    };
-                    let elapsed = last.first().map_or(u64::MAX, |earliest| now.saturating_sub(*earliest));
-                    if has_succeeded && elapsed.saturating_add(CLOCK_TOLERANCE_MS) < next {
-                        let text =
-                            format!("entry {index}: {name} runs again after {elapsed} ms, not {next} ms");
+                    let tick = changed.tick_unix_ms.unwrap_or(now);
+                    // The period of the first run begins with its tick.
+                    let (due, has_succeeded) = periods.get(name).copied().unwrap_or((Some(tick), true));
+                    if let Some(due) = due.filter(|due| has_succeeded && tick + CLOCK_TOLERANCE_MS < *due) {
+                        let text = format!("entry {index}: {name} runs again {} ms too early", due - tick);
                         found.push(Violation::new("period", entry.at, text));
                     }
-                    running.insert(changed.lease_id, Some(period_starts(now, &last, next)));
+                    let next = next_due(changed.tick_unix_ms, now, due, floor_ms(changed.period));
+                    // After a failure, the run may repeat the last one, and then the same tick stays due.
+                    running.insert(
+                        changed.lease_id,
+                        if has_succeeded { Some(next) } else { due.map(|due| due.min(next)) },
+                    );
                 }
                 ChangeKind::Ended { name, reason, .. } if *reason != EndReason::Cancelled => {
-                    let Some(starts) = running.remove(&changed.lease_id) else { continue };
+                    let Some(due) = running.remove(&changed.lease_id) else { continue };
                     let has_succeeded =
                         *reason == EndReason::Released && released.contains(&changed.lease_id);
-                    periods.insert(name, (starts, has_succeeded));
+                    periods.insert(name, (due, has_succeeded));
                 }
                 _ => {}
             }
@@ -113,6 +114,36 @@ mod tests {
         assert_eq!(runs([1_000, 1_050, 1_060], &EndReason::Cancelled, true), 0, "they were not used");
         assert_eq!(runs([1_000, 1_100, 300], &EndReason::Released, true), 0, "the clock went back");
         assert_eq!(runs([1_000, 300, 350], &EndReason::Released, true), 1, "a new period began after that");
+    }
+
+    /// Successful runs, each with its tick and its start.
+    fn late_runs(runs: &[(u64, u32)]) -> usize {
+        let mut history = History::default();
+        for (bits, &(tick, start)) in (1..).zip(runs) {
+            granted(&mut history, 2 * bits, start * S, "a", bits);
+            history.log.get_mut(&(2 * bits)).unwrap().changes[0].tick_unix_ms = Some(tick * 1_000);
+            ended(&mut history, 2 * bits + 1, start * S, "a", bits, EndReason::Released);
+            history.calls.push(call(
+                CallRequest::Release(id(bits)),
+                start * S,
+                start * S,
+                CallResponse::Done,
+            ));
+        }
+        violations(history)
+    }
+
+    #[test]
+    fn ticks_count_instead_of_starts() {
+        assert_eq!(late_runs(&[(1_000, 1_090), (1_100, 1_100)]), 0, "the first run is late");
+        assert_eq!(late_runs(&[(1_000, 1_000), (1_001, 1_200)]), 1, "one tick runs twice");
+        assert_eq!(late_runs(&[(1_000, 1_000), (1_140, 1_140), (1_200, 1_200)]), 0, "a tick is late");
+        assert_eq!(
+            late_runs(&[(1_000, 1_000), (1_170, 1_170), (1_200, 1_200)]),
+            1,
+            "two ticks are too close"
+        );
+        assert_eq!(late_runs(&[(1_000, 1_000), (1_090, 1_090), (1_170, 1_170)]), 1, "a period has two");
     }
 
     #[test]

@@ -44,6 +44,7 @@ pub(crate) fn add_change(history: &mut History, index: u64, at: Duration, bits: 
         mode: Mode::Exclusive,
         lock_delay: Duration::ZERO,
         period: Duration::ZERO,
+        tick_unix_ms: None,
     };
     let entry =
         LoggedEntry { term: 1, at, wall_unix_ms: floor_ms(at), digest: index, changes: vec![changed] };

@@ -21,9 +21,9 @@ use super::{
     network::{ProcessEnd, SimNetwork},
 };
 #[cfg(feature = "test-support")]
-use crate::codec::{FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
+use crate::codec::{FORMAT_VERSION, OLDEST_FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
 use crate::{
-    Agent, Timing,
+    Agent, Client, ClientBuilder, Timing,
     chaos::{
         executor::{Executor, MachineClock, MachineState, Rng, RngStream},
         recorder::Recorder,
@@ -453,14 +453,31 @@ impl SimCluster {
         });
     }
 
-    /// The format version of the program that an agent is started with. Until the cluster uses the artificial version,
-    /// some agents go back to the present one.
+    /// A client on the machine of this agent, which connects to the agents on the other machines.
+    pub(crate) fn client(&self, agent: usize, name: &str) -> ClientBuilder {
+        let clock = MachineClock { clocks: self.0.executor.clocks().clone(), machine: machine(agent) };
+        let others =
+            (0..self.0.config.agents).filter(|other| *other != agent).map(|other| self.address(other));
+        let network = self.0.network.clone();
+        Client::builder(name)
+            .agents(others)
+            .clock(Arc::new(clock))
+            .any_network(Arc::new(move |name, identity| Arc::new(network.caller(agent, name, identity))))
+    }
+
+    /// The format version of the program that an agent is started with. Some agents go back to an older one, as long as
+    /// the cluster doesn't use a newer one.
     #[cfg(feature = "test-support")]
     fn choose_release(&self) -> u8 {
-        let is_new = self.0.config.mixed_releases
-            && (self.0.disks.iter().any(|disk| disk.version() == ARTIFICIAL_VERSION)
-                || self.0.rng.borrow_mut().below(4) > 0);
-        if is_new { ARTIFICIAL_VERSION } else { FORMAT_VERSION }
+        if !self.0.config.mixed_releases {
+            return FORMAT_VERSION;
+        }
+        let chosen = match self.0.rng.borrow_mut().below(8) {
+            0 => OLDEST_FORMAT_VERSION,
+            1 => FORMAT_VERSION,
+            _ => ARTIFICIAL_VERSION,
+        };
+        self.0.disks.iter().map(|disk| disk.version()).fold(chosen, u8::max)
     }
 
     /// Records the result of a start.

@@ -152,7 +152,6 @@ impl SimNetwork {
     }
 
     /// A transport that only calls.
-    #[cfg(test)]
     pub(crate) fn caller(
         &self,
         agent: usize,

@@ -45,6 +45,7 @@ fn acquire() -> Acquire {
         lock_delay_ms: LARGE,
         period_ms: LARGE,
         retry_failed: true,
+        late_ms: 0,
     }
 }
 
@@ -373,6 +374,7 @@ fn largest_requests_are_within_the_limit() {
         mode: Mode::Permits { of: u32::MAX },
         lock_delay_ms: u64::MAX,
         period_ms: u64::MAX,
+        late_ms: u64::MAX,
         retry_failed: true,
     };
     for request in [Request::Renew { leases }, Request::Acquire(largest)] {

@@ -17,11 +17,13 @@ pub(super) struct ModelRun {
     pub(super) start: u64,
     pub(super) duration: Option<u64>,
     pub(super) exit_code: Option<i32>,
+    pub(super) tick: Option<u64>,
 }
 
-/// When the next run can start.
-fn next_run(period_start: u64, period_ms: u64) -> u64 {
-    period_start.saturating_add((period_ms * 9).div_ceil(10))
+/// The earliest tick after this run.
+fn next_run(run: &ModelRun, period_ms: u64) -> u64 {
+    let next_period = run.period_start.saturating_add((period_ms * 9).div_ceil(10));
+    next_period.max(run.tick.map_or(0, |tick| tick.saturating_add(period_ms / 2)))
 }
 
 pub(super) fn time(unix_ms: u64) -> DateTime<Utc> {
@@ -38,12 +40,35 @@ impl ReferenceModel {
     pub(super) fn run_of(&self, lease: &ModelLease) -> ModelRun {
         let (name, start, period_ms) = (lease.name.clone(), lease.since, lease.period_ms);
         let last = self.runs.iter().find(|run| run.name == name);
-        // A run before the next period repeats a failed one.
-        let period_start =
-            last.map(|last| last.period_start).filter(|last| start < next_run(*last, period_ms));
+        let (mut period_start, mut tick) = (lease.tick.unwrap_or(start), lease.tick);
+        match (last, lease.tick) {
+            // A run before the next period repeats a failed one.
+            (Some(last), _) if period_start < next_run(last, period_ms) => {
+                (period_start, tick) = (last.period_start, last.tick);
+            }
+            (Some(last), Some(tick)) if last.period_ms == period_ms => {
+                let into_period = (tick - last.period_start) % period_ms;
+                let is_early_for_next = into_period >= (period_ms * 9).div_ceil(10);
+                period_start = if is_early_for_next { tick } else { tick - into_period };
+            }
+            _ => {}
+        }
         let (owner, token) = (lease.owner.clone(), lease.token.unwrap());
-        let period_start = period_start.unwrap_or(start);
-        ModelRun { name, owner, token, period_ms, period_start, start, duration: None, exit_code: None }
+        ModelRun { name, owner, token, period_ms, period_start, start, duration: None, exit_code: None, tick }
+    }
+
+    /// Corrects runs that lie in the future, and forgets old ones.
+    pub(super) fn update_runs(&mut self, wall: u64, asked: &Name) {
+        for run in &mut self.runs {
+            run.period_start = run.period_start.min(wall);
+            run.tick = run.tick.map(|tick| tick.min(wall)).filter(|tick| *tick > 0);
+        }
+        self.runs.retain(|run| {
+            let ended_recently =
+                wall.abs_diff(run.start.saturating_add(run.duration.unwrap())) < run.period_ms * 10;
+            wall - run.period_start < run.period_ms * 10
+                || run.tick.is_some() && (ended_recently || run.name == *asked)
+        });
     }
 
     /// The present run of a job, or its last one.
@@ -54,12 +79,13 @@ impl ReferenceModel {
 
     /// The last run, with the time at which one with this period can start.
     pub(super) fn run_in_the_way(&self, name: &Name, period_ms: u64) -> Option<RunInfo> {
-        let next = time(next_run(self.latest_run(name)?.period_start, period_ms));
+        let next = time(next_run(&self.latest_run(name)?, period_ms));
         Some(RunInfo { next, ..self.last_run(name)? })
     }
 
     pub(in crate::state_machine) fn last_run(&self, name: &Name) -> Option<RunInfo> {
         let run = self.latest_run(name)?;
+        let next = time(next_run(&run, run.period_ms));
         Some(RunInfo {
             agent: run.owner.agent,
             node: run.owner.node,
@@ -68,12 +94,12 @@ impl ReferenceModel {
             duration: run.duration.map(Duration::from_millis),
             exit_code: run.exit_code,
             period: Duration::from_millis(run.period_ms),
-            next: time(next_run(run.period_start, run.period_ms)),
+            next,
         })
     }
 
-    pub(super) fn can_run(&self, name: &Name, period_ms: u64, retry_failed: bool, wall: u64) -> bool {
+    pub(super) fn can_run(&self, name: &Name, period_ms: u64, retry_failed: bool, tick: u64) -> bool {
         let Some(last) = self.latest_run(name).filter(|_| period_ms > 0) else { return true };
-        next_run(last.period_start, period_ms) <= wall || (retry_failed && last.exit_code != Some(0))
+        next_run(&last, period_ms) <= tick || (retry_failed && last.exit_code != Some(0))
     }
 }

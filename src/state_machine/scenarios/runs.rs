@@ -176,3 +176,94 @@ fn runs_are_limited_and_forgotten() {
     assert_eq!(scenario.table.memory_used(), memory);
     assert!(RUNS_MAX as u64 * super::super::runs::RUN_MEMORY * 10 < scenario.table.memory_budget());
 }
+
+/// A cluster in which all members know ticks.
+fn with_ticks() -> Scenario {
+    let mut scenario = Scenario::new();
+    scenario.table.raise_version(super::super::runs::TICKS_VERSION);
+    scenario
+}
+
+fn late_run(n: u128, late_ms: u64) -> Acquire {
+    Acquire { late_ms, ..run(n) }
+}
+
+#[test]
+fn run_that_an_outage_delayed_does_not_cost_the_next_tick() {
+    let mut scenario = with_ticks();
+    assert_granted(&scenario.acquire_at(START + 23 * HOUR, late_run(1, 23 * HOUR)));
+    scenario.end_run_at(START + 23 * HOUR, 1, Some(0));
+    assert_granted(&scenario.acquire_at(START + DAY, run(2)));
+}
+
+#[test]
+fn host_that_was_cut_off_does_not_repeat_its_tick() {
+    for days in [1, 2 * RUN_PERIODS_KEPT] {
+        let mut scenario = with_ticks();
+        scenario.acquire_at(START, run(1));
+        scenario.end_run_at(START, 1, Some(0));
+        assert_ran(&scenario.acquire_at(START + days * DAY, late_run(2, days * DAY)), 1);
+        assert_granted(&scenario.acquire_at(START + days * DAY, run(3)));
+    }
+}
+
+#[test]
+fn late_scheduler_does_not_move_the_periods() {
+    let mut scenario = with_ticks();
+    for (n, at) in [(1, START), (2, START + DAY + 11 * HOUR), (3, START + 2 * DAY)] {
+        assert_granted(&scenario.acquire_at(at, run(n)));
+        scenario.end_run_at(at, n, Some(0));
+        assert_ran(&scenario.acquire_at(at + 11 * HOUR, run(10 + n)), n);
+    }
+}
+
+#[test]
+fn hosts_of_one_tick_run_once_if_a_period_ends_between_them() {
+    let mut scenario = with_ticks();
+    scenario.acquire_at(START, run(1));
+    scenario.end_run_at(START, 1, Some(0));
+    assert_granted(&scenario.acquire_at(START + DAY + 21 * HOUR, run(2)));
+    scenario.end_run_at(START + DAY + 21 * HOUR, 2, Some(0));
+    assert_ran(&scenario.acquire_at(START + DAY + 22 * HOUR, run(3)), 2);
+}
+
+#[test]
+fn each_tick_runs_once_if_runs_take_longer_than_the_period() {
+    let mut scenario = with_ticks();
+    scenario.acquire_at(START, run(1));
+    assert_eq!(scenario.acquire_at(START, run_again(2)), Outcome::Queued { position: 1 });
+    for (n, day) in [(3, 1), (4, 1), (5, 2), (6, 2)] {
+        assert!(matches!(scenario.acquire_at(START + day * DAY, run(n)), Outcome::Queued { .. }));
+    }
+    for (n, day) in [(1, 20), (3, 40), (5, 60)] {
+        assert!(scenario.holds(n), "{n}");
+        scenario.end_run_at(START + day * DAY, n, Some(0));
+    }
+    assert_eq!(scenario.table.counts().leases + scenario.table.counts().waiters, 0);
+    // The acquire of another job doesn't make the table forget a run that has just ended.
+    scenario.acquire_at(START + 60 * DAY, Acquire { name: name("other"), ..run(7) });
+    assert_ran(&scenario.acquire_at(START + 60 * DAY, late_run(8, 58 * DAY)), 5);
+}
+
+#[test]
+fn wrong_wall_clock_costs_one_tick_at_most() {
+    let mut scenario = with_ticks();
+    scenario.acquire_at(START + 1_000 * DAY, run(1));
+    scenario.end_run_at(START + 1_000 * DAY, 1, Some(0));
+    assert_ran(&scenario.acquire_at(START, run(2)), 1);
+    assert_granted(&scenario.acquire_at(START + DAY, run(3)));
+}
+
+#[test]
+fn nothing_needs_the_new_format_before_all_members_know_it() {
+    let command = Command::Acquire(late_run(1, HOUR));
+    assert_eq!(crate::codec::encode(&command.clone().for_version(|| 4))[0], 4);
+    assert_eq!(crate::codec::encode(&command.for_version(|| 1))[0], 1);
+    let mut scenario = Scenario::new();
+    scenario.acquire_at(START, run(1));
+    scenario.end_run_at(START, 1, Some(0));
+    scenario.acquire_at(START + DAY, run(2));
+    let snapshot = scenario.table.snapshot().to_bytes();
+    let _released_program = crate::codec::artificial_version::enter_program(1);
+    LeaseTable::restore(&snapshot).unwrap();
+}

@@ -11,7 +11,10 @@ use super::{
     },
     *,
 };
-use crate::{codec::FORMAT_VERSION, testing::golden};
+use crate::{
+    codec::{OLDEST_FORMAT_VERSION, artificial_version::enter_program},
+    testing::golden,
+};
 
 fn identity(role: Role) -> LocalIdentity {
     LocalIdentity {
@@ -19,7 +22,7 @@ fn identity(role: Role) -> LocalIdentity {
         node: (role == Role::Member).then(|| NodeId::from_bits(0x1112_1314_1516_1718)),
         role,
         agent: AgentName::new("agent-a").unwrap(),
-        version: FORMAT_VERSION,
+        version: OLDEST_FORMAT_VERSION,
     }
 }
 
@@ -60,13 +63,15 @@ fn hellos_match_their_golden_files() {
 
 #[test]
 fn replies_to_a_hello_match_their_golden_files() {
+    // A rejection names the versions of the program.
+    let _program = enter_program(OLDEST_FORMAT_VERSION);
     let us = identity(Role::Member);
-    let welcomed = golden::check_bytes("transport/welcome", &encode_welcome(&us, FORMAT_VERSION));
+    let welcomed = golden::check_bytes("transport/welcome", &encode_welcome(&us, OLDEST_FORMAT_VERSION));
     let (header, body) = HandshakeHeader::split(&welcomed).unwrap();
     let host = check_reply(&us, &header, body).unwrap();
     assert_eq!(
         (host.cluster, host.node, host.agent, host.version),
-        (us.cluster, us.node, us.agent, FORMAT_VERSION)
+        (us.cluster, us.node, us.agent, OLDEST_FORMAT_VERSION)
     );
 
     let codes = [

@@ -30,7 +30,7 @@ fn messages_have_the_documented_bytes() {
     assert_eq!(
         hex(&encode_hello(&identity(), ConnectionClass::Bulk)),
         golden(&format!(
-            "6c65617365686c64 01 0100 0100 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
+            "6c65617365686c64 01 0100 0400 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
         ))
     );
     assert_eq!(
@@ -38,7 +38,7 @@ fn messages_have_the_documented_bytes() {
         golden(&format!("6c65617365686c64 02 0100 0100 25000000 {fields} 0400 0100 61"))
     );
     let rejection = HandshakeRejection { code: RejectionCode::Cluster, text: "no".to_owned() };
-    assert_eq!(hex(&rejection.encode()), golden("6c65617365686c64 03 0100 0100 04000000 0200 6e6f"));
+    assert_eq!(hex(&rejection.encode()), golden("6c65617365686c64 03 0100 0400 04000000 0200 6e6f"));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn hello_is_rejected_when_no_version_is_common() {
     let (header, body) = split(&bytes);
     let rejection = check_hello(&identity(), &header, body, "").unwrap_err();
     assert_eq!(rejection.code, RejectionCode::Version);
-    assert!(rejection.text.contains("1 to 1") && rejection.text.contains("7 to 9"), "{rejection}");
+    assert!(rejection.text.contains("1 to 4") && rejection.text.contains("7 to 9"), "{rejection}");
     let bytes = HandshakeRejection { code: RejectionCode::Other(77), text: "too\nold".to_owned() }.encode();
     let (header, body) = split(&bytes);
     let error = check_reply(&identity(), &header, body).unwrap_err();
@@ -74,9 +74,22 @@ fn hello_is_rejected_when_no_version_is_common() {
 }
 
 #[test]
+fn program_before_the_first_release_is_refused_in_both_directions() {
+    let bytes = encode_message(HELLO, &(3..=3), &[]);
+    let (header, body) = split(&bytes);
+    let rejection = check_hello(&identity(), &header, body, "").unwrap_err();
+    assert_eq!(rejection.code, RejectionCode::Version);
+    assert!(rejection.text.contains("older than release 0.1.0"), "{rejection}");
+    let bytes = encode_welcome(&identity(), 3);
+    let (header, body) = split(&bytes);
+    assert!(matches!(check_reply(&identity(), &header, body), Err(NotSentReason::Handshake { .. })));
+}
+
+#[test]
 fn common_version_is_the_largest_that_both_speak() {
-    assert_eq!(common_version(&(1..=3), &(2..=5)), Some(3));
-    assert_eq!(common_version(&(2..=5), &(1..=3)), Some(3));
+    assert_eq!(common_version(&(1..=4), &(4..=5)), Some(4));
+    assert_eq!(common_version(&(1..=5), &(1..=4)), Some(4));
+    assert_eq!(common_version(&(1..=4), &(1..=1)), Some(1));
     assert_eq!(common_version(&(1..=1), &(2..=5)), None);
     assert_eq!(common_version(&(2..=5), &(1..=1)), None);
     #[expect(clippy::reversed_empty_ranges, reason = "a peer may send it")]

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use chrono::{DateTime, TimeDelta};
+
 use crate::harness::{Cluster, Output, Process, json_lines, wait_for};
 
 /// Appends a line to a file, and exits with this code.
@@ -93,4 +95,21 @@ fn another_host_repeats_the_run_of_a_host_that_dies() {
         cluster.holder("nightly")["last_run"]["duration_ms"].is_null().then_some(())
     });
     assert_eq!(runs(&cluster), 0);
+}
+
+#[test]
+fn run_that_waited_for_the_cluster_counts_for_its_tick() {
+    let mut cluster = Cluster::start("2s");
+    wait_for("the newest format", || {
+        cluster.statuses().iter().all(|it| it["format_version"] != 1).then_some(())
+    });
+    cluster.kill_all();
+    let late = job(&cluster, 0, &[]);
+    wait_for("the report of the outage", || late.stderr().contains("waiting for the cluster").then_some(()));
+    cluster.start_all();
+    assert_eq!((late.wait().code, runs(&cluster)), (0, 1));
+    let report = cluster.holder("nightly");
+    let time = |key: &str| DateTime::parse_from_rfc3339(report["last_run"][key].as_str().unwrap()).unwrap();
+    // `run` reports an outage after 2 s at the earliest. Without one, the next run can start after 54 minutes.
+    assert!(time("next") - time("started") < TimeDelta::minutes(54) - TimeDelta::seconds(1), "{report}");
 }

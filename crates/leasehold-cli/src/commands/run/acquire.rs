@@ -3,7 +3,8 @@
 use std::{convert::Infallible, future::pending, time::Duration};
 
 use leasehold::{
-    AcquireError, Client, Clock as _, ConnectError, Lease, LeaseRequest, Mode, Name, ReadError, SystemClock,
+    AcquireError, Client, Clock as _, ConnectError, Lease, LeaseRequest, Mode, Moment, Name, ReadError,
+    SystemClock,
 };
 
 use super::reporter::{QueueReport, Reporter};
@@ -90,14 +91,15 @@ fn connect_error(error: ConnectError) -> CliError {
     if error.is_retryable() { CliError::with_exit_code(UNAVAILABLE, error) } else { error.into() }
 }
 
-/// Acquires the lease.
+/// Acquires the lease. `started` is the start of this program: with `--once-per`, the tick of the schedule.
 pub(super) async fn acquire(
     client: &Client,
     name: &Name,
     args: &RunArgs,
+    started: Moment,
     reporter: &Reporter,
 ) -> Result<Lease, AcquireError> {
-    let request = request(client, name, args);
+    let request = request(client, name, args).late_by(SystemClock.now().since(started));
     if args.no_wait {
         return request.try_acquire().await;
     }

@@ -51,7 +51,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Client, Lease, Name, Released};
+use leasehold::{AcquireError, Client, Clock as _, Lease, Name, Released, SystemClock};
 use rustix::process::{Signal, geteuid};
 
 use self::{reporter::Reporter, supervisor::Outcome};
@@ -102,12 +102,13 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<u8, C
     let mut signals = Signals::listen(&HANDLED_SIGNALS)?;
     // If SIGCHLD is ignored, the system reaps the guard by itself, and the id of its group may be reused.
     let _child_signals = Signals::listen_always([Signal::CHILD])?;
+    let started = SystemClock.now();
     let connect = acquire::connect(&mut args, reporter);
     let client = match select2(connect, termination_signal(&mut signals)).await {
         Either::First(client) => client?,
         Either::Second(signal) => return Ok(signal_exit_code(signal.as_raw())),
     };
-    let acquire = acquire::acquire(&client, &name, &args, reporter);
+    let acquire = acquire::acquire(&client, &name, &args, started, reporter);
     let result = match select2(acquire, termination_signal(&mut signals)).await {
         Either::First(Ok(lease)) => run_and_release(&client, lease, &args, &mut signals, reporter).await,
         // Not a failure: cron sends a mail for each one.

@@ -1,0 +1,101 @@
+//! Three hosts start a job at each tick of a schedule. Outages and slow jobs delay its runs.
+
+use std::{cell::RefCell, ops::Range, rc::Rc, time::Duration};
+
+use futures_util::future::{join, join_all};
+use leasehold::{
+    AcquireError,
+    chaos::{InjectedBug, NemesisOp, Sim},
+};
+
+use crate::{
+    MS, S,
+    seeds::{run_seeds, seeds},
+};
+
+const HOSTS: usize = 3;
+const TICKS: u32 = 6;
+const PERIOD: Duration = Duration::from_secs(6);
+/// The time that a cluster needs for an answer after an outage.
+const RECOVERY: Duration = Duration::from_secs(2);
+
+/// One host's attempt to run the job for a tick. Notes the tick in `runs` if the job runs here.
+async fn try_to_run(sim: &Sim, host: usize, tick: u32, length: Duration, runs: Rc<RefCell<Vec<u32>>>) {
+    // The clocks of the hosts differ.
+    sim.sleep(tick * PERIOD + sim.random_duration(Duration::ZERO, PERIOD / 50)).await;
+    let (agent, host_sim) = (sim.ready(host).await, sim.clone());
+    let attempt = async move {
+        let mut request = agent.lease("nightly").once_per(PERIOD).ttl(60 * S);
+        if host == 0 {
+            // It waits for the result of each run.
+            request = request.retry_failed();
+        }
+        match request.acquire().await {
+            Ok(lease) => {
+                runs.borrow_mut().push(tick);
+                host_sim.sleep(length).await;
+                lease.release().await.unwrap();
+            }
+            Err(error) => assert!(matches!(error, AcquireError::AlreadyRan { .. }), "{error}"),
+        }
+    };
+    sim.spawn_on(host, attempt).await.unwrap();
+}
+
+/// Cuts off one host or all of them, at two of the ticks. Returns when that was, since the first tick.
+async fn cause_outages(sim: &Sim) -> Vec<Range<Duration>> {
+    let (began, mut outages) = (sim.now(), Vec::new());
+    for first_tick in [0, TICKS / 2] {
+        let start =
+            (first_tick + sim.random_below(2) as u32) * PERIOD + sim.random_duration(Duration::ZERO, 30 * MS);
+        sim.sleep(start.saturating_sub(sim.now() - began)).await;
+        match sim.random_below(2 * HOSTS as u64) as usize {
+            host @ ..HOSTS => sim.nemesis(NemesisOp::Isolate(host)),
+            _ => (0..HOSTS).for_each(|host| sim.nemesis(NemesisOp::Isolate(host))),
+        }
+        sim.sleep(sim.random_duration(PERIOD / 10, PERIOD * 3 / 2)).await;
+        sim.nemesis(NemesisOp::HealAll);
+        outages.push(start.saturating_sub(PERIOD / 10)..sim.now() - began + RECOVERY);
+    }
+    outages
+}
+
+/// Fails if a tick runs twice, or if one doesn't run although the cluster is healthy at its time.
+pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
+    let mut cluster = Sim::builder().seed(seed).agents(HOSTS);
+    if let Some(bug) = bug {
+        cluster = cluster.inject_bug(bug);
+    }
+    let script = async |sim: Sim| {
+        for host in 0..HOSTS {
+            sim.ready(host).await;
+        }
+        let (runs, mut attempts) = (Rc::new(RefCell::new(Vec::new())), Vec::new());
+        for tick in 0..TICKS {
+            let longest = if sim.random_below(3) == 0 { PERIOD * 5 / 2 } else { PERIOD / 10 };
+            let length = sim.random_duration(Duration::ZERO, longest);
+            attempts.extend((0..HOSTS).map(|host| try_to_run(&sim, host, tick, length, runs.clone())));
+        }
+        let outages = join(join_all(attempts), cause_outages(&sim)).await.1;
+        (runs.take(), outages)
+    };
+    let (runs, outages) = cluster.run(script).map_err(|error| error.to_string())?.value;
+    for tick in 0..TICKS {
+        let count = runs.iter().filter(|ran| **ran == tick).count();
+        let is_healthy = !outages.iter().any(|outage| outage.contains(&(tick * PERIOD)));
+        if count > 1 || count == 0 && is_healthy {
+            return Err(format!("tick {tick} ran {count} times; runs: {runs:?}, outages: {outages:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_tick_runs_once_with_outages_and_slow_jobs() {
+    run_seeds(seeds(4, 500), |seed| run(seed, None));
+}
+
+#[test]
+fn periods_that_begin_with_a_late_run_are_found() {
+    assert!((0..20).any(|seed| run(seed, Some(InjectedBug::RunsWithoutTicks)).is_err()));
+}

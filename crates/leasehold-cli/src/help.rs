@@ -202,8 +202,10 @@ the lease; 69 means that no agent answered, or no majority is connected.
 Once per period: let cron start `leasehold run nightly --once-per 24h -- JOB` on
 every host. One of them runs the job. The others exit with code 0 and print
 nothing, except on a terminal. The next run can start after 90 % of the period,
-by the leader's wall clock. A run fails if its exit code isn't 0, or if its host
-dies. With --retry-failed, another host then runs the job in the same period:
+by the leader's wall clock. It counts when `run` was started, however long it
+then waits for the cluster or for an earlier run. A run fails if its exit code
+isn't 0, or if its host dies.
+With --retry-failed, another host then runs the job in the same period:
 hosts that try while the job runs wait for its result. `leasehold holder nightly`
 shows the last run.
 

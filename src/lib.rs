@@ -37,7 +37,7 @@
 //! [`Timing`] has the timeouts of a cluster, [`Quotas`] has the limits that an agent enforces for clients, and
 //! [`limits`] lists the fixed limits.
 //!
-//! Each kind of call has its own error type, and `?` converts all of them to [`Error`].
+//! Each kind of call has its own error type in [`errors`], and `?` converts all of them to [`Error`].
 //! [`is_retryable`](Error::is_retryable) tells whether trying again can help, and
 //! [`has_unknown_effect`](Error::has_unknown_effect) whether the failed call may have had an effect.
 
@@ -56,6 +56,7 @@ mod error;
 mod expiry;
 #[cfg(feature = "http")]
 pub mod http;
+mod interface;
 mod lease;
 #[cfg(feature = "metrics")]
 pub mod metrics;
@@ -77,9 +78,27 @@ mod transport;
 mod types;
 mod write_lease;
 
+// The front page. Every other type is in one of the modules of `interface/groups.rs`.
+#[doc(inline)]
 pub use crate::{
-    agent::{Agent, AgentBuilder, disaster_recovery},
-    client::{Client, ClientBuilder, PastEvents},
+    agent::{Agent, disaster_recovery},
+    client::Client,
+    interface::{
+        groups::{elections, errors, events, leases, members, security, settings, time, write_leases},
+        limit_groups as limits,
+    },
+    lease::{ClusterHandle, Election, Error, Fence, Lease, Result},
+    types::Token,
+};
+
+#[doc(hidden)]
+pub use crate::interface::aliases::root::*;
+
+// These types can be named without their module, too.
+#[doc(hidden)]
+pub use crate::{
+    agent::AgentBuilder,
+    client::{ClientBuilder, PastEvents},
     codec::CodecError,
     config::{ConfigError, ConfigFault, Quotas, Timing, TlsError, TlsFault, TtlError},
     error::{
@@ -88,8 +107,7 @@ pub use crate::{
     },
     expiry::holder::{LeaseLost, LossReason},
     lease::{
-        ClusterHandle, Election, Error, Fence, FenceError, Leader, Leadership, Lease, LeaseRequest, Observer,
-        Released, Result, TransferError, Transferred, Watch,
+        FenceError, Leader, Leadership, LeaseRequest, Observer, Released, TransferError, Transferred, Watch,
     },
     rpc::{
         Change, ChangeKind, LeaveReason, MemberReport, MemberRole, MemberStatus, PastEvent, PastEventKind,
@@ -104,7 +122,7 @@ pub use crate::{
     transport::{BindError, InProcessNetwork},
     types::{
         AgentName, ClusterId, Drift, DriftError, IdError, LeaseId, LeasePermissions, Mode, Moment, Name,
-        NameError, NamePattern, NodeId, Permissions, Role, RoleError, Token, limits,
+        NameError, NamePattern, NodeId, Permissions, Role, RoleError,
     },
     write_lease::{
         LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider,
@@ -116,6 +134,7 @@ pub use crate::{
 pub use crate::write_lease::conformance;
 
 #[cfg(feature = "tls")]
+#[doc(hidden)]
 pub use crate::transport::{Certificate, Tls};
 
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.

@@ -7,9 +7,12 @@ mod access;
 mod lease;
 mod members;
 mod recover;
+mod retryable;
 mod start;
 mod store;
 
+#[cfg(any(feature = "chaos", feature = "conformance"))]
+pub(crate) use self::retryable::never_retryable;
 pub use self::{
     access::{AccessError, WriteLost},
     lease::{AcquireError, ReadError, ReleaseError, RenewError, RevokeError},

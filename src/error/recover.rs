@@ -113,7 +113,7 @@ impl RecoverError {
     /// Whether trying again can help, because the cause may pass by itself: another process uses the directory.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Storage(StorageError::Locked { .. }))
+        matches!(self, Self::Storage(error) if error.is_retryable())
     }
 
     /// Whether the call may have had an effect. Otherwise nothing happened.

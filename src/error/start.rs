@@ -138,14 +138,12 @@ impl StartError {
     /// of this agent has not ended yet.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            Self::NotReady { .. }
-                | Self::CopiedDirectory { .. }
-                | Self::OutdatedDirectory { .. }
-                | Self::Bind(BindError::AddressInUse { .. })
-                | Self::Storage(StorageError::Locked { .. })
-        )
+        match self {
+            Self::NotReady { .. } | Self::CopiedDirectory { .. } | Self::OutdatedDirectory { .. } => true,
+            Self::Bind(error) => error.is_retryable(),
+            Self::Storage(error) => error.is_retryable(),
+            _ => false,
+        }
     }
 }
 

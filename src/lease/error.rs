@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use super::{FenceError, Lease};
 use crate::{
+    codec::CodecError,
+    config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
     error::{
         AccessError, AcquireError, ConnectError, MemberError, ReadError, RecoverError, ReleaseError,
         RenewError, RevokeError, StartError, StoreError, WriteLost,
     },
-    expiry::holder::LeaseLost,
+    expiry::holder::{LeaseLost, LossReason},
     state_machine::TransferTo,
-    types::{Name, NameError},
+    types::{DriftError, IdError, Name, NameError, RoleError},
 };
 
 /// A result with this library's [`Error`].
@@ -83,6 +85,39 @@ pub enum Error {
         /// An alternative.
         remedy: &'static str,
     },
+    /// Settings are wrong. *No effect.*
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// Certificates are wrong. *No effect.*
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A ttl is too short or too long. *No effect.*
+    #[error(transparent)]
+    Ttl(#[from] TtlError),
+    /// A bound for the drift of clocks is out of range. *No effect.*
+    #[error(transparent)]
+    Drift(#[from] DriftError),
+    /// A text is not an id. *No effect.*
+    #[error(transparent)]
+    Id(#[from] IdError),
+    /// A text is not a role. *No effect.*
+    #[error(transparent)]
+    Role(#[from] RoleError),
+    /// Bytes can't be decoded. *No effect.*
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    /// A lease was lost. [`Lost`](Self::Lost) also says which one.
+    #[error(transparent)]
+    LossReason(#[from] LossReason),
+    /// An error of a module that needs a feature: `http`, `chaos` or `conformance`. *No effect* on leases.
+    #[error("{error}")]
+    #[non_exhaustive]
+    Other {
+        /// The error, for `downcast_ref`.
+        error: Box<dyn std::error::Error + Send + Sync>,
+        /// What its own `is_retryable` says.
+        is_retryable: bool,
+    },
 }
 
 impl Error {
@@ -96,7 +131,7 @@ impl Error {
         Self::Provider(error.into())
     }
 
-    /// Whether trying again can help, because the cause may pass by itself. The error types of all calls have this method.
+    /// Whether trying again can help, because the cause may pass by itself. Every error type has this method.
     ///
     /// ```
     /// # async fn example(client: leasehold::Client) -> leasehold::Result<()> {
@@ -126,8 +161,17 @@ impl Error {
             Self::Fence(error) => error.is_retryable(),
             Self::Access(error) => error.is_retryable(),
             Self::Store(error) => error.is_retryable(),
+            Self::Other { is_retryable, .. } => *is_retryable,
             Self::Name(_)
             | Self::Lost(_)
+            | Self::Config(_)
+            | Self::Tls(_)
+            | Self::Ttl(_)
+            | Self::Drift(_)
+            | Self::Id(_)
+            | Self::Role(_)
+            | Self::Codec(_)
+            | Self::LossReason(_)
             | Self::ForeignGuard { .. }
             | Self::Provider(_)
             | Self::Unavailable { .. } => false,
@@ -157,6 +201,15 @@ impl Error {
             | Self::Name(_)
             | Self::Lost(_)
             | Self::Fence(_)
+            | Self::Config(_)
+            | Self::Tls(_)
+            | Self::Ttl(_)
+            | Self::Drift(_)
+            | Self::Id(_)
+            | Self::Role(_)
+            | Self::Codec(_)
+            | Self::LossReason(_)
+            | Self::Other { .. }
             | Self::ForeignGuard { .. }
             | Self::Unavailable { .. } => false,
         }
@@ -167,6 +220,20 @@ impl Error {
 impl From<WriteLost> for Error {
     fn from(lost: WriteLost) -> Self {
         Self::Access(AccessError::Lost(lost))
+    }
+}
+
+/// Converts one fault of [`ConfigError::faults`].
+impl From<ConfigFault> for Error {
+    fn from(fault: ConfigFault) -> Self {
+        Self::Config(ConfigError { faults: vec![fault] })
+    }
+}
+
+/// Converts one fault of [`TlsError::faults`].
+impl From<TlsFault> for Error {
+    fn from(fault: TlsFault) -> Self {
+        Self::Tls(TlsError { faults: vec![fault] })
     }
 }
 

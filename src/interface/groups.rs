@@ -1,0 +1,85 @@
+//! The modules in which the documentation shows the types that are not on its front page.
+
+/// Asking for a lease, and reports on who holds one.
+pub mod leases {
+    pub use crate::{
+        lease::{LeaseRequest, Released, Transferred},
+        state_machine::{
+            HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, TransferTo, WaiterInfo,
+        },
+        types::{LeaseId, Mode, Name},
+    };
+}
+
+/// What an [`Election`](crate::Election) gives to its candidates and observers.
+pub mod elections {
+    pub use crate::lease::{Leader, Leadership, Observer};
+}
+
+/// Changes of leases as they happen, and their history.
+pub mod events {
+    pub use crate::{
+        client::PastEvents,
+        lease::Watch,
+        rpc::{Change, ChangeKind, LeaveReason, PastEvent, PastEventKind},
+        state_machine::EndReason,
+    };
+}
+
+/// The members of a cluster: their names, ids and states.
+pub mod members {
+    pub use crate::{
+        rpc::{MemberReport, MemberRole, MemberStatus, StatusReport},
+        types::{AgentName, ClusterId, NodeId},
+    };
+}
+
+/// The builders of agents and clients, and their settings.
+pub mod settings {
+    pub use crate::{
+        agent::AgentBuilder,
+        client::ClientBuilder,
+        config::{Quotas, Timing},
+        transport::InProcessNetwork,
+    };
+}
+
+/// Certificates, roles, and permissions for the names of leases.
+pub mod security {
+    #[cfg(feature = "tls")]
+    pub use crate::transport::{Certificate, Tls};
+    pub use crate::types::{LeasePermissions, NamePattern, Permissions, Role};
+}
+
+/// The clocks by which leases expire.
+pub mod time {
+    pub use crate::{
+        runtime::clock::{Clock, ManualClock, SystemClock},
+        types::{Drift, Moment},
+    };
+}
+
+/// One writer and many readers, with a lease from a cluster, this process, a file or another system.
+pub mod write_leases {
+    pub use crate::write_lease::{
+        LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider,
+        access::{Access, WriteGuard},
+    };
+}
+
+/// The error of each kind of call. `?` converts each to [`Error`](crate::Error), and each has `is_retryable`.
+pub mod errors {
+    pub use crate::{
+        codec::CodecError,
+        config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
+        error::{
+            AccessError, AcquireError, ConnectError, MemberError, ReadError, RecoverError, ReleaseError,
+            RenewError, RevokeError, StartError, StoreError, WriteLost,
+        },
+        expiry::holder::{LeaseLost, LossReason},
+        lease::{FenceError, TransferError},
+        storage::StorageError,
+        transport::BindError,
+        types::{DriftError, IdError, NameError, RoleError},
+    };
+}

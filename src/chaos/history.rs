@@ -8,6 +8,8 @@ use std::{
 };
 
 use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP};
+#[doc(hidden)]
+pub use crate::interface::aliases::chaos_history::*;
 use crate::{
     expiry::holder::LossReason,
     rpc::{Change, ChangeKind},

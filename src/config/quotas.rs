@@ -109,6 +109,7 @@ struct QuotaEntry<'a> {
 impl Quotas {
     /// Sets the quota with this name. False if there is none. Starting an agent checks the values.
     pub fn set(&mut self, name: &str, value: usize) -> bool {
+        let name = crate::interface::aliases::quota(name);
         let found = self.entries().into_iter().find(|quota| quota.name == name);
         found.map(|quota| *quota.value = value).is_some()
     }

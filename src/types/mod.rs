@@ -2,7 +2,7 @@
 
 pub(crate) mod block_map;
 mod id;
-pub mod limits;
+pub(crate) mod limits;
 mod mode;
 mod name;
 mod permissions;

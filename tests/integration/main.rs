@@ -4,12 +4,15 @@
 //! | module | tests |
 //! | --- | --- |
 //! | `access` | `Access` and its write guard, with every provider |
+//! | `aliases` | the old names of items do what they did |
 //! | `client` | leases of a process without an agent |
 //! | `cluster` | elections, leases, membership, restarts and failures of a cluster of agents |
+//! | `errors` | `?` converts every error, and each says whether trying again can help |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `power_loss` | acknowledged writes survive a power loss |
+//! | `released` | the files that released libraries wrote |
 //! | `stores` | write leases from files and from servers such as Redis |
 //! | `tls` | clusters over TLS, roles, and renewed certificates |
 //! | `write_lease_provider` | the interface `WriteLeaseProvider`, and the tests that every provider must pass |
@@ -26,13 +29,16 @@
 mod access;
 #[path = "../common/addresses.rs"]
 mod addresses;
+mod aliases;
 mod client;
 mod cluster;
+mod errors;
 mod fault_proxy;
 mod fence_recipes;
 mod metrics;
 #[cfg(target_os = "linux")]
 mod power_loss;
+mod released;
 mod stores;
 mod tls;
 mod write_lease_provider;

@@ -7,6 +7,7 @@
 //! | `banned_words.rs` | some words may occur only in certain files |
 //! | `code_style.rs` | reasons for disabled checks, short files, whitespace, limits |
 //! | `docs.rs` | the documents name only things that exist, and have no broken links |
+//! | `front_page.rs` | the documentation shows every public type, and few on its front page |
 //! | `supply_chain.rs` | licences, sources and pinned versions of all packages match `deny.toml` |
 //! | `source_files.rs` | reads the source files |
 
@@ -16,6 +17,7 @@ mod alerts;
 mod banned_words;
 mod code_style;
 mod docs;
+mod front_page;
 mod import_order;
 mod source_files;
 mod supply_chain;

@@ -45,6 +45,8 @@ pub use self::{
     tokens::{fence, l2},
 };
 use super::history::History;
+#[doc(hidden)]
+pub use crate::interface::aliases::chaos_check::*;
 
 /// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ mod copied_directories;
 mod disaster_recovery;
 mod election;
 mod failures;
-mod fixture;
+pub(crate) mod fixture;
 mod http;
 mod lease_modes;
 mod leases;

@@ -86,6 +86,9 @@ pub(crate) enum Command {
     /// Print the man page of this program or of a command
     #[command(after_help = help::MAN)]
     Man(ManArgs),
+    /// Show what a lease guarantees when the network fails
+    #[command(hide = true)]
+    Demo,
 }
 
 /// How to reach the cluster.
@@ -207,6 +210,7 @@ pub(crate) struct AgentArgs {
 
 fn parse_quota(text: &str) -> Result<(&'static str, usize), String> {
     let (name, number) = text.split_once('=').unwrap_or((text, ""));
+    let name = crate::aliases::quota(name);
     let names = Quotas::names();
     let Some(name) = names.iter().copied().find(|known| *known == name) else {
         return Err(format!("unknown quota {name:?}; the quotas are {}", names.join(", ")));

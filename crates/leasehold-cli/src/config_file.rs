@@ -40,7 +40,7 @@ pub(crate) fn definition() -> clap::Command {
         .value_parser(value_parser!(PathBuf))
         .help("Read flags from a TOML file");
     let config = ignore_empty_variable(config);
-    let definition = Cli::command();
+    let definition = crate::aliases::add_to(Cli::command());
     definition.mut_subcommands(|command| {
         let command = command.mut_args(ignore_empty_variable);
         if accepts_file(&command) { command.arg(config.clone()) } else { command }
@@ -178,11 +178,13 @@ impl ConfigFile<'_> {
         command_name: &str,
         definition: &clap::Command,
     ) -> Result<BTreeMap<String, Setting>, CliError> {
-        let table = DeTable::parse(self.text).map_err(|error| {
+        let mut table = DeTable::parse(self.text).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line_of(span));
             let advice = "put texts and durations in quotes";
             self.error(line, format_args!("this is not valid TOML: {}; {advice}", error.message()))
         })?;
+        crate::aliases::rename_keys(table.get_mut())
+            .map_err(|(span, why)| self.error(self.line_of(span), why))?;
         let commands: Vec<&clap::Command> =
             definition.get_subcommands().filter(|command| accepts_file(command)).collect();
         // Settings at the top of the file, and those in the command's own table.

@@ -3,6 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `args.rs`, `help.rs`, `config_file.rs` | the flags, what `--help` says, and the file that can set flags |
+//! | `aliases.rs` | old spellings, which the help doesn't show |
 //! | `commands/` | one module for each command, or for a few that belong together |
 //! | `connect.rs` | connecting to a cluster, with or without TLS |
 //! | `permissions.rs` | which leases the callers of an agent may use |
@@ -12,6 +13,7 @@
 //! | `output.rs`, `error.rs` | what is printed, and with which exit code the program ends |
 //! | `runtime.rs`, `signals.rs`, `duration.rs` | timers, signals, and durations such as `10s` |
 
+mod aliases;
 mod args;
 mod commands;
 mod config_file;

@@ -141,7 +141,7 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
             "address": recovered.address,
             "old_content": recovered.old_content.display().to_string(),
         });
-        return output::print_line(&answer.to_string());
+        return output::print_line(&crate::aliases::with_old_keys(answer).to_string());
     }
     output::print_line(&format!(
         "recovered: the cluster is now {cluster}, generation {generation}\n\

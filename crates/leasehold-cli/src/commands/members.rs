@@ -29,7 +29,9 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
     let members = members?;
     client.close().await;
     if args.json {
-        return output::print_json_lines(members.iter().map(http::json::member));
+        return output::print_json_lines(
+            members.iter().map(http::json::member).map(crate::aliases::with_old_keys),
+        );
     }
     let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "LAST CONTACT", "BEHIND", "NODE"]);
     for member in &members {

@@ -4,6 +4,7 @@ mod agent;
 mod certs;
 #[cfg(feature = "chaos")]
 pub(crate) mod chaos;
+pub(crate) mod demo;
 pub(crate) mod disaster_recovery;
 mod history;
 mod manual;
@@ -44,6 +45,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Certs(args) => certs::certs(args)?,
         Command::Completions(args) => manual::completions(&args)?,
         Command::Man(args) => manual::man(&args)?,
+        Command::Demo => crate::aliases::demo().await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -215,7 +215,7 @@ pub(crate) async fn holder(args: HolderArgs) -> Result<(), CliError> {
     let report = client.inspect(name.as_str()).await?;
     client.close().await;
     if args.query.json {
-        return output::print_line(&json::name(&report).to_string());
+        return output::print_line(&crate::aliases::with_old_keys(json::name(&report)).to_string());
     }
     if report.holders.is_empty() {
         output::print_line(&format!("{name:?} is free"))?;

@@ -9,6 +9,7 @@
     reason = "a test observes other processes in real time, and fails by a panic"
 )]
 
+mod aliases;
 mod certs;
 mod cluster;
 mod config_file;
@@ -37,6 +38,7 @@ mod process_environment;
 mod process_tree;
 mod query;
 mod redeployment;
+mod released;
 mod revoke;
 mod run;
 mod run_under_load;

@@ -1,0 +1,123 @@
+//! A data directory that the released program wrote before it was killed. `.ci/record_data.py` describes its content.
+
+use std::{fs, path::Path};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{
+    assert_keys,
+    http::{HttpAgent, new_lease_id},
+};
+use crate::harness::{Process, command, json_lines, leasehold};
+
+const RECORDING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.1.0");
+
+/// A folder with the data directory, and what the released program reported about it.
+fn unpack() -> (TempDir, Value) {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = format!("{RECORDING}/data.tar.gz");
+    let tar = Process::spawn(command("tar").args(["-xzf", &archive]).current_dir(dir.path())).wait();
+    assert_eq!(tar.code, 0, "{tar:?}");
+    // The unpacked files are copies.
+    let accepted = disaster_recovery(dir.path(), &["accept-copy"]);
+    assert!(accepted.starts_with("accepted"), "{accepted}");
+    (dir, fs::read_to_string(format!("{RECORDING}/data.json")).unwrap().parse().unwrap())
+}
+
+#[track_caller]
+fn disaster_recovery(dir: &Path, args: &[&str]) -> String {
+    let mut command = leasehold(&["disaster-recovery"]);
+    let output = Process::spawn(command.args(args).args(["--data-dir", "data"]).current_dir(dir)).wait();
+    assert_eq!(output.code, 0, "{output:?}");
+    output.stdout
+}
+
+#[track_caller]
+fn query(agent: &HttpAgent, args: &[&str]) -> Vec<Value> {
+    let output = Process::spawn(leasehold(args).args(["--json", "--connect", &agent.address])).wait();
+    assert_eq!(output.code, 0, "{args:?}: {output:?}");
+    json_lines(&output.stdout)
+}
+
+/// Whether a value is the same as the recorded one, except for additional keys.
+fn contains(value: &Value, recorded: &Value) -> bool {
+    match (value, recorded) {
+        (Value::Object(value), Value::Object(recorded)) => recorded
+            .iter()
+            .all(|(key, recorded)| value.get(key).is_some_and(|value| contains(value, recorded))),
+        (Value::Array(values), Value::Array(recorded)) => {
+            values.len() == recorded.len() && values.iter().zip(recorded).all(|(a, b)| contains(a, b))
+        }
+        _ => value == recorded,
+    }
+}
+
+fn token(lease: &Value) -> u64 {
+    lease["token"].as_str().unwrap().parse().unwrap()
+}
+
+#[test]
+fn leases_queues_runs_and_history_survive() {
+    let (dir, recorded) = unpack();
+    // The second start reads what the first one has added.
+    for _ in 0..2 {
+        let agent = HttpAgent::start(dir.path());
+        let status = &query(&agent, &["status"])[0];
+        for key in ["cluster", "node", "leases", "waiters", "memory_budget"] {
+            assert_eq!(status[key], recorded["status"][key], "{key}");
+        }
+        for name in recorded["names"].as_array().unwrap() {
+            let found = &query(&agent, &["holder", name["name"].as_str().unwrap()])[0];
+            assert!(contains(found, name), "found {found}\nrecorded {name}");
+        }
+        let history = query(&agent, &["history", "snapshot/job", "--since", "36500d"]).into();
+        assert!(contains(&history, &recorded["history"]), "{history}");
+        agent.kill();
+    }
+}
+
+#[test]
+fn holders_continue_and_waiters_get_larger_tokens() {
+    let (dir, recorded) = unpack();
+    let agent = HttpAgent::start(dir.path());
+    let names = recorded["names"].as_array().unwrap();
+    let last_token =
+        names.iter().filter(|name| name["lock_delay"].is_object()).map(|name| token(&name["lock_delay"]));
+    let last_token = last_token.max().unwrap();
+    for prefix in ["snapshot", "log"] {
+        let lease = |name_and_agent| json!({ "lease_id": recorded["lease_ids"][format!("{prefix}/{name_and_agent}")] });
+        agent.post("/v1/renew", &lease("held anna"), 200);
+        agent.post("/v1/release", &lease("held anna"), 204);
+        assert!(token(&agent.post("/v1/renew", &lease("held bert"), 200)) > last_token);
+        agent.post("/v1/renew", &lease("held cleo"), 202);
+        agent.post("/v1/renew", &lease("revoked anna"), 410);
+        let delayed =
+            json!({ "name": format!("{prefix}/delayed"), "agent": "bert", "lease_id": new_lease_id() });
+        agent.post("/v1/acquire", &delayed, 409);
+    }
+}
+
+#[test]
+fn directory_is_surveyed_and_recovered() {
+    let (dir, recorded) = unpack();
+    let survey = &json_lines(&disaster_recovery(dir.path(), &["survey", "--json"]))[0];
+    assert_keys(
+        survey,
+        "cluster generation# agent=released node term# last_term# last_index# committed_index# last_token leases# \
+         waiters# longest_ttl_ms# members[]",
+    );
+    assert_keys(&survey["members"][0], "agent node address voter?");
+    assert_eq!(survey["last_index"], recorded["status"]["applied"]);
+
+    let cluster = recorded["status"]["cluster"].as_str().unwrap();
+    // With a token, the result doesn't depend on the clock of this machine.
+    let above = (survey["last_token"].as_str().unwrap().parse::<u64>().unwrap() + 1).to_string();
+    let args =
+        ["recover", "--json", "--holders-gone", "--yes", "--cluster", cluster, "--tokens-above", &above];
+    let recovered = &json_lines(&disaster_recovery(dir.path(), &args))[0];
+    assert_keys(
+        recovered,
+        &format!("recovered={cluster} cluster generation# tokens_above address old_content"),
+    );
+}

@@ -18,6 +18,7 @@ use crate::{
 
 /// `lib.rs` re-exports these.
 pub(crate) mod root {
+    #[doc(hidden)]
     pub use crate::{
         agent::{AgentBuilder as Builder, disaster_recovery as danger},
         state_machine::{EndReason as EndKind, LockDelayInfo as ClosureInfo, NewHolder as Heir},
@@ -26,6 +27,7 @@ pub(crate) mod root {
 
 /// The module `limits` re-exports these.
 pub(super) mod limits {
+    #[doc(hidden)]
     pub use crate::types::limits::{
         ACQUIRES_IN_FLIGHT_MAX as ACQUISITIONS_UNDER_WAY_MAX,
         ACQUIRES_WITHOUT_TASK_MAX as ACQUISITIONS_WITHOUT_TASK_MAX,
@@ -105,6 +107,7 @@ impl LeaseRequest {
 /// The module `chaos` re-exports these.
 #[cfg(feature = "chaos")]
 pub(crate) mod chaos {
+    #[doc(hidden)]
     pub use crate::chaos::{
         ApplyLog as Logbook, CheckedRun as Trial, ClientTask as Job, ClientTaskEnded as JobEnded,
         DiskLatency as DiskPace, DropCause as Loss, Failpoint as Point, FailpointEffect as PointEffect,
@@ -118,6 +121,7 @@ pub(crate) mod chaos {
 /// The module `chaos::check` re-exports these.
 #[cfg(feature = "chaos")]
 pub(crate) mod chaos_check {
+    #[doc(hidden)]
     pub use crate::chaos::check::{
         COVERAGE_GOALS as SITUATIONS, Goal as Reached, reached_goals as situations,
     };
@@ -126,6 +130,7 @@ pub(crate) mod chaos_check {
 /// The module `chaos::history` re-exports these.
 #[cfg(feature = "chaos")]
 pub(crate) mod chaos_history {
+    #[doc(hidden)]
     pub use crate::chaos::history::{
         AppliedEntry as Applied, CallRequest as Asked, CallResponse as Answered, DiskOpened as Opening,
         FailpointHit as PointHit, FaultRecord as Disturbance, FencedWrite as Write,

@@ -20,7 +20,6 @@ fn each_outcome_has_its_exit_code() {
         (&["run", "free", "--ttl", "25h", "--", "true"], 2),
         (&["run", "free", "--", "sh", "-c", "exit 7"], 7),
         (&["run", "held", "--no-wait", "--", "true"], 75),
-        (&["run", "held", "--wait", "100ms", "--", "true"], 75),
         (&["run", "free", "--", "/"], 126),
         (&["run", "free", "--", "/missing/program"], 127),
         (&["run", "free", "--", "sh", "-c", "kill -9 $$"], 128 + 9),

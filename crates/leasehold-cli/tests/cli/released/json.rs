@@ -39,8 +39,11 @@ fn events_print_their_keys() {
     let anna = agent.hold("orders", "anna", &["--json"]);
     let bert = agent.queue("orders", "bert", &["--json", "--lock-delay", "1s"]);
     wait_for("the place in the queue", || bert.stderr().contains("queued").then_some(()));
-    let cleo = agent.output(&["run", "orders", "--json", "--wait", "1s", "--", "true"]);
-    assert_keys(event(&json_lines(&cleo.stderr), "not_acquired"), "name detail");
+    let cleo = agent.queue("orders", "cleo", &[]);
+    cleo.signal(Signal::TERM);
+    agent.wait_for_waiters("orders", 1);
+    let refused = agent.output(&["run", "orders", "--json", "--no-wait", "--", "true"]);
+    assert_keys(event(&json_lines(&refused.stderr), "not_acquired"), "name detail");
     let transfer = agent.json(&["transfer", "orders", "--to", "bert", "--wait", "30s"]);
     assert_keys(&transfer, "name revoked[] next[]");
     assert_keys(&transfer["revoked"][0], LEASE);

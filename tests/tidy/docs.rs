@@ -82,7 +82,9 @@ fn names_in_documents_exist() {
                 count += 1;
                 !["", "src"].iter().any(|folder| root.join(folder).join(&span).exists())
             } else {
-                names.inspect(|_| count += 1).any(|name| find_word(&code, name).next().is_none())
+                // The changelog also has the names of earlier releases.
+                path != "CHANGELOG.md"
+                    && names.inspect(|_| count += 1).any(|name| find_word(&code, name).next().is_none())
             };
             if is_missing {
                 missing.push(format!("{path}: {span}"));

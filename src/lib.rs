@@ -65,6 +65,7 @@ pub mod metrics;
 mod metrics;
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "a part of the tests")]
 #[cfg(all(test, extended_tests))]
+#[path = "tests/model/mod.rs"]
 mod model;
 mod raft;
 mod rpc;
@@ -73,6 +74,7 @@ mod state_machine;
 mod storage;
 #[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]
+#[path = "tests/testing/mod.rs"]
 pub mod testing;
 mod transport;
 mod types;

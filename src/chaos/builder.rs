@@ -159,7 +159,7 @@ impl SimBuilder {
         self
     }
 
-    /// Starts agents with two releases. `src/codec/artificial_version.rs` says what the newer one changes. Until the cluster uses
+    /// Starts agents with two releases. `src/codec/tests/artificial_version.rs` says what the newer one changes. Until the cluster uses
     /// its format, restarted agents also go back to the older one.
     #[cfg(feature = "test-support")]
     pub fn mixed_releases(mut self) -> Self {

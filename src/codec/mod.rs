@@ -9,6 +9,7 @@
 //! new field says [`Since`] which version it exists. The golden files in `tests/golden` check both.
 
 #[cfg(feature = "test-support")]
+#[path = "tests/artificial_version.rs"]
 pub(crate) mod artificial_version;
 mod bounded;
 mod version;

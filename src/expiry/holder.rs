@@ -242,4 +242,5 @@ impl HolderExpiry {
 }
 
 #[cfg(test)]
+#[path = "tests/holder.rs"]
 mod tests;

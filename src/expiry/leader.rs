@@ -425,8 +425,11 @@ fn nanos(span: Duration) -> u64 {
 }
 
 #[cfg(test)]
+#[path = "tests/leader_reference_model.rs"]
 mod reference_model;
 #[cfg(test)]
+#[path = "tests/leader.rs"]
 mod tests;
 #[cfg(all(test, extended_tests))]
+#[path = "tests/leader_view.rs"]
 pub(crate) mod view;

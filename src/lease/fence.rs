@@ -421,4 +421,5 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 #[cfg(test)]
+#[path = "tests/fence.rs"]
 mod tests;

@@ -228,4 +228,5 @@ fn end_result(expiry: &HolderExpiry) -> Result<(), LossReason> {
 #[cfg(feature = "chaos")]
 mod simulated;
 #[cfg(test)]
+#[path = "tests/state.rs"]
 mod tests;

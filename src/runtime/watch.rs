@@ -282,4 +282,5 @@ impl<T> Drop for WaitListEntry<'_, T> {
 }
 
 #[cfg(test)]
+#[path = "tests/watch.rs"]
 mod tests;

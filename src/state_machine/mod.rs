@@ -50,14 +50,17 @@
 mod acquire;
 mod apply;
 #[cfg(feature = "test-support")]
+#[path = "tests/artificial_version.rs"]
 mod artificial_version;
 #[cfg(feature = "test-support")]
+#[path = "tests/bench.rs"]
 pub(crate) mod bench;
 mod command;
 mod disaster_recovery;
 mod event;
 mod expire;
 #[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
 mod grant;
 mod holders;
@@ -76,16 +79,22 @@ mod snapshot;
 mod tombstones;
 
 #[cfg(any(test, feature = "test-support"))]
+#[path = "tests/comparison.rs"]
 mod comparison;
 #[cfg(test)]
+#[path = "tests/goldens.rs"]
 mod goldens;
 #[cfg(test)]
+#[path = "tests/random_commands.rs"]
 mod random_commands;
 #[cfg(any(test, feature = "test-support"))]
+#[path = "tests/reference_model/mod.rs"]
 mod reference_model;
 #[cfg(test)]
+#[path = "tests/scenarios/mod.rs"]
 mod scenarios;
 #[cfg(any(test, feature = "test-support"))]
+#[path = "tests/testing.rs"]
 mod testing;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -38,6 +38,7 @@ mod durable_files;
 mod error;
 mod first_failure;
 #[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
 mod head_record;
 mod identity_file;
@@ -47,6 +48,7 @@ mod log_files;
 mod log_format;
 mod log_recovery;
 #[cfg(any(test, feature = "test-support"))]
+#[path = "tests/memory_journal.rs"]
 mod memory_journal;
 mod no_journal;
 mod record_file;
@@ -54,6 +56,7 @@ mod sled_store;
 mod snapshot_files;
 mod stored_snapshot;
 #[cfg(any(test, feature = "test-support"))]
+#[path = "tests/testing.rs"]
 pub(crate) mod testing;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -34,6 +34,7 @@ pub(crate) mod error;
 mod frame_codec;
 pub(crate) mod framed;
 #[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
 pub(crate) mod handshake;
 mod in_process;

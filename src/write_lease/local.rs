@@ -277,4 +277,5 @@ impl LocalGrant {
 }
 
 #[cfg(test)]
+#[path = "tests/local.rs"]
 mod tests;

@@ -28,8 +28,6 @@ const FOLDER_ORDER: &[&str] = &[
     "write_lease",
     "http",
     "chaos",
-    "model",
-    "testing",
     "interface",
     "lib",
 ];

@@ -27,6 +27,7 @@ impl SourceFile {
     fn new(path: String, text: String) -> Self {
         let code = blank_comments_and_literals(&text);
         let is_product = path.starts_with("src/") || path.starts_with("crates/") && path.contains("/src/");
+        let is_product = is_product && !path.contains("/tests/");
         let product_code = if is_product { blank_test_items(&code) } else { String::new() };
         Self { path, text, code, product_code }
     }

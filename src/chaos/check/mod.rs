@@ -29,6 +29,7 @@ mod replicas;
 mod tokens;
 
 #[cfg(test)]
+#[path = "tests/sample_history.rs"]
 pub(crate) mod sample_history;
 
 use std::{fmt, time::Duration};

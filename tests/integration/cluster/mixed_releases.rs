@@ -1,5 +1,5 @@
 //! Two releases in one cluster. The newer one is artificial: it has the format version that only tests know, which
-//! changes messages, the log and a rule (`src/codec/artificial_version.rs`).
+//! changes messages, the log and a rule (`src/codec/tests/artificial_version.rs`).
 
 use std::{future::Future, time::Duration};
 

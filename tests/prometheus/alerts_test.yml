@@ -1,5 +1,5 @@
-# Tests of alerts.yml, for `promtool test rules`. Each series has one value per minute.
-rule_files: [alerts.yml]
+# Tests of the alert rules, for `promtool test rules`. Each series has one value per minute.
+rule_files: [../../deploy/prometheus/alerts.yml]
 tests:
   - name: a healthy agent raises no alert, and each fault raises its own
     interval: 1m

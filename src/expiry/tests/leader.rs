@@ -1,4 +1,4 @@
-//! Tests of each rule and limit. `src/expiry/holder/tests.rs` tests that the holder always stops first.
+//! Tests of each rule and limit. `src/expiry/tests/holder.rs` tests that the holder always stops first.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The state of the deadlines, for the model checker in `src/model/`. The product doesn't read it.
+//! The state of the deadlines, for the model checker in `src/tests/model/`. The product doesn't read it.
 
 use super::*;
 

@@ -20,7 +20,7 @@ use crate::{
     transport,
 };
 
-/// A format version that only exists in tests. `src/codec/artificial_version.rs` says what it changes.
+/// A format version that only exists in tests. `src/codec/tests/artificial_version.rs` says what it changes.
 pub const ARTIFICIAL_VERSION: u8 = codec::artificial_version::ARTIFICIAL_VERSION;
 
 /// Makes this thread part of a program that knows this format version as the newest one: the present one, or the

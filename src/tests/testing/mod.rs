@@ -13,5 +13,5 @@ pub use self::support::*;
 
 /// Certificates for the tests inside `src/`.
 #[cfg(test)]
-#[path = "../../tests/common/certificates.rs"]
+#[path = "../../../tests/common/certificates.rs"]
 pub(crate) mod certificates;

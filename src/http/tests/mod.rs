@@ -18,7 +18,7 @@ use crate::transport::InProcessNetwork;
 const TOKEN: &str = "0123456789abcdef0123";
 
 fn document() -> Value {
-    serde_json::from_str(include_str!("openapi.json")).unwrap()
+    serde_json::from_str(include_str!("../openapi.json")).unwrap()
 }
 
 async fn start_agent() -> Agent {

@@ -1,7 +1,7 @@
 //! The speed of the simulation: simulated seconds for each second of CPU time.
 //!
-//! `cargo bench --bench simulation --features chaos`, and `-- --quick` for shorter runs. Each row is the median of some
-//! seeds, for a cluster with the default timing (a heartbeat every 100 ms).
+//! `cargo bench -p benchmarks --bench simulation --features leasehold/chaos`, and `-- --quick` for shorter runs. Each
+//! row is the median of some seeds, for a cluster with the default timing (a heartbeat every 100 ms).
 
 #![allow(
     clippy::print_stdout,

@@ -1,7 +1,7 @@
 //! Measures how long it takes to apply entries to the lease table alone: without network, disk or consensus,
 //! on one thread.
 //!
-//! `cargo bench --bench table --features test-support`; `-- --quick` runs fewer rounds.
+//! `cargo bench -p benchmarks --bench table --features leasehold/test-support`; `-- --quick` runs fewer rounds.
 
 #![allow(
     clippy::disallowed_methods,

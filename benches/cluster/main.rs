@@ -1,6 +1,6 @@
 //! The performance of a whole cluster, compared with targets and with the speed of the machine.
 //!
-//! `cargo bench --bench cluster` measures everything and prints one table. Options:
+//! `cargo bench -p benchmarks --bench cluster` measures everything and prints one table. Options:
 //!
 //! - `-- --quick` takes less time and is less exact.
 //! - `-- NAME…` measures only the groups in [`GROUPS`] whose name contains one of these.

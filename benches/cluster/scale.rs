@@ -19,20 +19,27 @@ const VOTERS: usize = 5;
 const PAIRS_BEYOND_THE_PURGE: usize = 24_000;
 
 /// The latency of an acquire while more and more leases are held. Their ttl is so long that none is renewed meanwhile.
+///
+/// The speed of a disk changes during a run, so each latency has the time of a sync beside it.
 pub(crate) fn held(options: &Options, folder: &Path, report: &mut Report) {
     let mut cluster = ProcessCluster::start(Some(&folder.join("held")), "default");
     assert!(cluster.call::<bool>(0, "memory-budget 2000000000"));
+    // A new cluster still creates its log files. Without this, only the first row would pay for that.
+    let leader = cluster.leader();
+    cluster.call::<f64>(leader, &format!("pairs 64 {}", 2 * options.duration().as_millis()));
     let mut held = 0;
     // A cluster holds a million at most, and the leader counts acquires twice for a moment.
     for count in [10, 10_000, options.pick(50_000, 999_000)] {
         cluster.acquire_leases(count - held, Duration::from_secs(3_600), false);
         held = count;
+        let mut sync = Samples::default();
+        baseline::append_and_sync(folder, options.duration() / 3, &mut sync);
         let leader = cluster.leader();
         let latency: ClientLatency =
             cluster.call(leader, &format!("latency {}", 3 * options.duration().as_millis()));
         report.add(
             &format!("durable: acquire with {count} leases held, p50 / p99"),
-            format_ms(&latency.acquire_ms),
+            format!("{} (fdatasync {:.3})", format_ms(&latency.acquire_ms), sync.p50()),
         );
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 use serde_json::Value;
 
 /// The packages of this repository.
-const OWN_PACKAGES: [&str; 3] = ["demo", "leasehold", "leasehold-cli"];
+const OWN_PACKAGES: [&str; 4] = ["benchmarks", "demo", "leasehold", "leasehold-cli"];
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 /// Packages whose versions are pinned: each release of an alpha can change its interface, and stored data must stay
 /// readable.

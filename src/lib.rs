@@ -1,10 +1,7 @@
 // The README defines these links, too, for readers on GitHub. In this documentation they lead to its own pages, because
 // the first definition of a link counts.
-//! [guide]: crate::guide
 //! [limits]: crate::guide::leases#limits
-//! [performance]: crate::operations::performance
 //! [ai-agents]: https://docs.rs/crate/leasehold/latest/source/docs/ai-agents.md
-//! [operations]: crate::operations
 //! [architecture]: https://docs.rs/crate/leasehold/latest/source/ARCHITECTURE.md
 //! [changelog]: https://docs.rs/crate/leasehold/latest/source/CHANGELOG.md
 //! [contributing]: https://docs.rs/crate/leasehold/latest/source/CONTRIBUTING.md
@@ -19,6 +16,7 @@
 //! [`Access`]: crate::Access
 //! [`Election`]: crate::Election
 //!
+#![doc = include_str!("manual_links.md")]
 #![doc = include_str!("../README.md")]
 //!
 //! ## Features

@@ -189,12 +189,13 @@ fn every_rule_has_an_argument_and_a_test() {
 fn links_work_in_rustdoc() {
     let read = |path: &str| std::fs::read_to_string(repository_root().join(path)).unwrap();
     let (lib, manual_links) = (read("src/lib.rs"), read("src/manual_links.md"));
+    let (file, readme_links) = ("src/manual_links.md", format!("{lib}{manual_links}"));
     let is_file = |link: &str| !link.starts_with('#') && !link.contains("://") && !link.ends_with(".png");
     let (mut faults, mut count) = (Vec::new(), 0);
     for Document { path, prose } in documents() {
-        let (file, overrides) = match path.strip_prefix("docs/") {
-            Some(page) if lib.contains(&format!("{page}\"")) => ("src/manual_links.md", &manual_links),
-            None if path == "README.md" => ("src/lib.rs", &lib),
+        let overrides = match path.strip_prefix("docs/") {
+            Some(page) if lib.contains(&format!("{page}\"")) => &manual_links,
+            None if path == "README.md" => &readme_links,
             Some(_) if read(&path).contains("```rust") => {
                 faults.push(format!("{path}: no test runs its examples; add the page to src/lib.rs"));
                 continue;

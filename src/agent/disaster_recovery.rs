@@ -151,7 +151,7 @@ pub struct Recovered {
 }
 
 /// Called before each step that changes the disk, with the name of the step. An error interrupts the recovery there.
-type StepHook = Box<dyn FnMut(&str) -> io::Result<()> + Send>;
+pub(super) type StepHook = Box<dyn FnMut(&str) -> io::Result<()> + Send>;
 
 /// The locked data directory of a stopped agent, and its content.
 struct StoppedAgent {
@@ -242,7 +242,7 @@ pub async fn recover(data_dir: impl Into<PathBuf>, recovery: Recovery) -> Result
     recover_with_hook(data_dir.into(), recovery, Box::new(|_| Ok(()))).await
 }
 
-fn recover_with_hook(
+pub(super) fn recover_with_hook(
     path: PathBuf,
     recovery: Recovery,
     before_step: StepHook,
@@ -388,6 +388,3 @@ async fn run_blocking<T: Send + 'static>(
         })),
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -15,18 +15,12 @@
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
 mod apply_notifier;
-#[cfg(feature = "test-support")]
-mod artificial_version;
 mod backends;
 mod bootstrap;
 mod builder;
 mod current_node;
 mod directory_check;
 pub mod disaster_recovery;
-#[cfg(feature = "test-support")]
-pub(crate) mod fuzz;
-#[cfg(test)]
-mod goldens;
 mod history;
 mod lessor;
 mod lost_cluster;
@@ -42,6 +36,8 @@ mod server;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulated;
 mod startup;
+#[cfg(any(test, feature = "test-support"))]
+mod tests;
 mod watch_server;
 
 use std::{
@@ -54,6 +50,8 @@ use std::{
 pub use self::builder::AgentBuilder;
 #[cfg(feature = "http")]
 pub(crate) use self::history::ClusterHistory;
+#[cfg(feature = "test-support")]
+pub(crate) use self::tests::fuzz;
 use self::{
     current_node::{CurrentNode, STARTING},
     node::Node,

@@ -278,6 +278,3 @@ impl ClusterView<'_> {
 fn remove_learner(node: NodeId, reason: ChangeReason) -> MembershipChange {
     MembershipChange { promote: BTreeSet::new(), demote: BTreeSet::new(), remove: [node].into(), reason }
 }
-
-#[cfg(test)]
-mod tests;

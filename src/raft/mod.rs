@@ -5,10 +5,6 @@
 
 mod append_batcher;
 mod disaster_recovery;
-#[cfg(feature = "test-support")]
-pub(crate) mod fuzz;
-#[cfg(test)]
-mod goldens;
 mod leader_contact;
 pub(crate) mod log;
 mod membership;
@@ -28,7 +24,7 @@ mod settings;
 #[cfg(feature = "chaos")]
 mod simulated;
 pub(crate) mod state_machine_adapter;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-support"))]
 mod tests;
 mod types;
 
@@ -50,6 +46,8 @@ use openraft::{
 };
 
 pub(crate) use self::replica::{ApplyListener, Replica, TableReadGuard};
+#[cfg(feature = "test-support")]
+pub(crate) use self::tests::fuzz;
 pub(crate) use self::{
     disaster_recovery::{JournalSummary, StoppedMember},
     membership::{ConfigChange, Membership},

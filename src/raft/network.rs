@@ -160,7 +160,11 @@ impl PeerClient {
     }
 
     /// Sends the entries that fit into a message. openraft sends the others after the response.
-    async fn append(&self, mut rpc: AppendEntriesRequest<Types>, within: Duration) -> pipeline::Response {
+    pub(super) async fn append(
+        &self,
+        mut rpc: AppendEntriesRequest<Types>,
+        within: Duration,
+    ) -> pipeline::Response {
         let (count, bytes_max) = (rpc.entries.len(), self.message_size.bytes());
         injected!(AppendsOfAnySize => let bytes_max = usize::MAX);
         let mut request = codec::encode(&rpc);
@@ -517,6 +521,3 @@ impl Receiver {
         Ok(codec::encode(&SnapshotProgress::Installed(response)))
     }
 }
-
-#[cfg(test)]
-mod tests;

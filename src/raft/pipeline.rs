@@ -212,6 +212,3 @@ where
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -263,6 +263,3 @@ impl fmt::Display for TimedOut {
         f.write_str("the time is up")
     }
 }
-
-#[cfg(test)]
-mod tests;

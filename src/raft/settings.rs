@@ -44,13 +44,13 @@ pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result
         broadcast_submitted_on_append: Some(true),
         // Safety: with openraft's default a restarted leader continues its old term, with log ids that it may have used
         // before the power loss. Acknowledged writes were lost in 10 of 60 simulated power losses.
-        // Pinned by `raft::tests::restarted_leader_needs_a_new_election`.
+        // Pinned by `raft::tests::consensus::restarted_leader_needs_a_new_election`.
         enable_leader_restore: Some(false),
         // Safety: a member that returns after a partition doesn't depose a healthy leader.
         // Pinned by `cluster::failures::returning_member_does_not_depose_the_leader`.
         enable_pre_vote: Some(true),
         // Safety: a leader without a quorum stops sending heartbeats, so that the others can elect a new one.
-        // Pinned by `raft::tests::settings_keep_their_safe_values`.
+        // Pinned by `raft::tests::consensus::settings_keep_their_safe_values`.
         quorum_loss_probe_interval: Some(election_max * 2),
         backoff: "20ms 40ms 80ms ...400ms".to_owned(),
         ..Config::default()

@@ -106,18 +106,3 @@ pub(super) async fn read_state<T: Send + 'static>(
     raft.external_request(|state| drop(sender.send(read(state)))).await.ok()?;
     result.await.ok()
 }
-
-/// An append request that tests and the fuzzer can compare. openraft's type does not implement `PartialEq`.
-#[cfg(any(test, feature = "test-support"))]
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct ComparableAppend(pub(super) openraft::raft::AppendEntriesRequest<Types>);
-
-#[cfg(any(test, feature = "test-support"))]
-impl PartialEq for ComparableAppend {
-    fn eq(&self, other: &Self) -> bool {
-        let openraft::raft::AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = &self.0;
-        (vote, prev_log_id, entries, leader_commit)
-            == (&other.0.vote, &other.0.prev_log_id, &other.0.entries, &other.0.leader_commit)
-    }
-}

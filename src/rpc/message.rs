@@ -1,11 +1,6 @@
 //! Requests and responses. They are part of the wire format, which golden files check: append variants, never
 //! move or remove one.
 
-#[cfg(test)]
-mod goldens;
-#[cfg(test)]
-mod status_golden;
-
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};

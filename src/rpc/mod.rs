@@ -3,6 +3,8 @@
 mod message;
 mod past_event;
 mod permission;
+#[cfg(test)]
+mod tests;
 mod watch_event;
 
 pub(crate) use self::{

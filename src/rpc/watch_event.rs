@@ -2,9 +2,6 @@
 //!
 //! A change contains the holder and its token, but no lease id, because lease ids are secrets.
 
-#[cfg(test)]
-mod goldens;
-
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -10,13 +10,14 @@ use openraft::{
     raft::{AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse},
 };
 
-use super::{
-    log::Log,
-    network::{SnapshotChunk, SnapshotProgress},
-    types::{ComparableAppend, Entry, LogId, Member, SnapshotMeta, Types, Vote},
-};
+use super::ComparableAppend;
 use crate::{
     codec::FORMAT_VERSION,
+    raft::{
+        log::Log,
+        network::{SnapshotChunk, SnapshotProgress},
+        types::{Entry, LogId, Member, SnapshotMeta, Types, Vote},
+    },
     storage::{MemoryJournal, RecoveredState},
     testing::fuzz::{Choices, check_round_trip},
 };

@@ -1,12 +1,15 @@
 //! Golden files of changes, and tests with damaged bytes.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use chrono::DateTime;
 
-use super::*;
 use crate::{
-    state_machine::{Revocation, time_of},
+    rpc::{Change, ChangeKind, Changes, Filter},
+    state_machine::{EndReason, HolderInfo, Revocation, time_of},
     testing::golden,
-    types::{Mode, NodeId},
+    types::{AgentName, Mode, Name, NodeId, Token},
 };
 
 /// It needs more than 32 bits, so a field with a smaller type would fail the test.

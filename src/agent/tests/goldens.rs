@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse};
 use crate::{
+    agent::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
     raft::{self, Member},
     rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, code},
     testing::golden,

@@ -1,8 +1,16 @@
 //! The planner on small drawn clusters, and on thousands of random ones.
 
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
 use proptest::prelude::*;
 
-use super::*;
+use crate::{
+    raft::membership_planner::{ChangeReason, ClusterView, MemberView, MembershipChange, MembershipPolicy},
+    types::{Moment, NodeId},
+};
 
 const POLICY: MembershipPolicy = MembershipPolicy {
     voters_max: 5,

@@ -16,16 +16,14 @@ use openraft::{
     },
 };
 
-use super::{
-    log::Log,
-    network::{SnapshotChunk, SnapshotProgress},
-    types::{
-        ComparableAppend, Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Types, Vote,
-        leader_of,
-    },
-};
+use super::ComparableAppend;
 use crate::{
     codec,
+    raft::{
+        log::Log,
+        network::{SnapshotChunk, SnapshotProgress},
+        types::{Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Types, Vote, leader_of},
+    },
     state_machine::{Command, Entry as TableEntry},
     storage::{MemoryJournal, RecoveredState},
     testing::golden,

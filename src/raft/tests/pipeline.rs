@@ -3,23 +3,30 @@
 use std::{
     cell::RefCell,
     collections::VecDeque,
+    pin::Pin,
     rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::Waker,
+    task::{Context, Poll, Waker},
 };
 
-use futures_util::{FutureExt as _, StreamExt as _};
-use openraft::{EntryPayload, errors::Unreachable};
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use openraft::{
+    EntryPayload,
+    errors::{RPCError, Unreachable},
+    raft::{AppendEntriesResponse, StreamAppendError},
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::sync::oneshot;
 
-use super::*;
 use crate::{
-    raft::types::{Entry, Vote, leader_of},
-    types::NodeId,
+    raft::{
+        pipeline::{AppendResult, Pipeline, Request, Response},
+        types::{Entry, LogId, Vote, leader_of},
+    },
+    types::{NodeId, limits::APPENDS_IN_FLIGHT_MAX},
 };
 
 fn at(index: u64) -> Option<LogId> {

@@ -3,8 +3,14 @@
 //! After a change that comes with a new format version, set the new field here, and write the file with
 //! `LEASEHOLD_WRITE_GOLDEN=1 cargo test --lib golden`.
 
-use super::*;
-use crate::testing::golden;
+use std::time::Duration;
+
+use crate::{
+    config::Timing,
+    rpc::{MemberRole, MemberStatus, Response, StatusReport},
+    testing::golden,
+    types::{AgentName, ClusterId, NodeId},
+};
 
 /// A report in which the fields have different and large values.
 pub(super) fn report() -> StatusReport {

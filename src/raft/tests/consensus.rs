@@ -21,18 +21,17 @@ use openraft::{
 };
 use tokio::sync::Notify;
 
-use super::{
-    Compaction, Consensus, ConsensusError, Member,
-    log::Log,
-    network, settings,
-    state_machine_adapter::StateMachineAdapter,
-    types::{self, LogId, Types, Vote},
-};
 use crate::{
     AgentName, Name, Timing,
     codec::{self, FORMAT_VERSION},
     config::Quotas,
-    raft::Replica,
+    raft::{
+        Compaction, Consensus, ConsensusError, Member, Replica,
+        log::Log,
+        network, settings,
+        state_machine_adapter::StateMachineAdapter,
+        types::{self, LogId, Types, Vote},
+    },
     runtime::{self, Either, Tasks, watch},
     state_machine::{Command, Entry, Outcome},
     storage::{DataDir, DiskJournal, Journal, MemoryJournal, RecoveredState, WriteCallback, WriteSnapshot},

@@ -1,7 +1,7 @@
 //! The new command of the [artificial format version](crate::codec::artificial_version), which only tests use.
 
-use super::Agent;
 use crate::{
+    agent::Agent,
     codec::artificial_version::ARTIFICIAL_VERSION,
     runtime::clock,
     state_machine::{Command, Entry},

@@ -1,15 +1,34 @@
 //! Messages to a peer that is far behind.
 
-use async_trait::async_trait;
-use openraft::EntryPayload;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use super::*;
+use async_trait::async_trait;
+use bytes::Bytes;
+use openraft::{
+    EntryPayload,
+    network::{RPCOption, RaftNetworkFactory as _, v2::RaftNetworkV2 as _},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
+};
+
 use crate::{
-    raft::types::{Entry, Proposal, leader_of},
+    codec,
+    raft::{
+        log::Log,
+        membership::AddressBook,
+        network::{Network, PeerClient, SnapshotChunk, SnapshotProgress},
+        replica::UrgentCommits,
+        types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Types, Vote, leader_of},
+    },
+    runtime::watch,
     state_machine::{Command, Entry as TableEntry},
     storage::{MemoryJournal, RecoveredState},
-    transport::{Handler, Payload, error::NoResponseReason},
-    types::{AgentName, Name, Token, limits::MESSAGE_BYTES_MAX},
+    transport::{
+        CallError, ConnectionClass, Handler, Method, Payload, Peer, Transport, error::NoResponseReason,
+    },
+    types::{AgentName, Name, NodeId, Token, limits::MESSAGE_BYTES_MAX},
 };
 
 const HEARTBEAT: Duration = Duration::from_millis(100);

@@ -2,8 +2,10 @@
 
 use openraft_rt::testing::Suite;
 
-use super::Runtime;
-use crate::chaos::executor::{Executor, Scheduling};
+use crate::{
+    chaos::executor::{Executor, Scheduling},
+    raft::runtime_adapter::Runtime,
+};
 
 #[test]
 fn openrafts_runtime_suite_on_tokio() {

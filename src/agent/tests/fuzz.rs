@@ -1,7 +1,7 @@
 //! The fuzz target `messages`: decodes everything that agents and clients send (feature `test-support`).
 
-use super::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse};
 use crate::{
+    agent::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
     raft,
     rpc::{ChangeKind, Changes, Filter, Request, Response, TimedRequest},
     state_machine::{Entry, Outcome},

@@ -1,16 +1,27 @@
 //! Golden files of requests and responses, and tests with damaged bytes. The status report is in
 //! `status_golden.rs`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use chrono::DateTime;
+use serde::Serialize;
 
-use super::*;
+use super::status_golden;
 use crate::{
     codec,
-    rpc::{LeaveReason, PastEventKind},
-    state_machine::{EndReason, LockDelayInfo, Owner, RunInfo, WaiterInfo},
+    config::Timing,
+    rpc::{
+        BatchedRequest, Changes, DirectoryEvidence, DirectoryState, Filter, LeaveReason, MemberReport,
+        MemberRole, PastEvent, PastEventKind, QueueStatus, RenewRejection, RenewResult, Request,
+        RequestError, Response, TimedRequest,
+    },
+    state_machine::{
+        Acquire, EndReason, FinalState, HolderInfo, LockDelayInfo, NameReport, Outcome, Owner, Revocation,
+        RunInfo, TransferTo, WaiterInfo,
+    },
     testing::golden,
-    types::{Mode, limits},
+    types::{AgentName, LeaseId, Mode, Name, NodeId, Token, limits},
 };
 
 fn id(n: u8) -> LeaseId {

@@ -1,11 +1,19 @@
 use std::{
-    fs,
-    sync::{Mutex, PoisonError},
+    fs, io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
-use super::*;
 use crate::{
-    Agent, Client, InProcessNetwork, Timing, storage::tests::copy_dir, types::limits::RECOVERY_INDEX_GAP,
+    Agent, Client, InProcessNetwork, Timing,
+    agent::disaster_recovery::{Holders, Recovery, StepHook, Survey, recover, recover_with_hook, survey},
+    error::RecoverError,
+    runtime::{
+        self,
+        clock::{Clock as _, SystemClock},
+    },
+    storage::{DataDir, DiskJournal, Journal as _, StorageError, tests::copy_dir},
+    types::{AgentName, ClusterId, NodeId, Token, limits::RECOVERY_INDEX_GAP},
 };
 
 /// The data directory of a stopped agent. One client holds a lease with this ttl, and another one waits for it.

@@ -1,0 +1,13 @@
+//! Tests of the agent's parts, and entry points for tests outside of the library. `tests/integration/cluster/` and
+//! `tests/chaos/` test whole agents.
+
+#[cfg(feature = "test-support")]
+mod artificial_version;
+#[cfg(test)]
+mod disaster_recovery;
+#[cfg(feature = "test-support")]
+pub(crate) mod fuzz;
+#[cfg(test)]
+mod goldens;
+#[cfg(test)]
+mod planner;

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    bootstrap::{BootstrapPlan, SaveCluster},
+    membership::bootstrap::{BootstrapPlan, SaveCluster},
     startup::AgentSettings,
 };
 use crate::{
@@ -58,65 +58,65 @@ pub(crate) struct Storage {
 
 /// The settings for network and storage.
 #[derive(Default)]
-pub(super) struct Backends {
+pub(crate) struct Backends {
     /// A simulated network and storage. The settings below are ignored then.
-    pub(super) backend: Option<Arc<dyn Backend>>,
+    pub(crate) backend: Option<Arc<dyn Backend>>,
     /// Called for each applied entry, before all other listeners. For simulations and tests.
-    pub(super) listener: Option<Arc<dyn ApplyListener>>,
+    pub(crate) listener: Option<Arc<dyn ApplyListener>>,
     /// `None` keeps everything in memory.
-    pub(super) data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
     /// `None` uses TCP.
-    pub(super) network: Option<InProcessNetwork>,
-    pub(super) quotas: Quotas,
+    pub(crate) network: Option<InProcessNetwork>,
+    pub(crate) quotas: Quotas,
     /// For TCP.
-    pub(super) security: Security,
+    pub(crate) security: Security,
     /// For TCP. `None` is that of the operating system.
-    pub(super) resolver: Option<Arc<dyn Resolver>>,
+    pub(crate) resolver: Option<Arc<dyn Resolver>>,
 }
 
 /// The opened storage of a member, with its decoded bootstrap plan.
-pub(super) struct MemberStorage {
-    pub(super) node_id: NodeId,
+pub(crate) struct MemberStorage {
+    pub(crate) node_id: NodeId,
     /// The plan that the member promised to join, if it is a founder.
-    pub(super) plan: Option<BootstrapPlan>,
+    pub(crate) plan: Option<BootstrapPlan>,
     /// The cluster of the member. `None` before it belongs to one.
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) save_cluster: SaveCluster,
-    pub(super) journal: Arc<dyn Journal>,
-    pub(super) recovered: RecoveredState,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) save_cluster: SaveCluster,
+    pub(crate) journal: Arc<dyn Journal>,
+    pub(crate) recovered: RecoveredState,
     /// `None` in memory.
-    pub(super) identity_store: Option<Arc<dyn IdentityStore>>,
+    pub(crate) identity_store: Option<Arc<dyn IdentityStore>>,
 }
 
 impl Backends {
     /// Whether other processes can connect.
-    pub(super) fn is_tcp(&self) -> bool {
+    pub(crate) fn is_tcp(&self) -> bool {
         self.backend.is_none() && self.network.is_none()
     }
 
     /// Whether the whole cluster is in this process.
-    pub(super) fn is_in_process(&self) -> bool {
+    pub(crate) fn is_in_process(&self) -> bool {
         self.backend.is_none() && self.network.is_some()
     }
 
     /// Whether the storage survives the end of the process.
-    pub(super) fn is_durable(&self) -> bool {
+    pub(crate) fn is_durable(&self) -> bool {
         self.backend.as_ref().map_or(self.data_dir.is_some(), |backend| backend.is_durable())
     }
 
-    /// The file of the [`HistoryLog`](super::history::HistoryLog), if it has one. `None` in a simulation, which has no
+    /// The file of the [`HistoryLog`](super::events::history::HistoryLog), if it has one. `None` in a simulation, which has no
     /// such log.
-    pub(super) fn history_file(&self) -> Option<Option<PathBuf>> {
+    pub(crate) fn history_file(&self) -> Option<Option<PathBuf>> {
         self.backend.is_none().then(|| self.data_dir.as_ref().map(|dir| dir.join("history")))
     }
 
     /// The name of the storage, for error texts.
-    pub(super) fn storage_name(&self) -> String {
+    pub(crate) fn storage_name(&self) -> String {
         self.data_dir.as_ref().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string())
     }
 
     /// Listens on an address. If the others use the same one, fails if they can't reach it.
-    pub(super) async fn bind(
+    pub(crate) async fn bind(
         &self,
         listen: &str,
         settings: &AgentSettings,
@@ -148,7 +148,7 @@ impl Backends {
     }
 
     /// Opens the storage of the agent with this name.
-    pub(super) async fn open(&self, name: &AgentName) -> Result<MemberStorage, StartError> {
+    pub(crate) async fn open(&self, name: &AgentName) -> Result<MemberStorage, StartError> {
         let new_node_id = NodeId::from_bits(runtime::random_u64());
         if let Some(backend) = &self.backend {
             let storage = backend.open(name, new_node_id)?;
@@ -163,7 +163,7 @@ impl Backends {
     }
 
     /// Gives the storage to a new member. It must be closed.
-    pub(super) async fn begin_new_member(&self, name: &AgentName) -> Result<(), StartError> {
+    pub(crate) async fn begin_new_member(&self, name: &AgentName) -> Result<(), StartError> {
         if let Some(backend) = &self.backend {
             backend.begin_new_member();
             return Ok(());
@@ -177,7 +177,7 @@ impl Backends {
     }
 
     /// When the agent takes snapshots.
-    pub(super) fn compaction(&self) -> Compaction {
+    pub(crate) fn compaction(&self) -> Compaction {
         self.backend.as_ref().map_or_else(Compaction::default, |backend| backend.compaction())
     }
 }

@@ -5,13 +5,13 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use super::{
     Agent,
     backends::Backends,
+    membership::planner::MembershipPolicy,
     startup::{AgentSettings, StartMode},
 };
 use crate::{
     config::{self, ConfigError, ConfigFault, Quotas, Timing},
     error::StartError,
     lease::Renewer,
-    raft::membership_planner::MembershipPolicy,
     runtime::{
         self, BoxFuture,
         clock::{Clock, SystemClock},
@@ -81,11 +81,11 @@ pub struct AgentBuilder {
     permissions: Permissions,
     allowed: Vec<(Role, String)>,
     clock: Arc<dyn Clock>,
-    pub(super) backends: Backends,
+    pub(crate) backends: Backends,
 }
 
 impl AgentBuilder {
-    pub(super) fn new(name: String) -> Self {
+    pub(crate) fn new(name: String) -> Self {
         Self {
             name,
             listen: None,

@@ -14,31 +14,23 @@
 //! | `apply_notifier.rs`, `history.rs`, `watch_server.rs` | listeners for applied entries; the latest events; watches |
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
-mod apply_notifier;
 mod backends;
-mod bootstrap;
 mod builder;
 mod current_node;
-mod directory_check;
 pub mod disaster_recovery;
-mod history;
+mod events;
 mod lessor;
-mod lost_cluster;
 #[cfg(feature = "metrics")]
 mod measured_journal;
 mod membership;
 mod node;
 mod progress_log;
-mod recent_events;
-mod registration;
-mod router;
-mod server;
+mod requests;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulated;
 mod startup;
 #[cfg(any(test, feature = "test-support"))]
 mod tests;
-mod watch_server;
 
 use std::{
     fmt,
@@ -49,7 +41,7 @@ use std::{
 
 pub use self::builder::AgentBuilder;
 #[cfg(feature = "http")]
-pub(crate) use self::history::ClusterHistory;
+pub(crate) use self::events::history::ClusterHistory;
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 use self::{
@@ -326,7 +318,7 @@ impl Agent {
         Box::pin(async move {
             let node = self.shared.current.node_within(Duration::ZERO).await?;
             node.leave_and_stop().await?;
-            node.refuse_requests(registration::LEFT_REASON);
+            node.refuse_requests(membership::registration::LEFT_REASON);
             self.shared.current.shut_down().await;
             Ok(())
         })

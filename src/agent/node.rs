@@ -10,8 +10,10 @@ use std::{
 };
 
 use super::{
-    apply_notifier::ApplyNotifier, bootstrap::Bootstrapper, history::HistoryLog, lessor::Lessor,
-    membership::MembershipManager, router::Forwarder,
+    events::{apply_notifier::ApplyNotifier, history::HistoryLog},
+    lessor::Lessor,
+    membership::{bootstrap::Bootstrapper, manager::MembershipManager},
+    requests::router::Forwarder,
 };
 use crate::{
     config::Timing,
@@ -164,7 +166,7 @@ impl Node {
     }
 
     /// Stops the node after a fatal error: its leases are lost, and it refuses all requests.
-    pub(super) fn fail(&self, reason: String) {
+    pub(crate) fn fail(&self, reason: String) {
         let reason = match self.journal.failure() {
             Some(detail) => format!("its storage failed: {detail}"),
             None => reason,
@@ -179,7 +181,7 @@ impl Node {
     }
 
     /// Refuses all requests from now on, with this reason. If there is a reason already, it stays.
-    pub(super) fn refuse_requests(&self, reason: &str) {
+    pub(crate) fn refuse_requests(&self, reason: &str) {
         self.stop_reason.send_if_modified(|stop_reason| {
             let is_first = stop_reason.is_none();
             stop_reason.get_or_insert_with(|| reason.to_owned());
@@ -197,17 +199,17 @@ impl Node {
     }
 
     /// Whether the node stops because its cluster was lost.
-    pub(super) fn has_lost_cluster(&self) -> bool {
+    pub(crate) fn has_lost_cluster(&self) -> bool {
         self.has_lost_cluster.load(Ordering::Acquire)
     }
 
     /// Whether the node shuts down or leaves.
-    pub(super) fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }
 
     /// How old the replica may be: the time since this agent heard its leader.
-    pub(super) fn replica_age(&self) -> Duration {
+    pub(crate) fn replica_age(&self) -> Duration {
         self.consensus.last_contact().unwrap_or(Duration::MAX)
     }
 
@@ -228,7 +230,7 @@ impl Node {
 
     /// Ends the leases, stops voting and serving, and shuts the node down. After that, its cluster is forgotten, because
     /// it was in memory.
-    pub(super) async fn give_up_cluster(self: &Arc<Self>) {
+    pub(crate) async fn give_up_cluster(self: &Arc<Self>) {
         self.has_lost_cluster.store(true, Ordering::Release);
         self.refuse_requests("its cluster was lost");
         self.shut_down().await;
@@ -284,7 +286,7 @@ impl Node {
         self.tasks.wait().await;
     }
 
-    pub(super) async fn release_leases(&self, leases: Vec<LeaseId>) {
+    pub(crate) async fn release_leases(&self, leases: Vec<LeaseId>) {
         let releases = leases.into_iter().map(|lease_id| async move {
             let request = Request::Release { lease_id, exit_code: None };
             self.ask_leader(&request, RELEASE_TIMEOUT).await
@@ -294,7 +296,7 @@ impl Node {
 
     /// Expires the leases and waiters of this member's last start, whose process has ended. Call this before the node
     /// acquires any lease. The requests name lease ids, so a late one can't end a newer lease.
-    pub(super) async fn expire_leases_of_last_start(self: &Arc<Self>) {
+    pub(crate) async fn expire_leases_of_last_start(self: &Arc<Self>) {
         let expired = async {
             self.catch_up(RELEASE_TIMEOUT).await?;
             let leases: Vec<LeaseId> = self.replica.read().table().lease_ids_of(self.owner.node).collect();
@@ -318,7 +320,7 @@ impl Node {
     }
 
     /// Warns if this agent keeps everything in memory, and a voter doesn't.
-    pub(super) fn warn_of_other_storage(&self) {
+    pub(crate) fn warn_of_other_storage(&self) {
         let members = self.consensus.membership().members;
         let is_mixed = || members.values().any(|(member, is_voter)| *is_voter && !member.in_memory);
         if !self.is_durable && !self.member.learner_only && is_mixed() {

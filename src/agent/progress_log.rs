@@ -14,10 +14,10 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Agents that are needed, and why each of them doesn't help.
-pub(super) type Failures = BTreeMap<String, String>;
+pub(crate) type Failures = BTreeMap<String, String>;
 
 /// See the module's documentation.
-pub(super) struct ProgressLog(Mutex<Progress>);
+pub(crate) struct ProgressLog(Mutex<Progress>);
 
 struct Progress {
     /// When the wait began, or was last logged.
@@ -29,13 +29,13 @@ struct Progress {
 }
 
 impl ProgressLog {
-    pub(super) fn new(clock: &dyn Clock) -> Self {
+    pub(crate) fn new(clock: &dyn Clock) -> Self {
         Self(Mutex::new(Progress { last: clock.now(), logged: None, description: None }))
     }
 
     /// Reports the present wait, and what an operator can do. Call it again and again: it logs a line after a few seconds,
     /// when other agents are missing, and otherwise rarely.
-    pub(super) fn report(&self, clock: &dyn Clock, wait: &str, remedy: &str, failures: &Failures) {
+    pub(crate) fn report(&self, clock: &dyn Clock, wait: &str, remedy: &str, failures: &Failures) {
         let now = clock.now();
         let agents: Vec<String> = failures.keys().cloned().collect();
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -64,12 +64,12 @@ impl ProgressLog {
     }
 
     /// Notes the present wait without logging it, because it is ordinary.
-    pub(super) fn note(&self, wait: String) {
+    pub(crate) fn note(&self, wait: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).description = Some(wait);
     }
 
     /// Describes the present wait of the agent.
-    pub(super) fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         let progress = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         progress.description.clone().unwrap_or_else(|| "there is no leader".to_owned())
     }

@@ -1,6 +1,6 @@
 //! Reads and changes the cluster membership that openraft keeps.
 //!
-//! `raft/membership_planner.rs` decides which change is next, `agent/membership.rs` carries it out.
+//! In `src/agent/membership/`, `planner.rs` decides which change is next, and `manager.rs` carries it out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,17 +3,14 @@
 //! Types of openraft are used only in this folder. The rest of the crate uses [`Consensus`] to propose entries, to
 //! confirm that this node is the leader, and to find the leader.
 
-mod append_batcher;
 mod disaster_recovery;
 mod leader_contact;
 pub(crate) mod log;
 mod membership;
-pub(crate) mod membership_planner;
-mod message_size;
 pub(crate) mod network;
-mod pipeline;
 mod proposals;
 mod replica;
+mod replication;
 #[cfg(feature = "chaos")]
 mod runtime_adapter;
 #[cfg(not(feature = "chaos"))]

@@ -30,13 +30,15 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    append_batcher::{self, AppendBatcher},
     leader_contact::LeaderContact,
     log::{EntryStatus, Log},
     membership::AddressBook,
-    message_size::{MessageSize, transfer_time_max},
-    pipeline::{self, Pipeline},
     replica::UrgentCommits,
+    replication::{
+        append_batcher::{self, AppendBatcher},
+        message_size::{MessageSize, transfer_time_max},
+        pipeline::{self, Pipeline},
+    },
     types::{Handle, LogId, Member, Snapshot, SnapshotMeta, Types, Vote},
 };
 use crate::{

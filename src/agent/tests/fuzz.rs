@@ -1,7 +1,7 @@
 //! The fuzz target `messages`: decodes everything that agents and clients send (feature `test-support`).
 
 use crate::{
-    agent::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
+    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
     raft,
     rpc::{ChangeKind, Changes, Filter, Request, Response, TimedRequest},
     state_machine::{Entry, Outcome},

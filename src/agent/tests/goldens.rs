@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    agent::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
+    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
     raft::{self, Member},
     rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, code},
     testing::golden,

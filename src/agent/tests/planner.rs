@@ -8,7 +8,7 @@ use std::{
 use proptest::prelude::*;
 
 use crate::{
-    raft::membership_planner::{ChangeReason, ClusterView, MemberView, MembershipChange, MembershipPolicy},
+    agent::membership::planner::{ChangeReason, ClusterView, MemberView, MembershipChange, MembershipPolicy},
     types::{Moment, NodeId},
 };
 

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     raft::{
-        pipeline::{AppendResult, Pipeline, Request, Response},
+        replication::pipeline::{AppendResult, Pipeline, Request, Response},
         types::{Entry, LogId, Vote, leader_of},
     },
     types::{NodeId, limits::APPENDS_IN_FLIGHT_MAX},

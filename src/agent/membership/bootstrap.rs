@@ -75,9 +75,9 @@
 //! # Limits
 //!
 //! If *all* founders lose their data, or all except those that may be missing, they form a new cluster, even if agents
-//! that joined later still run the old one: founders ask only each other. [`AgentBuilder::founders`](super::AgentBuilder::founders) describes this hazard.
+//! that joined later still run the old one: founders ask only each other. [`AgentBuilder::founders`](crate::AgentBuilder::founders) describes this hazard.
 
-pub(super) mod agreement;
+pub(crate) mod agreement;
 
 use std::{
     collections::BTreeMap,
@@ -103,11 +103,11 @@ use crate::{
 };
 
 /// The shortest and the longest pause between two attempts.
-pub(super) const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
+pub(crate) const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
 /// The timeout of one request to another agent.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an agent waits before it stops, so that its last response is sent.
-pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(300);
+pub(crate) const RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
 /// The plan of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,7 +218,7 @@ pub(crate) struct Bootstrapper {
 
 /// Sends a request to the agent at this address, and returns the encoded response. If `node` is given, no other node gets
 /// the request.
-pub(super) async fn send_request(
+pub(crate) async fn send_request(
     transport: &dyn Transport,
     (address, node): (&str, Option<NodeId>),
     request: &BootstrapRequest,
@@ -301,7 +301,7 @@ impl Bootstrapper {
     }
 
     /// Notes whether this agent heard a leader of its cluster a moment ago.
-    pub(super) fn set_hears_leader(&self, hears_leader: bool) {
+    pub(crate) fn set_hears_leader(&self, hears_leader: bool) {
         self.hears_leader.store(hears_leader, Ordering::Release);
     }
 
@@ -360,6 +360,6 @@ enum PromiseError {
 }
 
 /// Sleeps for a random time between these.
-pub(super) async fn sleep_between((min, max): (Duration, Duration)) {
+pub(crate) async fn sleep_between((min, max): (Duration, Duration)) {
     runtime::sleep(runtime::random_between(min, max)).await;
 }

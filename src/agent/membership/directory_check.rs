@@ -34,13 +34,13 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
-    node::Node,
-    progress_log::{Failures, ProgressLog},
-    startup::AgentSettings,
-};
+use super::bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
 use crate::{
+    agent::{
+        node::Node,
+        progress_log::{Failures, ProgressLog},
+        startup::AgentSettings,
+    },
     config::Timing,
     error::StartError,
     lease::try_ask_once,
@@ -53,7 +53,7 @@ use crate::{
 };
 
 /// How often a running voter gets a new start number.
-pub(super) const START_NUMBER_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const START_NUMBER_INTERVAL: Duration = Duration::from_secs(600);
 /// The shortest [`answer_time`].
 const ANSWER_TIME_MIN: Duration = Duration::from_millis(500);
 /// An agent waits for a majority for this many of the longest election timeouts.
@@ -65,15 +65,15 @@ fn answer_time(timing: &Timing) -> Duration {
 }
 
 /// The state of a member according to its data directory.
-pub(super) struct CheckedDirectory {
+pub(crate) struct CheckedDirectory {
     /// Whether the member belongs to a cluster, or has promised to.
-    pub(super) has_cluster: bool,
+    pub(crate) has_cluster: bool,
     /// Whether the member is a founder, and has promised to join the cluster.
-    pub(super) has_promised: bool,
+    pub(crate) has_promised: bool,
 }
 
 /// Asks other members about this member's directory, and answers their questions.
-pub(super) struct DirectoryCheck {
+pub(crate) struct DirectoryCheck {
     node: NodeId,
     /// The address of this agent.
     address: String,
@@ -85,7 +85,7 @@ pub(super) struct DirectoryCheck {
 }
 
 impl DirectoryCheck {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: NodeId,
         address: String,
         journal: JournalSummary,
@@ -100,12 +100,12 @@ impl DirectoryCheck {
     }
 
     /// Whether the journal lists other members.
-    pub(super) fn has_others(&self) -> bool {
+    pub(crate) fn has_others(&self) -> bool {
         self.journal.members.keys().any(|node| *node != self.node)
     }
 
     /// This member's start number in its own journal.
-    pub(super) fn listed_start_number(&self) -> u64 {
+    pub(crate) fn listed_start_number(&self) -> u64 {
         self.journal.members.get(&self.node).map_or(0, |member| member.start_number)
     }
 
@@ -120,7 +120,7 @@ impl DirectoryCheck {
 
     /// Compares the directory of another agent with the state that this member knows. `running` is this member's node, if
     /// it has started. `None` if this agent can't know anything about it.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         &self,
         running: Option<&Arc<Node>>,
         asked: &DirectoryState,
@@ -198,7 +198,7 @@ impl DirectoryCheck {
     ///
     /// # Errors
     /// [`StartError::CopiedDirectory`] and [`StartError::OutdatedDirectory`] if an operator has to decide.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         transport: &dyn Transport,
         settings: &AgentSettings,

@@ -9,25 +9,27 @@ use std::{
 };
 
 use super::{
-    apply_notifier::ApplyNotifier,
     backends::{Backends, MemberStorage},
-    bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
-    directory_check::{CheckedDirectory, DirectoryCheck},
+    events::apply_notifier::ApplyNotifier,
     lessor::Lessor,
-    lost_cluster::SILENT_ELECTIONS,
-    membership::{self, MembershipManager},
+    membership::{
+        bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
+        directory_check::{CheckedDirectory, DirectoryCheck},
+        lost_cluster::SILENT_ELECTIONS,
+        manager::{self, MembershipManager},
+        planner::MembershipPolicy,
+        registration::RegistrationError,
+    },
     node::Node,
     progress_log::{Failures, ProgressLog},
-    registration::RegistrationError,
-    router::Forwarder,
-    server::AgentServer,
+    requests::{router::Forwarder, server::AgentServer},
 };
 use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
     config::Timing,
     error::StartError,
     lease::{Renewer, try_ask_once},
-    raft::{Consensus, JournalSummary, Member, Replica, membership_planner::MembershipPolicy},
+    raft::{Consensus, JournalSummary, Member, Replica},
     rpc::{Request, Response},
     runtime::{self, Either, Tasks, clock::Clock, injected_bug::injected, lock, watch},
     state_machine::Owner,
@@ -41,7 +43,7 @@ const ATTEMPT_ELECTIONS: u32 = 2;
 
 /// Starts a node, and starts it again if its cluster was lost meanwhile. `within` is the timeout. When the agent's tasks
 /// stop, this cleans up and returns [`StartError::Stopped`].
-pub(super) async fn start(
+pub(crate) async fn start(
     mut startup: Startup,
     agent_tasks: &Tasks,
     within: Option<Duration>,
@@ -98,28 +100,28 @@ impl From<StartError> for StartFailure {
 }
 
 /// The valid settings of an agent.
-pub(super) struct AgentSettings {
-    pub(super) name: AgentName,
-    pub(super) listen: String,
+pub(crate) struct AgentSettings {
+    pub(crate) name: AgentName,
+    pub(crate) listen: String,
     /// The address at which the others reach this agent.
-    pub(super) address: String,
-    pub(super) start_mode: StartMode,
+    pub(crate) address: String,
+    pub(crate) start_mode: StartMode,
     /// The founders that the cluster may be formed without.
-    pub(super) missing_founders: Vec<String>,
-    pub(super) learner_only: bool,
-    pub(super) membership_policy: MembershipPolicy,
-    pub(super) fixed_membership: bool,
-    pub(super) timing: Timing,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(crate) missing_founders: Vec<String>,
+    pub(crate) learner_only: bool,
+    pub(crate) membership_policy: MembershipPolicy,
+    pub(crate) fixed_membership: bool,
+    pub(crate) timing: Timing,
+    pub(crate) clock: Arc<dyn Clock>,
     /// All nodes of the agent share it, one after the other.
-    pub(super) renewer: Arc<Renewer>,
-    pub(super) backends: Backends,
+    pub(crate) renewer: Arc<Renewer>,
+    pub(crate) backends: Backends,
 }
 
 impl AgentSettings {
     /// The longest ttl of a lease while a majority of the voters has no data directory. There is no limit inside one
     /// process, because its clusters end with it.
-    pub(super) fn memory_ttl_max(&self) -> Duration {
+    pub(crate) fn memory_ttl_max(&self) -> Duration {
         if self.backends.is_in_process() { TTL_MAX } else { self.timing.memory_ttl_max }
     }
 
@@ -135,7 +137,7 @@ impl AgentSettings {
 }
 
 /// How an agent finds its cluster at the first start. Contains addresses.
-pub(super) enum StartMode {
+pub(crate) enum StartMode {
     /// Forms a new cluster with these founders. The agent is one of them.
     Bootstrap(Vec<String>),
     /// Joins the cluster of these members.
@@ -144,14 +146,14 @@ pub(super) enum StartMode {
 
 impl StartMode {
     /// The other agents in the settings, and this agent if it is a founder.
-    pub(super) fn addresses(&self) -> &[String] {
+    pub(crate) fn addresses(&self) -> &[String] {
         let (Self::Bootstrap(addresses) | Self::Join(addresses)) = self;
         addresses
     }
 }
 
 /// A node that is starting. Its port and its storage are open.
-pub(super) struct Startup {
+pub(crate) struct Startup {
     settings: Arc<AgentSettings>,
     node_id: NodeId,
     is_durable: bool,
@@ -169,7 +171,7 @@ pub(super) struct Startup {
 
 impl Startup {
     /// Opens the port and the storage.
-    pub(super) async fn new(settings: Arc<AgentSettings>, listen: &str) -> Result<Self, StartError> {
+    pub(crate) async fn new(settings: Arc<AgentSettings>, listen: &str) -> Result<Self, StartError> {
         let (identity, identity_changes) = watch::channel(LocalIdentity {
             cluster: None,
             node: None,
@@ -535,7 +537,7 @@ impl Startup {
                     Ok(Response::Status(status))
                         if !status.members.is_empty() && expected.is_none_or(|id| id == status.cluster) =>
                     {
-                        let difference = membership::timing_difference(&self.settings.timing, &status.timing);
+                        let difference = manager::timing_difference(&self.settings.timing, &status.timing);
                         if let Some(detail) = difference {
                             return Err(StartError::TimingDiffers { at: address.clone(), detail });
                         }

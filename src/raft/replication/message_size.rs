@@ -15,23 +15,23 @@ use crate::types::limits::{LINK_BYTES_PER_SECOND_MIN, MESSAGE_BYTES_MAX, MESSAGE
 const START_BYTES: usize = 4 * MESSAGE_BYTES_MIN;
 
 /// The size of the next message to one peer.
-pub(super) struct MessageSize {
+pub(crate) struct MessageSize {
     bytes: AtomicUsize,
     /// The time in which a message should be answered.
     target: Duration,
 }
 
 impl MessageSize {
-    pub(super) fn new(heartbeat: Duration) -> Self {
+    pub(crate) fn new(heartbeat: Duration) -> Self {
         Self { bytes: AtomicUsize::new(START_BYTES), target: heartbeat * 2 / 3 }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Adapts the size after a message of this size: it was answered after this time, or not at all.
-    pub(super) fn adapt(&self, answered_after: Option<Duration>) {
+    pub(crate) fn adapt(&self, answered_after: Option<Duration>) {
         let bytes = self.bytes();
         let suitable = match answered_after {
             Some(time) => bytes as u128 * self.target.as_nanos() / time.as_nanos().max(1),
@@ -43,7 +43,7 @@ impl MessageSize {
 }
 
 /// The time that the slowest supported link needs for this many bytes.
-pub(super) fn transfer_time_max(bytes: usize) -> Duration {
+pub(crate) fn transfer_time_max(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64) / LINK_BYTES_PER_SECOND_MIN
 }
 

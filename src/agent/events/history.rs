@@ -16,12 +16,10 @@ use std::{
     time::Duration,
 };
 
-#[cfg(feature = "http")]
-use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use super::node::Node;
 use crate::{
+    agent::node::Node,
     codec,
     rpc::{Filter, PastEvent, RequestError, Response},
     runtime::{self, clock},
@@ -29,6 +27,10 @@ use crate::{
     storage::RecordFile,
     types::limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
 };
+
+#[cfg(feature = "http")]
+use futures_util::future::join_all;
+
 #[cfg(feature = "http")]
 use crate::{lease::ask_once, raft::Member, rpc::Request, types::NodeId};
 
@@ -101,7 +103,7 @@ impl HistoryLog {
     }
 
     /// Notes why an acquire got no lease. Does nothing if it got one, or waits.
-    pub(super) fn note_response(&self, node: &Node, acquire: &Acquire, response: &Response) {
+    pub(crate) fn note_response(&self, node: &Node, acquire: &Acquire, response: &Response) {
         let reason = match response {
             Response::Outcome(Outcome::Held(holder)) => format!("it is {holder}"),
             Response::Outcome(Outcome::InLockDelay(delay)) => format!("it is reserved for {}", delay.agent),
@@ -134,7 +136,7 @@ impl HistoryLog {
     }
 
     /// The latest events since this time, in order, as many as fit into a response. Also returns whether there are more.
-    pub(super) fn events(&self, node: &Node, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
+    pub(crate) fn events(&self, node: &Node, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
         self.collect(node);
         let state = self.lock();
         let since = time_of(since_unix_ms).timestamp_millis();
@@ -154,7 +156,7 @@ impl HistoryLog {
     }
 
     /// Collects events, and writes them to the file if there is one. Ends after the node's tasks were stopped.
-    pub(super) async fn run(self: Arc<Self>, node: Arc<Node>, path: Option<PathBuf>) {
+    pub(crate) async fn run(self: Arc<Self>, node: Arc<Node>, path: Option<PathBuf>) {
         let history = self.clone();
         let mut file = match path {
             Some(path) => runtime::spawn_blocking(move || history.open(path)).await.ok().flatten(),
@@ -328,7 +330,7 @@ pub(crate) struct ClusterHistory {
 #[cfg(feature = "http")]
 impl Node {
     /// Asks all members, also without a majority. `request` is a [`Request::History`]. Cancel-safe.
-    pub(super) async fn ask_history(&self, request: &Request) -> ClusterHistory {
+    pub(crate) async fn ask_history(&self, request: &Request) -> ClusterHistory {
         /// The page asks every few seconds, and an agent may have been silent for long.
         const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
         let members = self.consensus.membership().members;

@@ -1,6 +1,6 @@
 //! Manages the membership of the cluster, on the leader.
 //!
-//! The [planner](crate::raft::membership_planner) decides which change comes next, and this file executes it. It also
+//! The [planner](super::planner) decides which change comes next, and this file executes it. It also
 //! handles the requests of members and operators. There is one change at a time.
 //!
 //! - **No change costs the quorum.** The planner changes voters only if a majority of the old voters and a majority of
@@ -26,14 +26,12 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 
 use self::view::{MembershipView, Observation};
-use super::lessor::Lessor;
+use super::planner::{MembershipChange, MembershipPolicy};
 use crate::{
+    agent::lessor::Lessor,
     codec::OutdatedProgram,
     config::{self, Timing},
-    raft::{
-        ConfigChange, Consensus, LeaderInfo, Member, Membership,
-        membership_planner::{MembershipChange, MembershipPolicy},
-    },
+    raft::{ConfigChange, Consensus, LeaderInfo, Member, Membership},
     rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock},
     types::{
@@ -403,7 +401,7 @@ fn not_leader(leadership: &LeaderInfo) -> RequestError {
 
 /// Describes how the timing of an agent differs from the cluster's. `None` if they agree. The ttl may differ, because
 /// each lease has its own.
-pub(super) fn timing_difference(agent: &Timing, cluster: &Timing) -> Option<String> {
+pub(crate) fn timing_difference(agent: &Timing, cluster: &Timing) -> Option<String> {
     if (Timing { ttl: cluster.ttl, ..*agent }) == *cluster {
         return None;
     }

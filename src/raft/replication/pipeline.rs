@@ -35,16 +35,19 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError},
 };
 
-use super::types::{LogId, Types};
-use crate::{runtime::BoxFuture, types::limits::APPENDS_IN_FLIGHT_MAX};
+use crate::{
+    raft::types::{LogId, Types},
+    runtime::BoxFuture,
+    types::limits::APPENDS_IN_FLIGHT_MAX,
+};
 
-pub(super) type Request = AppendEntriesRequest<Types>;
-pub(super) type Response = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
+pub(crate) type Request = AppendEntriesRequest<Types>;
+pub(crate) type Response = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
 /// The result for openraft: the log id up to which the follower's log matches, or an error.
-pub(super) type AppendResult = Result<Result<Option<LogId>, StreamAppendError<Types>>, RPCError<Types>>;
+pub(crate) type AppendResult = Result<Result<Option<LogId>, StreamAppendError<Types>>, RPCError<Types>>;
 
 /// Resolves when the next commit notification may be sent.
-pub(super) type Pause = BoxFuture<'static, ()>;
+pub(crate) type Pause = BoxFuture<'static, ()>;
 
 /// A request that was sent and not passed on to openraft yet.
 struct Outstanding<F> {
@@ -82,7 +85,7 @@ impl<F: Future<Output = Response>> Outstanding<F> {
 
 /// The responses to a stream of requests, in the order of the requests. The stream ends after the first error,
 /// and after a request of which only a part was sent. openraft then begins the next stream with the rest.
-pub(super) struct Pipeline<S, C, F, P> {
+pub(crate) struct Pipeline<S, C, F, P> {
     /// `None` after its end.
     input: Option<S>,
     call: C,
@@ -102,7 +105,7 @@ where
     P: FnMut() -> Pause,
 {
     /// `call` sends one request. The returned futures are first polled in the order of the requests.
-    pub(super) fn new(input: S, call: C, start_pause: P) -> Self {
+    pub(crate) fn new(input: S, call: C, start_pause: P) -> Self {
         Self {
             input: Some(input),
             call,

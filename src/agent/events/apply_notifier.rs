@@ -11,8 +11,9 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{lessor::Lessor, recent_events::RecentEvents};
+use super::recent_events::RecentEvents;
 use crate::{
+    agent::lessor::Lessor,
     lease::Renewer,
     raft::{ApplyListener, Replica},
     rpc::QueueStatus,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::node::Node;
 use crate::{
+    agent::node::Node,
     raft::TableReadGuard,
     rpc::{Change, ChangeKind, Changes, Filter},
     runtime::{self, clock, injected_bug::injected},
@@ -16,7 +16,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits for changes after this index, and returns them. Returns no changes if the time is over first. Without an
 /// index, returns the current leases at once. Cancel-safe.
-pub(super) async fn wait_for_changes(
+pub(crate) async fn wait_for_changes(
     node: &Node,
     filter: &Filter,
     after: Option<u64>,

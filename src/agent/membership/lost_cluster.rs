@@ -9,11 +9,9 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    bootstrap::{BootstrapRequest, BootstrapResponse, send_request},
-    node::Node,
-};
+use super::bootstrap::{BootstrapRequest, BootstrapResponse, send_request};
 use crate::{
+    agent::node::Node,
     codec,
     runtime::{self, injected_bug::injected},
     transport::CallError,
@@ -21,7 +19,7 @@ use crate::{
 };
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
-pub(super) const SILENT_ELECTIONS: u32 = 4;
+pub(crate) const SILENT_ELECTIONS: u32 = 4;
 
 /// The answer from an address.
 enum Found {
@@ -37,7 +35,7 @@ enum Found {
 
 impl Node {
     /// Waits until the cluster is lost. Never resolves for an agent with a data directory. Cancel-safe.
-    pub(super) async fn wait_until_cluster_is_lost(&self) {
+    pub(crate) async fn wait_until_cluster_is_lost(&self) {
         if self.is_durable {
             std::future::pending::<()>().await;
         }

@@ -8,8 +8,8 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::node::Node;
 use crate::{
+    agent::node::Node,
     codec,
     config::Timing,
     lease::{CallBatcher, FinalResponse, Requester, RetryState, classify_call_error},
@@ -83,7 +83,7 @@ impl Requester for Node {
 impl Node {
     /// Asks the leader until it answers or the timeout passes. If the future is dropped, it is not sent again, but a
     /// request that is on its way may still take effect.
-    pub(super) async fn ask_leader(&self, request: &Request, timeout: Duration) -> FinalResponse {
+    pub(crate) async fn ask_leader(&self, request: &Request, timeout: Duration) -> FinalResponse {
         let mut began = self.clock.now();
         let mut retries = RetryState::new(began, timeout);
         let mut attempt_timeout = self.attempt_timeout;
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Asks the leader to confirm its leadership, which makes it send a heartbeat. Returns whether that fails.
-    pub(super) async fn is_leader_gone(&self) -> bool {
+    pub(crate) async fn is_leader_gone(&self) -> bool {
         let ask = || self.ask_leader_once(&Request::ReadIndex, self.timing.heartbeat);
         match ask().await {
             // The connection for requests may have broken, too. The next request makes a new one.
@@ -167,7 +167,7 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: NodeId,
         consensus: Consensus,
         transport: Arc<dyn Transport>,
@@ -179,7 +179,7 @@ impl Forwarder {
 
     /// Sends a request to this leader. A batch goes to the leader of its first request. If that is another one by now, the
     /// request fails or times out like any other that comes too late. Cancel-safe.
-    pub(super) async fn forward(
+    pub(crate) async fn forward(
         self: &Arc<Self>,
         request: &Request,
         leader: NodeId,

@@ -16,10 +16,12 @@ use super::{
         send_request, sleep_between,
     },
     directory_check::START_NUMBER_INTERVAL,
-    node::Node,
-    progress_log::{Failures, ProgressLog},
 };
 use crate::{
+    agent::{
+        node::Node,
+        progress_log::{Failures, ProgressLog},
+    },
     expiry::holder::LossReason,
     lease::{Requester as _, membership_result, try_ask_once},
     raft::{Member, Membership},
@@ -41,7 +43,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// before it can change the membership.
 const LEAVE_ELECTIONS: u32 = 5;
 /// The stop reason of an agent that has left.
-pub(super) const LEFT_REASON: &str = "it has left the cluster";
+pub(crate) const LEFT_REASON: &str = "it has left the cluster";
 
 /// Why an agent can't be registered.
 pub(crate) enum RegistrationError {
@@ -57,7 +59,7 @@ impl Node {
     ///
     /// # Errors
     /// [`RegistrationError`] if the cluster refuses this agent.
-    pub(super) async fn register(&self, progress: &ProgressLog) -> Result<(), RegistrationError> {
+    pub(crate) async fn register(&self, progress: &ProgressLog) -> Result<(), RegistrationError> {
         let silence_max = self.timing.election_timeout_max * SILENT_ELECTIONS;
         let (mut start, last_message) = (self.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
@@ -110,7 +112,7 @@ impl Node {
 
     /// Waits until this agent has taken the place of its former self, whose data it doesn't have. That one never comes back.
     /// While it counts as a voter, the next restart or replacement of an agent could cost the majority. Cancel-safe.
-    pub(super) async fn take_place(&self, voters_max: usize, progress: &ProgressLog) {
+    pub(crate) async fn take_place(&self, voters_max: usize, progress: &ProgressLog) {
         injected!(ReadyWithoutVote => return);
         while !self.is_founder && !self.member.learner_only && !self.is_closing() {
             let membership = self.consensus.membership();
@@ -185,7 +187,7 @@ impl Node {
 
     /// Checks a member that wants to register this address: the address must lead to it, and no other agent may run under
     /// its name. Otherwise two agents with one address or name would replace each other again and again.
-    pub(super) async fn check_new_address(
+    pub(crate) async fn check_new_address(
         &self,
         node: NodeId,
         agent: &AgentName,

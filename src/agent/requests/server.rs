@@ -9,13 +9,15 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    bootstrap::{BootstrapRequest, Bootstrapper},
-    directory_check::DirectoryCheck,
-    node::Node,
-    watch_server,
-};
 use crate::{
+    agent::{
+        events::watch_server,
+        membership::{
+            bootstrap::{BootstrapRequest, Bootstrapper},
+            directory_check::DirectoryCheck,
+        },
+        node::Node,
+    },
     codec, config,
     lease::{FinalResponse, Requester as _},
     raft::{self, ConsensusError},
@@ -47,7 +49,7 @@ pub(crate) struct AgentServer {
 }
 
 impl AgentServer {
-    pub(super) fn new(bootstrapper: Arc<Bootstrapper>, directory_check: Arc<DirectoryCheck>) -> Arc<Self> {
+    pub(crate) fn new(bootstrapper: Arc<Bootstrapper>, directory_check: Arc<DirectoryCheck>) -> Arc<Self> {
         Arc::new(Self { bootstrapper, directory_check, node: OnceLock::new() })
     }
 
@@ -247,7 +249,7 @@ impl From<ConsensusError> for RequestError {
 impl Node {
     /// Handles a request that needs the leader. Fails if this node doesn't lead. `arrived` is this node's clock when
     /// the request arrived.
-    pub(super) async fn handle_as_leader(
+    pub(crate) async fn handle_as_leader(
         &self,
         request: Request,
         arrived: Moment,
@@ -346,7 +348,7 @@ impl Node {
 
     /// Handles a request with this node's replica. For linearizable requests, the replica first catches up with the
     /// leader.
-    pub(super) async fn handle_locally(
+    pub(crate) async fn handle_locally(
         &self,
         request: &Request,
         within: Duration,

@@ -9,7 +9,7 @@
 //! pause.
 //!
 //! The price: the replica of such a follower is older by [`PAUSE`], and a commit takes that much longer when a voter stalls.
-//! Waiters and linearizable reads end that pause ([`Replica::mark_urgent`](super::Replica::mark_urgent)), but not the
+//! Waiters and linearizable reads end that pause ([`Replica::mark_urgent`](crate::raft::Replica::mark_urgent)), but not the
 //! [`learner_pause`].
 
 use std::{
@@ -23,17 +23,17 @@ use futures_util::{Stream, StreamExt as _};
 use super::pipeline::{Pause, Request};
 
 /// The pause after a late answer, and after a commit notification (`pipeline.rs`).
-pub(super) const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 /// Pause per learner in the cluster: 2,000 messages a second to up to 50 of them.
 const PAUSE_PER_LEARNER: Duration = Duration::from_micros(500);
 
 /// The shortest pause after the answer of a learner. Nothing ends it sooner.
-pub(super) fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
+pub(crate) fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
     PAUSE_PER_LEARNER.saturating_mul(learners).min(heartbeat / 4)
 }
 
 /// A stream of append requests that pauses when it is told to. Entries that arrive meanwhile are in the next request.
-pub(super) struct AppendBatcher<S, P> {
+pub(crate) struct AppendBatcher<S, P> {
     input: S,
     /// Returns a pause once for each late answer.
     take_pause: P,
@@ -41,7 +41,7 @@ pub(super) struct AppendBatcher<S, P> {
 }
 
 impl<S, P> AppendBatcher<S, P> {
-    pub(super) fn new(input: S, take_pause: P) -> Self {
+    pub(crate) fn new(input: S, take_pause: P) -> Self {
         Self { input, take_pause, pause: None }
     }
 }

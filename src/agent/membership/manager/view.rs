@@ -8,10 +8,8 @@ use std::{
 
 use super::{MembershipManager, not_leader};
 use crate::{
-    raft::{
-        Member, Membership,
-        membership_planner::{ClusterView, MemberView},
-    },
+    agent::membership::planner::{ClusterView, MemberView},
+    raft::{Member, Membership},
     rpc::RequestError,
     types::{Moment, NodeId, limits::CAUGHT_UP_LAG_MAX},
 };

@@ -1,0 +1,6 @@
+//! The events of applied log entries, and their readers.
+
+pub(super) mod apply_notifier;
+pub(super) mod history;
+mod recent_events;
+pub(super) mod watch_server;

@@ -1,0 +1,4 @@
+//! The way of a request through an agent.
+
+pub(super) mod router;
+pub(super) mod server;

@@ -21,7 +21,6 @@ use crate::{
     lease::{FinalResponse, Requester},
     rpc::{MemberRole, Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
-    state_machine::Outcome,
     transport::Security,
     types::{AgentName, ClusterId, NodeId},
 };
@@ -236,31 +235,22 @@ impl Requester for CurrentNode {
 
     fn ask<'a>(&'a self, request: &'a Request, within: Duration) -> BoxFuture<'a, FinalResponse> {
         Box::pin(async move {
-            let failed = |error| FinalResponse { response: Response::Failed(error), repeated: false };
-            // The lease id of an acquire, and its index, belong to one cluster. So the caller has to draw new ones.
-            let retry = || FinalResponse {
-                response: Response::Outcome(Outcome::TooOld { horizon: 0 }),
-                repeated: false,
-            };
             let start = self.settings.clock.now();
             let node = match self.node_within(within).await {
                 Ok(node) => node,
-                Err(error) => return failed(error),
+                Err(error) => return FinalResponse::new(Response::Failed(error), false),
             };
             let left = within.saturating_sub(self.settings.clock.now().since(start));
-            let acquirer = match request {
-                Request::Acquire(acquire) => Some(acquire.owner.node),
-                _ => None,
-            };
-            if acquirer.is_some_and(|acquirer| acquirer != node.owner.node) {
-                return retry();
+            // The lease id of an acquire, and its index, belong to one cluster.
+            if matches!(request, Request::Acquire(acquire) if acquire.owner.node != node.owner.node) {
+                return FinalResponse::for_old_cluster(lost("ask again"), false);
             }
             let answer = node.ask(request, left).await;
             let has_stopped = matches!(answer.response, Response::Failed(RequestError::Stopped(_)));
             if !has_stopped || !node.has_lost_cluster() || self.is_stopping() {
                 return answer;
             }
-            if acquirer.is_some() { retry() } else { failed(lost("ask again")) }
+            FinalResponse::for_old_cluster(lost("ask again"), false)
         })
     }
 

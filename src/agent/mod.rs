@@ -40,8 +40,6 @@ use std::{
 };
 
 pub use self::builder::AgentBuilder;
-#[cfg(feature = "http")]
-pub(crate) use self::events::history::ClusterHistory;
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 use self::{
@@ -62,7 +60,7 @@ use crate::{
 #[cfg(feature = "http")]
 use crate::{
     lease::Requester,
-    rpc::{Request, RequestError},
+    rpc::{Call, ClusterHistory, Page, PastEvent, RequestError},
     runtime::{self, clock::Clock},
     storage::DiskUsage,
     types::Token,
@@ -178,11 +176,11 @@ impl Agent {
         Ok(reading.table().holder(&name).map(|view| HolderInfo { age, ..view.info() }))
     }
 
-    /// The history from all members, also without a majority. `request` is a [`Request::History`].
+    /// The history from all members, also without a majority.
     #[cfg(feature = "http")]
-    pub(crate) async fn history(&self, request: &Request) -> Result<ClusterHistory, ReadError> {
+    pub(crate) async fn history(&self, call: &Call<Page<PastEvent>>) -> Result<ClusterHistory, ReadError> {
         let starting = || ReadError::Unavailable { detail: STARTING.to_owned() };
-        Ok(self.current_node().ok_or_else(starting)?.ask_history(request).await)
+        Ok(self.current_node().ok_or_else(starting)?.ask_history(call).await)
     }
 
     /// The name and holder of the lease with this id, if it is held according to this agent's replica.
@@ -205,8 +203,6 @@ impl Agent {
         &self,
         leases: &[(Name, HolderInfo)],
     ) -> std::collections::BTreeMap<crate::types::Token, Duration> {
-        use crate::rpc::{Request, Response};
-
         let Some(node) = self.current_node() else { return Default::default() };
         let (tokens, leases): (Vec<_>, _) = {
             let replica = node.replica.read();
@@ -215,12 +211,9 @@ impl Agent {
                 .filter_map(|(name, holder)| replica.table().lease_with_token(name, holder.token));
             held.map(|view| (view.lease.token, view.lease.lease_id)).unzip()
         };
-        match node.ask_leader(&Request::TimeLeft { leases }, node.attempt_timeout).await.response {
-            Response::TimeLeft(times) => {
-                tokens.into_iter().zip(times).filter_map(|(token, time)| Some((token, time?))).collect()
-            }
-            _ => Default::default(),
-        }
+        let times =
+            node.call_leader(&Call::time_left(leases), node.attempt_timeout).await.unwrap_or_default();
+        tokens.into_iter().zip(times).filter_map(|(token, time)| Some((token, time?))).collect()
     }
 
     /// The time until the first lease of the cluster expires, if it is not renewed. Only the leader knows it.

@@ -20,7 +20,7 @@ use crate::{
     expiry::holder::LossReason,
     lease::Renewer,
     raft::{Consensus, Member, Receiver, Replica},
-    rpc::{MemberRole, MemberStatus, Request, Response, StatusReport},
+    rpc::{Call, MemberRole, MemberStatus, RequestError, StatusReport},
     runtime::{
         self, Either, Tasks,
         clock::{self, Clock},
@@ -288,8 +288,7 @@ impl Node {
 
     pub(crate) async fn release_leases(&self, leases: Vec<LeaseId>) {
         let releases = leases.into_iter().map(|lease_id| async move {
-            let request = Request::Release { lease_id, exit_code: None };
-            self.ask_leader(&request, RELEASE_TIMEOUT).await
+            self.call_leader(&Call::release(lease_id, None), RELEASE_TIMEOUT).await
         });
         futures_util::future::join_all(releases).await;
     }
@@ -301,12 +300,9 @@ impl Node {
             self.catch_up(RELEASE_TIMEOUT).await?;
             let leases: Vec<LeaseId> = self.replica.read().table().lease_ids_of(self.owner.node).collect();
             for leases in leases.chunks(RENEW_MAX) {
-                let request = Request::ExpireNow { leases: leases.to_vec() };
-                if let Response::Failed(error) = self.ask_leader(&request, RELEASE_TIMEOUT).await.response {
-                    return Err(error);
-                }
+                self.call_leader(&Call::expire_now(leases.to_vec()), RELEASE_TIMEOUT).await?;
             }
-            Ok(leases.len())
+            Ok::<_, RequestError>(leases.len())
         };
         injected!(LastStartNotExpired => return);
         injected!(LateExpiryOfLastStart => self.expire_leases_late());

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 pub(crate) use super::backends::{Backend, Storage};
 use super::{Agent, AgentBuilder, node::Node};
-use crate::{raft::ApplyListener, rpc::Request, runtime, types::NodeId};
+use crate::{raft::ApplyListener, rpc::Call, runtime, types::NodeId};
 
 impl AgentBuilder {
     /// Uses a simulated network and storage.
@@ -50,7 +50,7 @@ impl Node {
         self.tasks.spawn(async move {
             runtime::sleep(DELAY).await;
             let leases = node.replica.read().table().lease_ids_of(node.owner.node).collect();
-            node.ask_leader(&Request::ExpireNow { leases }, DELAY).await;
+            let _ = node.call_leader(&Call::expire_now(leases), DELAY).await;
         });
     }
 }

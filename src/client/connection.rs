@@ -24,8 +24,8 @@ use crate::{
     codec,
     config::Timing,
     error::ConnectError,
-    lease::{ask_once, try_ask_once},
-    rpc::{MemberRole, Request, Response, StatusReport},
+    lease::{call_once, try_call_once},
+    rpc::{Call, MemberRole, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
     types::{AgentName, ClusterId, NodeId},
@@ -172,13 +172,12 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(usize, StatusReport, bool), ConnectError> {
         let address = &self.addresses[at];
-        match try_ask_once(transport, address, &Request::Status, timeout).await {
-            Ok(Response::Status(status)) => {
+        match try_call_once(transport, address, &Call::status(), timeout).await {
+            Ok(Ok(status)) => {
                 let is_found = self.addresses.len() == 1 || has_leader(transport, address, &status).await;
-                Ok((at, *status, is_found))
+                Ok((at, status, is_found))
             }
-            Ok(Response::Failed(failure)) => Err(self.unreachable(failure.to_string())),
-            Ok(other) => Err(self.unreachable(format!("unexpected response from {address}: {other:?}"))),
+            Ok(Err(failure)) => Err(self.unreachable(failure.to_string())),
             Err(error) if error.is_certificate_refusal() => {
                 Err(ConnectError::Refused { address: address.clone(), detail: error.reason() })
             }
@@ -187,21 +186,22 @@ impl Connector {
     }
 
     /// Asks an agent of any cluster for its status.
-    pub(super) async fn status_at(&self, address: &str, timeout: Duration) -> Response {
+    pub(super) async fn status_at(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<StatusReport, RequestError> {
         let (transport, _identity) = self.transport();
-        let response = ask_once(transport.as_ref(), address, &Request::Status, timeout).await;
+        let status = call_once(transport.as_ref(), address, &Call::status(), timeout).await;
         transport.shutdown().await;
-        response
+        status
     }
 
     /// Connects to the cluster that has replaced the old one. `None` if there is none.
     pub(super) async fn find_successor(&self, old: ClusterId) -> Option<(usize, ClusterConnection)> {
         let (transport, identity) = self.transport();
         let agents = join_all(self.addresses.iter().map(|address| async {
-            match ask_once(transport.as_ref(), address, &Request::Status, ATTEMPT_TIMEOUT).await {
-                Response::Status(status) => Some(*status),
-                _ => None,
-            }
+            call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()
         }))
         .await;
         let clusters: Vec<_> = agents.iter().map(|agent| Some(agent.as_ref()?.cluster)).collect();
@@ -235,8 +235,7 @@ async fn has_leader(transport: &dyn Transport, address: &str, status: &StatusRep
     if status.leader.is_none() || status.role == MemberRole::Leader {
         return status.leader.is_some();
     }
-    let answer = ask_once(transport, address, &Request::Members, LEADER_TIMEOUT).await;
-    matches!(answer, Response::Members(_))
+    call_once(transport, address, &Call::members(), LEADER_TIMEOUT).await.is_ok()
 }
 
 /// The cluster that has replaced the old one, if the clusters of all addresses prove it. See the module's

@@ -31,10 +31,11 @@ use super::connection::{ClusterConnection, Connector};
 use crate::{
     config::Timing,
     expiry::holder::LossReason,
-    lease::{FinalResponse, Renewer, Requester, RetryState, classify_call_error, try_ask_once},
-    rpc::{Request, RequestError, Response},
+    lease::{
+        FinalResponse, Renewer, Requester, RetryState, classify_call_error, try_ask_once, try_call_once,
+    },
+    rpc::{Call, Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
-    state_machine::Outcome,
     transport::CallError,
     types::{AgentName, LeaseId, NodeId},
 };
@@ -104,9 +105,14 @@ impl FailoverClient {
         self.connection().transport.certificate(address)
     }
 
-    /// Sends the request to the agent at this address, once.
-    pub(super) async fn ask_at(&self, address: &str, request: &Request, timeout: Duration) -> Response {
-        self.ask_over(&self.connection(), address, request, timeout).await
+    /// Sends the call to the agent at this address, once.
+    pub(super) async fn call_at<R>(
+        &self,
+        address: &str,
+        call: &Call<R>,
+        timeout: Duration,
+    ) -> Result<R, RequestError> {
+        call.reply(self.ask_over(&self.connection(), address, call.request(), timeout).await)
     }
 
     async fn ask_over(
@@ -126,16 +132,20 @@ impl FailoverClient {
     }
 
     /// The status of the agent at this address, also if it belongs to another cluster.
-    pub(super) async fn status_at(&self, address: &str, timeout: Duration) -> Response {
+    pub(super) async fn status_at(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<StatusReport, RequestError> {
         let connection = self.connection();
         let start = self.clock.now();
-        match try_ask_once(connection.transport.as_ref(), address, &Request::Status, timeout).await {
-            Ok(response) => response,
+        match try_call_once(connection.transport.as_ref(), address, &Call::status(), timeout).await {
+            Ok(result) => result,
             Err(error) if is_from_other_cluster(&error) => {
                 let left = timeout.saturating_sub(self.clock.now().since(start));
                 self.connector.status_at(address, left).await
             }
-            Err(error) => Response::Failed(classify_call_error(&error)),
+            Err(error) => Err(classify_call_error(&error)),
         }
     }
 
@@ -223,12 +233,12 @@ impl FailoverClient {
         let mut failures = 0;
         let mut connection = self.connection();
         if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
-            return retries.finish(other_cluster(request));
+            return retries.finish_for_old_cluster();
         }
         loop {
             if self.connection.borrow().node != connection.node {
                 if belongs_to_cluster(request) {
-                    return retries.finish(other_cluster(request));
+                    return retries.finish_for_old_cluster();
                 }
                 connection = self.connection();
             }
@@ -307,18 +317,6 @@ fn belongs_to_cluster(request: &Request) -> bool {
     )
 }
 
-/// The response to a request that belongs to an earlier cluster.
-fn other_cluster(request: &Request) -> Response {
-    match request {
-        // The caller draws another lease id.
-        Request::Acquire(_) => Response::Outcome(Outcome::TooOld { horizon: 0 }),
-        _ => {
-            let detail = "another cluster has replaced the one that the request was for; ask again";
-            Response::Failed(RequestError::Unavailable(detail.to_owned()))
-        }
-    }
-}
-
 /// Reports when dropped that the client is closed. So this also happens if the runtime ends before the task has run.
 struct NotifyClosed(Arc<FailoverClient>);
 
@@ -346,20 +344,14 @@ impl Requester for FailoverClient {
     }
 
     fn applied_index(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
-        Box::pin(async move {
-            match self.ask(&Request::AppliedIndex, timeout).await.response {
-                Response::Index(index) => Ok(index),
-                Response::Failed(failure) => Err(failure),
-                other => Err(RequestError::Unavailable(format!("unexpected response: {other:?}"))),
-            }
-        })
+        Box::pin(async move { Call::applied_index().send(self, timeout).await.result })
     }
 
     fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
         Box::pin(async move {
-            let stopped = || FinalResponse {
-                response: Response::Failed(RequestError::Stopped("the client was closed".to_owned())),
-                repeated: true,
+            let stopped = || {
+                let failure = RequestError::Stopped("the client was closed".to_owned());
+                FinalResponse::new(Response::Failed(failure), true)
             };
             // A closing client still releases its leases.
             let is_release = matches!(request, Request::Release { .. } | Request::Cancel { .. });

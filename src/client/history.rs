@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::{Client, STATUS_TIMEOUT};
 use crate::{
     error::ReadError,
-    rpc::{Filter, MemberStatus, PastEvent, Request, RequestError, Response},
+    rpc::{Call, ClusterHistory, Filter, MemberStatus, PastEvent, RequestError},
     runtime::clock,
     types::{Name, floor_ms},
 };
@@ -38,27 +36,16 @@ impl Client {
             None => Filter::Prefix(String::new()),
         };
         let since_unix_ms = clock::wall_unix_ms().saturating_sub(floor_ms(within));
-        let (request, members) = (Request::History { filter, since_unix_ms }, self.status().await?.members);
-        let ask = |member: &MemberStatus| {
-            let (address, request) = (member.address.clone(), &request);
-            async move { self.shared.requester.ask_at(&address, request, STATUS_TIMEOUT).await }
+        let (call, members) = (&Call::history(filter, since_unix_ms), self.status().await?.members);
+        let ask = |_, address: String| async move {
+            self.shared.requester.call_at(&address, call, STATUS_TIMEOUT).await
         };
-        let answers = join_all(members.iter().map(ask)).await;
-        let (mut found, mut histories) = (PastEvents::default(), Vec::new());
-        for (member, answer) in members.into_iter().zip(answers) {
-            let (events, more) = match answer {
-                Response::History { events, more } => (events, more),
-                // The client may not read these names. The other members refuse it, too.
-                Response::Failed(refusal @ RequestError::Refused(_)) => return Err(refusal.into()),
-                _ => {
-                    found.silent.push(member);
-                    continue;
-                }
-            };
-            found.more |= more;
-            histories.push(events);
-        }
-        found.events = PastEvent::merge(histories);
-        Ok(found)
+        let ClusterHistory { events, more, silent } = ClusterHistory::collect(members, ask).await;
+        let silent = silent.into_iter().map(|(member, failure)| match failure {
+            // The client may not read these names. The other members refuse it, too.
+            RequestError::Refused(_) => Err(failure),
+            _ => Ok(member),
+        });
+        Ok(PastEvents { events, silent: silent.collect::<Result<_, _>>()?, more })
     }
 }

@@ -25,8 +25,8 @@ use self::failover::FailoverClient;
 pub use self::{builder::ClientBuilder, history::PastEvents};
 use crate::{
     error::{MemberError, ReadError},
-    lease::{ClusterHandle, Renewer, Requester as _, membership_result},
-    rpc::{Request, Response, StatusReport},
+    lease::{ClusterHandle, Renewer, Requester as _},
+    rpc::{Call, StatusReport},
     runtime::{BoxFuture, Tasks},
     types::NodeId,
 };
@@ -118,7 +118,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`] if no agent answered within 10 s.
     pub async fn status(&self) -> Result<StatusReport, ReadError> {
-        status_from(self.shared.requester.ask(&Request::Status, READ_TIMEOUT).await.response)
+        Ok(Call::status().send(&*self.shared.requester, READ_TIMEOUT).await.result?)
     }
 
     /// The status of the agent at this address, also if it belongs to another cluster. Takes at most 2 s. Cancel-safe.
@@ -126,7 +126,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`] if it didn't answer.
     pub async fn status_of(&self, address: &str) -> Result<StatusReport, ReadError> {
-        status_from(self.shared.requester.status_at(address, STATUS_TIMEOUT).await)
+        Ok(self.shared.requester.status_at(address, STATUS_TIMEOUT).await?)
     }
 
     /// The certificate of the agent at this address. `None` without TLS, or if the client is not connected to that
@@ -145,13 +145,9 @@ impl Client {
     /// [`MemberError`] if the agent didn't answer, or couldn't leave within 10 s.
     pub async fn leave(&self, node: NodeId) -> Result<(), MemberError> {
         let requester = &self.shared.requester;
-        let members = match requester.ask(&Request::Members, READ_TIMEOUT).await.response {
-            Response::Members(members) => members,
-            other => return Ok(membership_result(other)?),
-        };
+        let members = Call::members().send(&**requester, READ_TIMEOUT).await.result?;
         let Some(member) = members.into_iter().find(|member| member.node == node) else { return Ok(()) };
-        let response = requester.ask_at(&member.address, &Request::Leave { node }, LEAVE_TIMEOUT).await;
-        Ok(membership_result(response)?)
+        Ok(requester.call_at(&member.address, &Call::leave(node), LEAVE_TIMEOUT).await?)
     }
 
     /// The addresses that the client was configured with.
@@ -180,12 +176,5 @@ impl fmt::Debug for Client {
             .field("name", self.name())
             .field("agents", &self.addresses())
             .finish_non_exhaustive()
-    }
-}
-
-fn status_from(response: Response) -> Result<StatusReport, ReadError> {
-    match response {
-        Response::Status(report) => Ok(*report),
-        other => Err(other.into()),
     }
 }

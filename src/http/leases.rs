@@ -46,7 +46,7 @@ use super::{Problem, Shared, access::HttpCaller, json};
 use crate::{
     expiry::holder::RENEWALS_PER_TTL,
     lease::Requester,
-    rpc::{QueueStatus, RenewRejection, RenewResult, Request, Response as Reply},
+    rpc::{Call, QueueStatus, RenewRejection, RenewResult},
     runtime,
     state_machine::{Acquire, FinalState, HolderInfo, Outcome, Owner},
     types::{
@@ -152,7 +152,7 @@ pub(super) async fn acquire(
         Some(seen) => seen,
         None => node.applied_index(LEADER_TIMEOUT).await?,
     };
-    let request = Request::Acquire(Acquire {
+    let call = Call::acquire(Acquire {
         name: name.clone(),
         lease_id: id,
         owner: Owner { agent: AgentName::new(&body.agent).map_err(Problem::invalid)?, node: shared.node },
@@ -178,8 +178,8 @@ pub(super) async fn acquire(
     if body.retry_failed && body.once_per_ms == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
     }
-    caller.check(&request)?;
-    shared.request_lease(&*node, &name, &request).await?;
+    caller.check(call.request())?;
+    shared.request_lease(&*node, &name, &call).await?;
     // Without a slot, the answer has the position in the queue, and the caller asks again later. So connections remain for
     // renewals.
     let slot = (!wait.is_zero()).then(|| shared.watches.clone().try_acquire_owned().ok()).flatten();
@@ -191,8 +191,8 @@ pub(super) async fn acquire(
             return Ok(renewed.into_response(&*node, arrived));
         }
         let timeout = remaining.min(ttl / RENEWALS_PER_TTL);
-        let request = Request::AwaitGrant { lease_id: id, timeout_ms: json::milliseconds(timeout).max(1) };
-        node.ask(&request, timeout + LEADER_TIMEOUT).await;
+        let call = Call::await_grant(id, json::milliseconds(timeout).max(1));
+        call.send(&*node, timeout + LEADER_TIMEOUT).await;
     }
 }
 
@@ -212,14 +212,8 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
     let lease_id = parse_lease_id(&body.lease_id)?;
     let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let _work = shared.admit_work(1).await?;
-    match node
-        .ask(&Request::Release { lease_id, exit_code: Some(body.exit_code) }, LEADER_TIMEOUT)
-        .await
-        .response
-    {
-        Reply::Outcome(_) => Ok(StatusCode::NO_CONTENT),
-        other => Err(other.into()),
-    }
+    Call::release(lease_id, Some(body.exit_code)).send(&*node, LEADER_TIMEOUT).await.result?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 impl Shared {
@@ -228,31 +222,31 @@ impl Shared {
         &self,
         node: &dyn Requester,
         name: &Name,
-        request: &Request,
+        call: &Call<Outcome>,
     ) -> Result<(), Problem> {
         let _work = self.admit_work(1).await?;
-        let answer = node.ask(request, LEADER_TIMEOUT).await;
-        let problem = match answer.response {
-            Reply::Outcome(Outcome::Granted { .. } | Outcome::Queued { .. }) => return Ok(()),
-            Reply::Outcome(Outcome::Held(holder)) => {
+        let answer = call.send(node, LEADER_TIMEOUT).await;
+        let problem = match answer.result {
+            Ok(Outcome::Granted { .. } | Outcome::Queued { .. }) => return Ok(()),
+            Ok(Outcome::Held(holder)) => {
                 let detail = format!("{name:?} is {holder}; {TRY_AGAIN}");
                 Problem::held(detail, Some(json::lease(name, &holder)))
             }
-            Reply::Outcome(Outcome::InLockDelay(delay)) => Problem::held(
+            Ok(Outcome::InLockDelay(delay)) => Problem::held(
                 format!(
                     "the lease of {} on {name:?} expired, and its lock delay of {:?} keeps others out; {TRY_AGAIN}",
                     delay.agent, delay.delay
                 ),
                 None,
             ),
-            Reply::Outcome(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}")),
-            Reply::Outcome(Outcome::AlreadyEnded { state }) => Problem::ended(describe_end(state)),
-            Reply::Outcome(Outcome::TooOld { .. }) => {
+            Ok(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}")),
+            Ok(Outcome::AlreadyEnded { state }) => Problem::ended(describe_end(state)),
+            Ok(Outcome::TooOld { .. }) => {
                 Problem::ended("the request is too old; draw a new lease id, and read `seen` before")
             }
-            Reply::Outcome(Outcome::Refused(error)) => Problem::refused(error),
-            Reply::Outcome(other) => Problem::unknown(format!("unexpected outcome: {other:?}")),
-            other => other.into(),
+            Ok(Outcome::Refused(error)) => Problem::refused(error),
+            Ok(other) => Problem::unknown(format!("unexpected outcome: {other:?}")),
+            Err(failure) => failure.into(),
         };
         // An earlier copy may have been granted.
         Err(if answer.repeated { problem.after_an_effect() } else { problem })
@@ -262,15 +256,10 @@ impl Shared {
     async fn renew_lease(&self, node: &dyn Requester, id: LeaseId) -> Result<RenewedLease, Problem> {
         let _work = self.admit_work(1).await?;
         let renewed_at = node.clock().now();
-        match node.ask(&Request::Renew { leases: vec![id] }, LEADER_TIMEOUT).await.response {
-            Reply::Renewed(results) => match results.into_iter().next() {
-                Some(RenewResult::Extended) => {}
-                Some(RenewResult::Rejected(rejection)) => {
-                    return Err(Problem::ended(describe_rejection(&rejection)));
-                }
-                None => return Err(Problem::unknown("unexpected response: no result")),
-            },
-            other => return Err(other.into()),
+        if let RenewResult::Rejected(rejection) =
+            Call::renew_one(id).send(node, LEADER_TIMEOUT).await.result?
+        {
+            return Err(Problem::ended(describe_rejection(&rejection)));
         }
         // A lease id first waits and then holds. So if it holds in this replica, it also did so when the leader renewed it,
         // or the grant came later. In both cases the leader's deadline counts from a later time than `renewed_at`.
@@ -281,12 +270,12 @@ impl Shared {
         if let Some((name, holder)) = held {
             return Ok(RenewedLease::Held { name, holder: Box::new(holder), renewed_at });
         }
-        match node.ask(&Request::AwaitGrant { lease_id: id, timeout_ms: 0 }, LEADER_TIMEOUT).await.response {
-            Reply::QueueStatus(QueueStatus::Waiting { position }) => Ok(RenewedLease::Waiting { position }),
+        match Call::await_grant(id, 0).send(node, LEADER_TIMEOUT).await.result? {
+            QueueStatus::Waiting { position } => Ok(RenewedLease::Waiting { position }),
             // It was granted a moment ago. The next renewal finds it.
-            Reply::QueueStatus(QueueStatus::Holding(_)) => Ok(RenewedLease::Waiting { position: 1 }),
-            Reply::QueueStatus(QueueStatus::Ended(state)) => Err(Problem::ended(describe_end(state))),
-            other => Err(other.into()),
+            QueueStatus::Holding(_) => Ok(RenewedLease::Waiting { position: 1 }),
+            QueueStatus::Ended(state) => Err(Problem::ended(describe_end(state))),
+            QueueStatus::Unknown => Err(Problem::unknown("unexpected response: QueueStatus(Unknown)")),
         }
     }
 }

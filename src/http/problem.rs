@@ -8,10 +8,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    error::ReadError,
-    rpc::{RequestError, Response as Reply},
-};
+use crate::{error::ReadError, rpc::RequestError};
 
 /// The module's documentation describes each problem.
 const DOCUMENTATION: &str = "https://docs.rs/leasehold/latest/leasehold/http/index.html";
@@ -150,16 +147,6 @@ impl From<RequestError> for Problem {
             RequestError::Refused(detail) => Self::refused(detail),
             RequestError::Unknown(detail) => Self::unknown(detail),
             RequestError::Stopped(detail) => Self::unknown(format!("this agent has stopped: {detail}")),
-        }
-    }
-}
-
-/// For a reply that is a failure, or doesn't fit the request.
-impl From<Reply> for Problem {
-    fn from(reply: Reply) -> Self {
-        match reply {
-            Reply::Failed(error) => error.into(),
-            other => Self::unknown(format!("unexpected response: {other:?}")),
         }
     }
 }

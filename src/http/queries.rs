@@ -14,8 +14,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::{Problem, Shared, access::HttpCaller, json};
 use crate::{
-    agent::ClusterHistory,
-    rpc::{Filter, Request},
+    rpc::{Call, ClusterHistory, Filter, Request},
     runtime::clock,
     state_machine::HolderInfo,
     types::{
@@ -151,16 +150,16 @@ pub(super) async fn history(
     let Query(query) = query.map_err(Problem::invalid)?;
     let filter = name_or_prefix(query.name.as_deref(), &query.prefix)?;
     let since_unix_ms = clock::wall_unix_ms().saturating_sub(query.within_ms.unwrap_or(DAY_MS));
-    let request = Request::History { filter, since_unix_ms };
-    caller.check(&request)?;
+    let call = Call::history(filter, since_unix_ms);
+    caller.check(call.request())?;
     let _work = shared.admit_work(LIST_COST).await?;
-    let ClusterHistory { mut events, more, silent } = shared.agent.history(&request).await?;
+    let ClusterHistory { mut events, more, silent } = shared.agent.history(&call).await?;
     let left_out = events.len().saturating_sub(query.limit.unwrap_or(PAGE_MAX).min(PAGE_MAX));
     events.drain(..left_out);
     Ok(Json(json!({
         "events": events.iter().map(json::past_event).collect::<Value>(),
         "complete": !more && left_out == 0,
-        "silent": silent,
+        "silent": silent.into_iter().map(|(member, _)| member.agent).collect::<Value>(),
     })))
 }
 

@@ -48,7 +48,7 @@ use super::{
 use crate::{
     error::AcquireError,
     expiry::holder::HolderExpiry,
-    rpc::{QueueStatus, RenewResult, Request, RequestError, Response},
+    rpc::{Call, QueueStatus, RenewResult, RequestError, Response},
     runtime::{self, BoxFuture, Either, injected_bug::injected},
     state_machine::{Acquire, CommandError, Outcome, Owner},
     types::{LeaseId, Mode, Moment, Name, NodeId, Token, floor_ms},
@@ -184,7 +184,11 @@ impl Acquisition {
         on_wait: &mut Option<OnWait>,
         tick_error_max: &mut Duration,
     ) -> Result<Attempt, AcquireError> {
-        let AcquireReply { id, outcome, sent, repeated, mut cancel } = self.request_in_slot().await?;
+        let Some(AcquireReply { id, outcome, sent, repeated, mut cancel }) = self.request_in_slot().await?
+        else {
+            runtime::sleep(NOT_YET_PAUSE).await;
+            return Ok(Attempt::Retry);
+        };
         match outcome {
             Outcome::Granted { .. } | Outcome::Queued { .. } | Outcome::AlreadyRan(_)
                 if self.period_ms > 0 && self.now().since(sent) > *tick_error_max =>
@@ -245,7 +249,7 @@ impl Acquisition {
     }
 
     /// Requests the lease when this process has a free [slot](super::acquire_slots).
-    async fn request_in_slot(self: &Arc<Self>) -> Result<AcquireReply, AcquireError> {
+    async fn request_in_slot(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let acquisition = self.clone();
         let request = async move { acquisition.request_lease().await };
         let spawn = |task| self.context.requester.spawn_abortable(task);
@@ -258,8 +262,9 @@ impl Acquisition {
         }
     }
 
-    /// Draws a lease id, and requests the lease until there is an answer.
-    async fn request_lease(self: &Arc<Self>) -> Result<AcquireReply, AcquireError> {
+    /// Draws a lease id, and requests the lease until there is an answer. `None` if another cluster has replaced the one
+    /// to which the lease id and its index belong.
+    async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let requester = &self.context.requester;
         let timeout = || self.remaining_up_to(NO_TIMEOUT);
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
@@ -275,7 +280,7 @@ impl Acquisition {
         let mut cancel = CancelOnDrop::new(self, id, owner.node);
         let sent = self.now();
         let late = self.late_by.saturating_add(sent.since(self.started_at));
-        let request = Request::Acquire(Acquire {
+        let call = Call::acquire(Acquire {
             name: self.name.clone(),
             lease_id: id,
             owner,
@@ -289,22 +294,25 @@ impl Acquisition {
             retry_failed: self.retry_failed,
             late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
         });
-        let answer = requester.ask(&request, timeout).await;
+        let answer = call.send(&**requester, timeout).await;
         let repeated = answer.repeated;
-        match answer.response {
-            Response::Outcome(outcome) => Ok(AcquireReply { id, outcome, sent, repeated, cancel }),
+        match answer.result {
+            Ok(outcome) => Ok(Some(AcquireReply { id, outcome, sent, repeated, cancel })),
+            Err(_) if answer.is_for_old_cluster => {
+                cancel.disarm();
+                Ok(None)
+            }
             // An earlier copy may have been granted.
-            Response::Failed(RequestError::Refused(detail)) if repeated => {
+            Err(RequestError::Refused(detail)) if repeated => {
                 Err(self.error_of(RequestError::Unknown(detail)))
             }
-            Response::Failed(failure) => {
+            Err(failure) => {
                 if matches!(failure, RequestError::Refused(_) | RequestError::Unavailable(_)) {
                     // The request had no effect.
                     cancel.disarm();
                 }
                 Err(self.error_of(failure))
             }
-            other => Err(self.unexpected(&other)),
         }
     }
 
@@ -367,32 +375,31 @@ impl Acquisition {
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
             let sent = self.now();
-            let answer = self.context.requester.ask(&Request::Renew { leases: vec![id] }, timeout).await;
-            match answer.response {
-                Response::Renewed(results) => match results.as_slice() {
-                    [RenewResult::Extended] if self.can_count_from(sent) => {
-                        return Ok(Attempt::Granted(self.create_lease(id, token, sent, cancel)));
+            let answer = Call::renew_one(id).send(&*self.context.requester, timeout).await;
+            match answer.result {
+                Ok(RenewResult::Extended) if self.can_count_from(sent) => {
+                    return Ok(Attempt::Granted(self.create_lease(id, token, sent, cancel)));
+                }
+                // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
+                // gets the lease meanwhile.
+                Ok(RenewResult::Extended) => {
+                    late_answers += 1;
+                    if late_answers == LATE_ANSWERS_MAX {
+                        let ttl = self.ttl;
+                        let detail = format!(
+                            "each renewal took longer than a third of the ttl of {ttl:?}; choose a longer ttl"
+                        );
+                        let reason = self.error_of(RequestError::Unavailable(detail));
+                        return Err(self.give_up(cancel, reason).await);
                     }
-                    // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
-                    // gets the lease meanwhile.
-                    [RenewResult::Extended] => {
-                        late_answers += 1;
-                        if late_answers == LATE_ANSWERS_MAX {
-                            let ttl = self.ttl;
-                            let detail = format!(
-                                "each renewal took longer than a third of the ttl of {ttl:?}; choose a longer ttl"
-                            );
-                            let reason = self.error_of(RequestError::Unavailable(detail));
-                            return Err(self.give_up(cancel, reason).await);
-                        }
-                    }
-                    _ => return Ok(Attempt::Retry),
-                },
-                Response::Failed(RequestError::Unavailable(detail) | RequestError::Unknown(detail)) => {
+                }
+                Ok(RenewResult::Rejected(_)) => return Ok(Attempt::Retry),
+                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
+                    if !answer.is_unexpected =>
+                {
                     tracing::debug!(name = %self.name, detail, "could not confirm a granted lease; trying again");
                 }
-                Response::Failed(failure) => return Err(self.error_of(failure)),
-                other => return Err(self.unexpected(&other)),
+                Err(failure) => return Err(self.error_of(failure)),
             }
         }
     }
@@ -425,17 +432,17 @@ impl Acquisition {
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
             let timeout_ms = floor_ms(poll).max(1);
-            let request = Request::AwaitGrant { lease_id: id, timeout_ms };
+            let call = Call::await_grant(id, timeout_ms);
             let response_timeout = poll + RESPONSE_TIMEOUT;
             let response_timeout =
                 self.remaining().map_or(response_timeout, |left| left.min(response_timeout));
-            let answer = self.context.requester.ask(&request, response_timeout);
+            let answer = call.send(&*self.context.requester, response_timeout);
             let answer = match runtime::select2(answer, waiter.lost()).await {
                 Either::First(answer) => answer,
                 Either::Second(()) => return Ok(Attempt::Retry),
             };
-            match answer.response {
-                Response::QueueStatus(QueueStatus::Holding(token)) => {
+            match answer.result {
+                Ok(QueueStatus::Holding(token)) => {
                     if !waiter.finish() {
                         // The lease was revoked, and may have been released already. A renewal must not hide that.
                         return Ok(Attempt::Retry);
@@ -443,14 +450,15 @@ impl Acquisition {
                     let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
                     return self.accept_grant(id, token, counts_from_sent.then_some(sent), cancel).await;
                 }
-                Response::QueueStatus(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),
-                Response::QueueStatus(QueueStatus::Waiting { position }) => queue.update(position),
-                Response::QueueStatus(QueueStatus::Unknown) => {}
-                Response::Failed(RequestError::Unavailable(detail) | RequestError::Unknown(detail)) => {
+                Ok(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),
+                Ok(QueueStatus::Waiting { position }) => queue.update(position),
+                Ok(QueueStatus::Unknown) => {}
+                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
+                    if !answer.is_unexpected =>
+                {
                     tracing::debug!(name = %self.name, detail, "could not ask for the position in the queue; trying again");
                 }
-                Response::Failed(failure) => return Err(self.error_of(failure)),
-                other => return Err(self.unexpected(&other)),
+                Err(failure) => return Err(self.error_of(failure)),
             }
         }
     }
@@ -491,11 +499,6 @@ impl Acquisition {
                 AcquireError::Unknown { name, detail: other.to_string(), ttl: self.ttl }
             }
         }
-    }
-
-    fn unexpected(&self, response: &Response) -> AcquireError {
-        let detail = format!("unexpected response: {response:?}");
-        AcquireError::Unknown { name: self.name.clone(), detail, ttl: self.ttl }
     }
 }
 
@@ -542,15 +545,11 @@ impl CancelOnDrop {
     /// If the cluster doesn't answer, returns the reason, and goes on in the background.
     async fn run(mut self) -> Option<RequestError> {
         let context = self.acquisition.as_ref()?.context.clone();
-        let answer = context.requester.ask(&Request::Cancel { lease_id: self.id }, CANCEL_TIMEOUT).await;
-        match answer.response {
-            Response::Outcome(_) => {
-                self.disarm();
-                None
-            }
-            Response::Failed(failure) => Some(failure),
-            other => Some(RequestError::Unknown(format!("unexpected response: {other:?}"))),
+        let failure = Call::cancel(self.id).send(&*context.requester, CANCEL_TIMEOUT).await.result.err();
+        if failure.is_none() {
+            self.disarm();
         }
+        failure
     }
 }
 
@@ -561,10 +560,10 @@ impl Drop for CancelOnDrop {
         let release = PendingRelease::begin(&acquisition.context, &acquisition.name, id);
         acquisition.open_cancels.fetch_add(1, Ordering::AcqRel);
         requester.spawn(Box::pin(async move {
-            let answer =
-                acquisition.context.requester.ask(&Request::Cancel { lease_id: id }, acquisition.ttl).await;
-            tracing::debug!(%id, response = ?answer.response, "cancelled an acquire");
-            if !matches!(answer.response, Response::Failed(RequestError::Stopped(_))) {
+            let answer = Call::cancel(id).send(&*acquisition.context.requester, acquisition.ttl).await;
+            let response = answer.result.map_or_else(Response::Failed, Response::Outcome);
+            tracing::debug!(%id, ?response, "cancelled an acquire");
+            if !matches!(response, Response::Failed(RequestError::Stopped(_))) {
                 acquisition.open_cancels.fetch_sub(1, Ordering::AcqRel);
             }
             drop(release);

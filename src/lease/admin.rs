@@ -7,9 +7,9 @@
 use super::cluster::{ClusterHandle, READ_TIMEOUT};
 use crate::{
     error::{MemberError, ReadError, RevokeError},
-    rpc::{MemberReport, Request, RequestError, Response},
+    rpc::{Call, MemberReport, RequestError},
     runtime::BoxFuture,
-    state_machine::{HolderInfo, NameReport, Outcome},
+    state_machine::{HolderInfo, NameReport, Outcome, Revocation},
     types::{
         AgentName, Name, NodeId,
         limits::{PAGE_MAX, REASON_BYTES_MAX},
@@ -22,10 +22,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`ReadError`] if the cluster didn't answer within 10 s.
     pub async fn inspect(&self, name: &str) -> Result<NameReport, ReadError> {
-        match self.read(Request::NameReport { name: Name::new(name)? }).await {
-            Response::NameReport(report) => Ok(*report),
-            other => Err(other.into()),
-        }
+        Ok(self.read(Call::name_report(Name::new(name)?)).await?)
     }
 
     /// Revokes every lease on the name. Returns the revoked holders; empty if the name was free.
@@ -109,42 +106,34 @@ impl ClusterHandle {
         reason: &str,
         successor: Option<&AgentName>,
     ) -> Result<bool, RevokeError> {
-        let request = Request::Revoke {
-            name: name.clone(),
-            // The token identifies the lease, so that a late copy of this request can't revoke the next holder's lease.
-            token: holder.token,
-            by: self.name().clone(),
-            reason: reason.to_owned(),
-            successor: successor.cloned(),
-        };
-        let answer = self.requester().ask(&request, READ_TIMEOUT).await;
+        let revocation =
+            Revocation { by: self.name().clone(), reason: reason.to_owned(), successor: successor.cloned() };
+        // The token identifies the lease, so that a late copy of this request can't revoke the next holder's lease.
+        let call = Call::revoke(name.clone(), holder.token, revocation);
+        let answer = call.send(&**self.requester(), READ_TIMEOUT).await;
         let name = name.clone();
-        match (answer.response, successor) {
-            (Response::Outcome(Outcome::AlreadyRevoked), Some(to)) if !answer.repeated => {
+        match (answer.result, successor) {
+            (Ok(Outcome::AlreadyRevoked), Some(to)) if !answer.repeated => {
                 Err(RevokeError::AlreadyRevoked { name, to: to.clone() })
             }
-            (Response::Outcome(Outcome::AlreadyRevoked), Some(_)) => {
+            (Ok(Outcome::AlreadyRevoked), Some(_)) => {
                 let detail = "it has been revoked, by this call or by another one".to_owned();
                 Err(RevokeError::Unknown { name, detail })
             }
-            (Response::Outcome(Outcome::NoSuchWaiter), Some(to)) if *to == holder.agent => {
+            (Ok(Outcome::NoSuchWaiter), Some(to)) if *to == holder.agent => {
                 Err(RevokeError::AlreadyHeld { name, to: to.clone() })
             }
-            (Response::Outcome(Outcome::NoSuchWaiter), Some(to)) => {
-                Err(RevokeError::NoSuchWaiter { name, to: to.clone() })
-            }
-            (Response::Outcome(Outcome::Revoked | Outcome::AlreadyRevoked), _) => Ok(true),
-            (Response::Outcome(Outcome::NotHeld), _) => Ok(false),
-            (Response::Failed(RequestError::Stopped(detail)), _) => Err(RevokeError::Stopped { detail }),
-            (Response::Failed(RequestError::Unavailable(detail)), _) => {
-                Err(RevokeError::Unavailable { name, detail })
-            }
-            (Response::Failed(RequestError::Refused(detail)), _) if !answer.repeated => {
+            (Ok(Outcome::NoSuchWaiter), Some(to)) => Err(RevokeError::NoSuchWaiter { name, to: to.clone() }),
+            (Ok(Outcome::Revoked | Outcome::AlreadyRevoked), _) => Ok(true),
+            (Ok(Outcome::NotHeld), _) => Ok(false),
+            (Err(RequestError::Stopped(detail)), _) => Err(RevokeError::Stopped { detail }),
+            (Err(RequestError::Unavailable(detail)), _) => Err(RevokeError::Unavailable { name, detail }),
+            (Err(RequestError::Refused(detail)), _) if !answer.repeated => {
                 Err(RevokeError::Refused { name, detail })
             }
-            (Response::Failed(failure), _) => Err(RevokeError::Unknown { name, detail: failure.to_string() }),
-            (other, _) => {
-                Err(RevokeError::Unknown { name, detail: format!("unexpected response: {other:?}") })
+            (Err(failure), _) => Err(RevokeError::Unknown { name, detail: failure.to_string() }),
+            (Ok(other), _) => {
+                Err(RevokeError::Unknown { name, detail: format!("unexpected outcome: {other:?}") })
             }
         }
     }
@@ -171,10 +160,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`ReadError`] if no leader answered within 10 s.
     pub async fn members(&self) -> Result<Vec<MemberReport>, ReadError> {
-        match self.read(Request::Members).await {
-            Response::Members(members) => Ok(members),
-            other => Err(other.into()),
-        }
+        Ok(self.read(Call::members()).await?)
     }
 
     /// Makes a learner a voter now. Without this call, the leader promotes a learner only when it needs another voter.
@@ -184,7 +170,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`MemberError`]: each variant says whether the membership may have changed.
     pub async fn promote(&self, node: NodeId) -> Result<(), MemberError> {
-        Ok(membership_result(self.read(Request::Promote { node }).await)?)
+        Ok(self.read(Call::promote(node)).await?)
     }
 
     /// Removes an unreachable member now. Without this call, the leader removes it later. If the member comes back,
@@ -195,7 +181,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`MemberError::Refused`] if the member is reachable, or if the cluster could lose its quorum without it.
     pub async fn remove(&self, node: NodeId) -> Result<(), MemberError> {
-        Ok(membership_result(self.read(Request::Remove { node }).await)?)
+        Ok(self.read(Call::remove(node)).await?)
     }
 
     /// Changes the memory budget of the cluster: the limit for all leases and waiters together, in bytes. The default is
@@ -209,30 +195,12 @@ impl ClusterHandle {
     /// # Errors
     /// [`MemberError`]: each variant says whether the budget may have changed.
     pub async fn set_memory_budget(&self, bytes: u64) -> Result<(), MemberError> {
-        let unexpected =
-            |response| MemberError::Unknown { detail: format!("unexpected response: {response:?}") };
-        let seen = match self.read(Request::ReadIndex).await {
-            Response::Index(index) => index,
-            Response::Failed(failure) => return Err(failure.into()),
-            other => return Err(unexpected(other)),
-        };
-        match self.read(Request::SetMemoryBudget { bytes, seen }).await {
-            Response::Outcome(Outcome::MemoryBudgetSet) => Ok(()),
-            Response::Outcome(Outcome::Refused(error)) => {
-                Err(MemberError::Refused { detail: error.to_string() })
-            }
-            Response::Failed(failure) => Err(failure.into()),
-            other => Err(unexpected(other)),
+        let seen = self.read(Call::read_index()).await?;
+        match self.read(Call::set_memory_budget(bytes, seen)).await? {
+            Outcome::MemoryBudgetSet => Ok(()),
+            Outcome::Refused(error) => Err(MemberError::Refused { detail: error.to_string() }),
+            other => Err(MemberError::Unknown { detail: format!("unexpected outcome: {other:?}") }),
         }
-    }
-}
-
-/// The result of a request to change the membership.
-pub(crate) fn membership_result(response: Response) -> Result<(), RequestError> {
-    match response {
-        Response::Done => Ok(()),
-        Response::Failed(failure) => Err(failure),
-        other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
     }
 }
 

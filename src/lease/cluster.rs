@@ -11,7 +11,7 @@ use super::{Election, Lease, LeaseRequest, Renewer, Watch, acquire::LeaseContext
 use crate::{
     config::Timing,
     error::{AcquireError, ReadError},
-    rpc::{Filter, RenewResult, Request, RequestError, Response},
+    rpc::{Call, Filter, RenewResult, RequestError},
     state_machine::HolderInfo,
     types::{AgentName, LeaseId, Name, NameError, NodeId, Token},
 };
@@ -96,10 +96,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`ReadError`] if the cluster didn't answer within 10 s.
     pub async fn holder(&self, name: &str) -> Result<Option<HolderInfo>, ReadError> {
-        match self.read(Request::Holder { name: Name::new(name)? }).await {
-            Response::Holder(holder) => Ok(holder),
-            other => Err(other.into()),
-        }
+        Ok(self.read(Call::holder(Name::new(name)?)).await?)
     }
 
     /// A page of the leases whose names start with the prefix, in the order of names and tokens, and whether there
@@ -115,15 +112,9 @@ impl ClusterHandle {
         limit: usize,
     ) -> Result<(Vec<(Name, HolderInfo)>, bool), ReadError> {
         Filter::prefix(prefix)?;
-        let request = Request::Leases {
-            prefix: prefix.to_owned(),
-            after: after.map(|(name, token)| (name.clone(), token)),
-            limit: u32::try_from(limit).unwrap_or(u32::MAX),
-        };
-        match self.read(request).await {
-            Response::Leases { leases, more } => Ok((leases, more)),
-            other => Err(other.into()),
-        }
+        let after = after.map(|(name, token)| (name.clone(), token));
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        Ok(self.read(Call::leases(prefix.to_owned(), after, limit)).await?)
     }
 
     /// The changes of the name from now on, in order and without gaps. Cancel-safe.
@@ -149,11 +140,8 @@ impl ClusterHandle {
         let index = self.requester().applied_index(READ_TIMEOUT).await?;
         let watch = Watch::new(self.requester().clone(), filter.clone(), index);
         // A watch repeats a request that fails. So the caller learns of a missing permission only from this one.
-        let request = Request::Watch { filter, after: Some(index), timeout_ms: 0 };
-        match self.read(request).await {
-            Response::Failed(error @ (RequestError::Refused(_) | RequestError::Stopped(_))) => {
-                Err(error.into())
-            }
+        match self.read(Call::watch(filter, Some(index), 0)).await {
+            Err(error @ (RequestError::Refused(_) | RequestError::Stopped(_))) => Err(error.into()),
             _ => Ok(watch),
         }
     }
@@ -180,23 +168,17 @@ impl ClusterHandle {
 
     /// Renews a lease by its id alone. False if it isn't held any more.
     pub(crate) async fn renew_by_id(&self, id: LeaseId) -> Result<bool, ReadError> {
-        match self.read(Request::Renew { leases: vec![id] }).await {
-            Response::Renewed(results) => Ok(results == [RenewResult::Extended]),
-            other => Err(other.into()),
-        }
+        Ok(self.read(Call::renew_one(id)).await? == RenewResult::Extended)
     }
 
     /// Releases a lease by its id alone.
     pub(crate) async fn release_by_id(&self, id: LeaseId) -> Result<(), ReadError> {
-        match self.read(Request::Release { lease_id: id, exit_code: None }).await {
-            Response::Failed(failure) => Err(failure.into()),
-            _ => Ok(()),
-        }
+        Ok(self.read(Call::release(id, None)).await.map(drop)?)
     }
 
     /// Sends a read until it is answered, for at most [`READ_TIMEOUT`].
-    pub(super) async fn read(&self, request: Request) -> Response {
-        self.requester().ask(&request, READ_TIMEOUT).await.response
+    pub(super) async fn read<R>(&self, call: Call<R>) -> Result<R, RequestError> {
+        call.send(&**self.requester(), READ_TIMEOUT).await.result
     }
 }
 
@@ -215,16 +197,6 @@ impl From<RequestError> for ReadError {
             RequestError::Stopped(detail) => Self::Stopped { detail },
             RequestError::Refused(detail) => Self::Refused { detail },
             other => Self::Unavailable { detail: other.to_string() },
-        }
-    }
-}
-
-/// For a response that is a failure, or doesn't fit the request.
-impl From<Response> for ReadError {
-    fn from(response: Response) -> Self {
-        match response {
-            Response::Failed(failure) => failure.into(),
-            other => Self::Unavailable { detail: format!("unexpected response: {other:?}") },
         }
     }
 }

@@ -43,11 +43,10 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     acquire::LeaseContext,
-    admin::membership_result,
     call_batcher::CallBatcher,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
-    retry::{RetryState, ask_once, classify_call_error, try_ask_once},
+    retry::{RetryState, call_once, classify_call_error, try_ask_once, try_call_once},
     state::LeaseState,
 };
 pub use self::{
@@ -63,7 +62,7 @@ use self::{pending_releases::PendingRelease, renewer::RenewalPolicy};
 use crate::{
     error::{ReleaseError, RenewError},
     expiry::holder::{LeaseLost, LossReason},
-    rpc::{RenewRejection, RenewResult, Request, RequestError, Response},
+    rpc::{Call, RenewRejection, RenewResult, RequestError},
     runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
     types::{LeaseId, Name, NodeId, Token},
 };
@@ -225,11 +224,8 @@ impl Lease {
             let renewal = self.context.renewals.call(self.grant.id, timeout, |batch| {
                 let sender = requester.clone();
                 requester.spawn_abortable(batch.send(move |leases| async move {
-                    match sender.ask(&Request::Renew { leases }, timeout).await.response {
-                        Response::Renewed(results) => Ok(results.into_iter().map(Ok).collect()),
-                        Response::Failed(failure) => Err(failure),
-                        other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
-                    }
+                    let results = Call::renew(leases).send(&*sender, timeout).await.result?;
+                    Ok(results.into_iter().map(Ok).collect())
                 }));
             });
             match renewal.await {
@@ -355,11 +351,7 @@ impl Lease {
         let release = PendingRelease::begin(&self.context, &self.grant.name, lease_id);
         async move {
             let _release = release;
-            match requester.ask(&Request::Release { lease_id, exit_code }, RELEASE_TIMEOUT).await.response {
-                Response::Outcome(_) => Ok(()),
-                Response::Failed(failure) => Err(failure),
-                other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
-            }
+            Call::release(lease_id, exit_code).send(&*requester, RELEASE_TIMEOUT).await.result.map(drop)
         }
     }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
-    rpc::{RenewRejection, RenewResult, Request, Response},
+    rpc::{Call, RenewRejection, RenewResult, Response},
     runtime::{self, clock::Clock, watch},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::{LeaseId, Moment, block_map::BlockMap, limits::RENEW_MAX},
@@ -418,7 +418,7 @@ impl Renewer {
                 let sender = requester.clone();
                 requester.spawn(Box::pin(async move {
                     // After its ttl, the lease has expired anyway.
-                    sender.ask(&Request::Release { lease_id, exit_code: None }, ttl).await;
+                    Call::release(lease_id, None).send(&*sender, ttl).await;
                 }));
             }
             let now = self.clock.now();
@@ -476,12 +476,17 @@ impl Renewer {
         }
         let timeout = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         let sent = self.clock.now();
-        let answer = requester.ask(&Request::Renew { leases: ids.clone() }, timeout).await;
+        let answer = Call::renew(ids.clone()).send(&*requester, timeout).await;
         let now = self.clock.now();
-        let results = match answer.response {
-            Response::Renewed(results) if results.len() == ids.len() => Some(results),
+        let results = match answer.result {
+            Ok(results) if results.len() == ids.len() => Some(results),
             other => {
-                tracing::debug!(leases = ids.len(), response = ?other, "a renewal was not answered; sending it again");
+                let response = other.map_or_else(Response::Failed, Response::Renewed);
+                tracing::debug!(
+                    leases = ids.len(),
+                    ?response,
+                    "a renewal was not answered; sending it again"
+                );
                 None
             }
         };

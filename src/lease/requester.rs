@@ -1,6 +1,6 @@
 //! [`Requester`]: how this process sends requests to its cluster. All code for leases uses it.
 //!
-//! `acquisition.rs` sends an acquire with [`Requester::ask`]. The implementations:
+//! `acquisition.rs` sends an acquire with [`Call::send`], which calls [`Requester::ask`]. The implementations:
 //!
 //! - `src/agent/router.rs`: an agent sends the request to the leader.
 //! - `src/agent/current_node.rs`: the same for `Agent`, whose node may be replaced by a new one.
@@ -12,7 +12,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use crate::{
     config::Timing,
-    rpc::{Request, RequestError, Response},
+    rpc::{Call, Request, RequestError, Response},
     runtime::{BoxFuture, clock::Clock},
     types::{AgentName, NodeId},
 };
@@ -23,6 +23,41 @@ pub(crate) struct FinalResponse {
     pub(crate) response: Response,
     /// Whether an earlier copy of the request may have taken effect. Then the response may be about that copy.
     pub(crate) repeated: bool,
+    /// Whether the request failed because it was for a cluster that this process has left for another one.
+    pub(crate) is_for_old_cluster: bool,
+}
+
+impl FinalResponse {
+    pub(crate) fn new(response: Response, repeated: bool) -> Self {
+        Self { response, repeated, is_for_old_cluster: false }
+    }
+
+    /// The failure of a request that was for an earlier cluster.
+    pub(crate) fn for_old_cluster(failure: RequestError, repeated: bool) -> Self {
+        Self { response: Response::Failed(failure), repeated, is_for_old_cluster: true }
+    }
+}
+
+/// The result of a [`Call`], after all attempts.
+pub(crate) struct Answer<R> {
+    pub(crate) result: Result<R, RequestError>,
+    /// See [`FinalResponse::repeated`].
+    pub(crate) repeated: bool,
+    /// See [`FinalResponse::is_for_old_cluster`].
+    pub(crate) is_for_old_cluster: bool,
+    /// Whether the call failed because the response belongs to another kind of request. Asking again won't help.
+    pub(crate) is_unexpected: bool,
+}
+
+impl<R> Call<R> {
+    /// Sends the call with [`Requester::ask`].
+    pub(crate) async fn send(&self, requester: &dyn Requester, timeout: Duration) -> Answer<R> {
+        let FinalResponse { response, repeated, is_for_old_cluster } =
+            requester.ask(self.request(), timeout).await;
+        let has_failed = matches!(response, Response::Failed(_));
+        let result = self.reply(response);
+        Answer { is_unexpected: result.is_err() && !has_failed, result, repeated, is_for_old_cluster }
+    }
 }
 
 /// Sends requests for the leases of this process.

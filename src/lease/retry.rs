@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::requester::FinalResponse;
 use crate::{
     codec,
-    rpc::{REQUEST, Request, RequestError, Response, TimedRequest, code},
+    rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime,
     transport::{CallError, ConnectionClass, Payload, Peer, Transport},
     types::{Moment, round_to_ms},
@@ -80,7 +80,13 @@ impl RetryState {
 
     /// The request was answered.
     pub(crate) fn finish(self, response: Response) -> FinalResponse {
-        FinalResponse { response, repeated: self.repeated }
+        FinalResponse::new(response, self.repeated)
+    }
+
+    /// The request is for an earlier cluster, and is not sent to the present one.
+    pub(crate) fn finish_for_old_cluster(self) -> FinalResponse {
+        let detail = "another cluster has replaced the one that the request was for; ask again";
+        FinalResponse::for_old_cluster(RequestError::Unavailable(detail.to_owned()), self.repeated)
     }
 
     /// The time is over. `asked` begins the error text: `no leader`, for example.
@@ -94,7 +100,7 @@ impl RetryState {
         }
         let failure =
             if repeated { RequestError::Unknown(detail) } else { RequestError::Unavailable(detail) };
-        FinalResponse { response: Response::Failed(failure), repeated }
+        FinalResponse::new(Response::Failed(failure), repeated)
     }
 }
 
@@ -108,19 +114,27 @@ pub(crate) fn classify_call_error(error: &CallError) -> RequestError {
     }
 }
 
-/// Sends a request to one agent, once. A failed call becomes [`Response::Failed`].
-pub(crate) async fn ask_once(
+/// Sends a call to one agent, once.
+pub(crate) async fn call_once<R>(
     transport: &dyn Transport,
     address: &str,
-    request: &Request,
+    call: &Call<R>,
     timeout: Duration,
-) -> Response {
-    try_ask_once(transport, address, request, timeout)
-        .await
-        .unwrap_or_else(|error| Response::Failed(classify_call_error(&error)))
+) -> Result<R, RequestError> {
+    try_call_once(transport, address, call, timeout).await.map_err(|error| classify_call_error(&error))?
 }
 
-/// The same as [`ask_once`], but returns the error of a failed call.
+/// The same as [`call_once`], but the outer error is that of the transport.
+pub(crate) async fn try_call_once<R>(
+    transport: &dyn Transport,
+    address: &str,
+    call: &Call<R>,
+    timeout: Duration,
+) -> Result<Result<R, RequestError>, CallError> {
+    Ok(call.reply(try_ask_once(transport, address, call.request(), timeout).await?))
+}
+
+/// Sends any request to one agent, once.
 pub(crate) async fn try_ask_once(
     transport: &dyn Transport,
     address: &str,

@@ -15,7 +15,7 @@ use super::{Lease, LeaseState};
 use crate::{
     expiry::holder::{HolderExpiry, LossReason},
     lease::TransferError,
-    rpc::{RenewResult, Request, RequestError, Response},
+    rpc::{Call, RenewResult, RequestError, Response},
     runtime::BoxFuture,
     state_machine::{FinalState, NewHolder, Outcome, TransferTo},
     types::NodeId,
@@ -115,29 +115,25 @@ impl Lease {
 
     async fn request_transfer(self, to: TransferTo, node: NodeId) -> Result<Transferred, TransferError> {
         let attempt = self.context.renewer.next_transfer_attempt();
-        let request = Request::Transfer { lease_id: self.grant.id, to: to.clone(), attempt };
-        let answer = self.context.requester.ask(&request, self.ttl()).await;
-        match answer.response {
-            Response::Outcome(Outcome::Transferred { to }) => Ok(Transferred { to: Some(to) }),
+        let call = Call::transfer(self.grant.id, to.clone(), attempt);
+        let answer = call.send(&*self.context.requester, self.ttl()).await;
+        match answer.result {
+            Ok(Outcome::Transferred { to }) => Ok(Transferred { to: Some(to) }),
             // Only an earlier copy of this request can have transferred the lease.
-            Response::Outcome(Outcome::AlreadyEnded { state: FinalState::Transferred }) => {
-                Ok(Transferred { to: None })
-            }
-            Response::Outcome(Outcome::NoSuchWaiter) => {
-                Err(self.resume_after_failed_transfer(to, node).await)
-            }
+            Ok(Outcome::AlreadyEnded { state: FinalState::Transferred }) => Ok(Transferred { to: None }),
+            Ok(Outcome::NoSuchWaiter) => Err(self.resume_after_failed_transfer(to, node).await),
             // The cluster forgets ended lease ids after a while. An earlier copy may have transferred the lease.
-            Response::Outcome(Outcome::NotHolder) if answer.repeated => {
+            Ok(Outcome::NotHolder) if answer.repeated => {
                 Err(self.unknown("the lease has ended, and the cluster has forgotten how"))
             }
-            Response::Outcome(Outcome::AlreadyEnded { .. } | Outcome::NotHolder) => {
+            Ok(Outcome::AlreadyEnded { .. } | Outcome::NotHolder) => {
                 Err(TransferError::Lost(self.loss(LossReason::RenewalRejected)))
             }
-            Response::Failed(RequestError::Stopped(detail)) => {
+            Err(RequestError::Stopped(detail)) => {
                 Err(TransferError::Stopped { name: self.name().clone(), detail })
             }
-            Response::Failed(failure) => Err(self.unknown(&failure.to_string())),
-            other => Err(self.unknown(&format!("unexpected response: {other:?}"))),
+            Err(failure) => Err(self.unknown(&failure.to_string())),
+            Ok(other) => Err(self.unknown(&format!("unexpected outcome: {other:?}"))),
         }
     }
 
@@ -149,26 +145,24 @@ impl Lease {
     async fn resume_after_failed_transfer(self, to: TransferTo, node: NodeId) -> TransferError {
         let (requester, ttl) = (&self.context.requester, self.ttl());
         let sent = requester.clock().now();
-        let request = Request::Renew { leases: vec![self.grant.id] };
-        match requester.ask(&request, ttl / 3).await.response {
-            Response::Renewed(results) => match results.into_iter().next() {
-                Some(RenewResult::Extended) => {
-                    let expiry = HolderExpiry::new(sent, ttl, requester.timing().clock_drift_max);
-                    let state = Arc::new(LeaseState::new(requester.clock().clone(), expiry));
-                    let lease = Self::new(self.context.clone(), node, self.grant.clone(), state, self.policy);
-                    TransferError::NoSuchWaiter { name: self.name().clone(), to, lease: Box::new(lease) }
-                }
-                rejected => {
-                    // If it was revoked meanwhile, nothing else releases it.
-                    self.release_in_background();
-                    TransferError::Lost(self.loss(super::loss_reason(rejected)))
-                }
-            },
-            other => {
+        match Call::renew_one(self.grant.id).send(&**requester, ttl / 3).await.result {
+            Ok(RenewResult::Extended) => {
+                let expiry = HolderExpiry::new(sent, ttl, requester.timing().clock_drift_max);
+                let state = Arc::new(LeaseState::new(requester.clock().clone(), expiry));
+                let lease = Self::new(self.context.clone(), node, self.grant.clone(), state, self.policy);
+                TransferError::NoSuchWaiter { name: self.name().clone(), to, lease: Box::new(lease) }
+            }
+            Ok(rejected) => {
+                // If it was revoked meanwhile, nothing else releases it.
+                self.release_in_background();
+                TransferError::Lost(self.loss(super::loss_reason(Some(rejected))))
+            }
+            Err(failure) => {
                 // This process may still hold the lease, but nothing renews it.
                 self.release_in_background();
                 self.unknown(&format!(
-                    "there was no such waiter, and the lease could not be renewed: {other:?}"
+                    "there was no such waiter, and the lease could not be renewed: {:?}",
+                    Response::Failed(failure)
                 ))
             }
         }

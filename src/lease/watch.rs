@@ -9,7 +9,7 @@ use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
 
 use super::requester::Requester;
 use crate::{
-    rpc::{Change, ChangeKind, Filter, Request, RequestError, Response},
+    rpc::{Call, Change, ChangeKind, Filter, RequestError, Response},
     runtime,
     types::{NodeId, floor_ms},
 };
@@ -99,10 +99,9 @@ impl Watch {
             let node = self.requester.node_id();
             let has_missed = node != self.node && self.after.is_some();
             let after = if has_missed { None } else { self.after };
-            let timeout_ms = floor_ms(POLL);
-            let request = Request::Watch { filter: self.filter.clone(), after, timeout_ms };
-            match self.requester.ask(&request, POLL + RESPONSE_TIMEOUT).await.response {
-                Response::Changes(mut received) => {
+            let call = Call::watch(self.filter.clone(), after, floor_ms(POLL));
+            match call.send(&*self.requester, POLL + RESPONSE_TIMEOUT).await.result {
+                Ok(mut received) => {
                     if let Some(Change { kind: ChangeKind::CurrentLeases { lagged, .. }, .. }) =
                         received.changes.first_mut()
                     {
@@ -120,14 +119,15 @@ impl Watch {
                         if restarts { Some(received.up_to) } else { self.after.max(Some(received.up_to)) };
                     self.ready.extend(received.changes);
                 }
-                Response::Failed(RequestError::Stopped(_)) => return None,
-                Response::Failed(RequestError::Refused(reason)) if !self.is_refused => {
+                Err(RequestError::Stopped(_)) => return None,
+                Err(RequestError::Refused(reason)) if !self.is_refused => {
                     self.is_refused = true;
                     tracing::warn!(reason, "a watch is refused, and reports no changes until that ends");
                 }
                 // No change is missed, because the next request continues after the same index.
-                other => {
-                    tracing::debug!(response = ?other, "a watch request was not answered; trying again");
+                Err(failure) => {
+                    let response = Response::Failed(failure);
+                    tracing::debug!(?response, "a watch request was not answered; trying again");
                     runtime::sleep(PAUSE).await;
                 }
             }

@@ -1,5 +1,7 @@
 //! The requests that agents and clients send to agents, the responses, and the changes that watchers receive.
 
+mod call;
+mod cluster_history;
 mod message;
 mod past_event;
 mod permission;
@@ -8,6 +10,8 @@ mod tests;
 mod watch_event;
 
 pub(crate) use self::{
+    call::{Call, JoinReply, Page},
+    cluster_history::ClusterHistory,
     message::{
         BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
         RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,

@@ -29,10 +29,10 @@ use crate::{
 };
 
 #[cfg(feature = "http")]
-use futures_util::future::join_all;
-
-#[cfg(feature = "http")]
-use crate::{lease::ask_once, raft::Member, rpc::Request, types::NodeId};
+use crate::{
+    lease::call_once,
+    rpc::{Call, ClusterHistory, Page},
+};
 
 /// The pause before the next events are collected. So short that a busy cluster has no more events in this time than
 /// [`RecentEvents`](super::recent_events::RecentEvents) keeps.
@@ -316,44 +316,20 @@ fn decode(bytes: &[u8]) -> Option<PastEvent> {
     codec::decode(bytes).ok()
 }
 
-/// The history that all members know together.
-#[cfg(feature = "http")]
-#[derive(Default)]
-pub(crate) struct ClusterHistory {
-    pub(crate) events: Vec<PastEvent>,
-    /// Whether an agent has earlier events that didn't fit into its response.
-    pub(crate) more: bool,
-    /// The agents that didn't answer. Only they know which of their requests got no lease.
-    pub(crate) silent: Vec<String>,
-}
-
 #[cfg(feature = "http")]
 impl Node {
-    /// Asks all members, also without a majority. `request` is a [`Request::History`]. Cancel-safe.
-    pub(crate) async fn ask_history(&self, request: &Request) -> ClusterHistory {
+    /// Asks all members, also without a majority. Cancel-safe.
+    pub(crate) async fn ask_history(&self, call: &Call<Page<PastEvent>>) -> ClusterHistory {
         /// The page asks every few seconds, and an agent may have been silent for long.
         const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
-        let members = self.consensus.membership().members;
-        let ask = |(id, (member, _)): (NodeId, (Member, bool))| async move {
-            let response = if id == self.owner.node {
-                self.handle_locally(request, MEMBER_TIMEOUT).await.unwrap_or_else(Response::Failed)
+        let ask = |node, address: String| async move {
+            if node == self.owner.node {
+                call.send(self, MEMBER_TIMEOUT).await.result
             } else {
-                ask_once(self.transport.as_ref(), &member.addr, request, MEMBER_TIMEOUT).await
-            };
-            (member.agent, response)
-        };
-        let (mut found, mut histories) = (ClusterHistory::default(), Vec::new());
-        for (agent, response) in join_all(members.into_iter().map(ask)).await {
-            match response {
-                Response::History { events, more } => {
-                    histories.push(events);
-                    found.more |= more;
-                }
-                _ => found.silent.push(agent),
+                call_once(self.transport.as_ref(), &address, call, MEMBER_TIMEOUT).await
             }
-        }
-        found.events = PastEvent::merge(histories);
-        found
+        };
+        ClusterHistory::collect(self.status().members, ask).await
     }
 }
 

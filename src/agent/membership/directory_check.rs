@@ -43,9 +43,9 @@ use crate::{
     },
     config::Timing,
     error::StartError,
-    lease::try_ask_once,
+    lease::try_call_once,
     raft::JournalSummary,
-    rpc::{DirectoryEvidence, DirectoryState, Request, Response},
+    rpc::{Call, DirectoryEvidence, DirectoryState},
     runtime::{self, injected_bug::injected},
     storage::LastStart,
     transport::{CallError, Transport},
@@ -233,7 +233,7 @@ impl DirectoryCheck {
         let (start, patience) = (clock.now(), settings.timing.election_timeout_max * DOUBT_ELECTIONS);
         let mut forgotten = None;
         let mut addresses = self.addresses(settings);
-        let question = Request::CheckDirectory(DirectoryState {
+        let question = Call::check_directory(DirectoryState {
             node: self.node,
             address: settings.address.clone(),
             start_number,
@@ -242,7 +242,8 @@ impl DirectoryCheck {
             is_copy,
         });
         loop {
-            let (answers, failures) = self.ask(transport, settings, &question, addresses.clone()).await;
+            let (answers, failures) =
+                self.ask(transport, settings, &question, is_copy, addresses.clone()).await;
             forgotten = forgotten.or_else(|| answers.iter().find_map(|answer| answer.forgotten.clone()));
             let is_doubtful = is_copy || forgotten.is_some();
             let known = addresses.len();
@@ -281,15 +282,15 @@ impl DirectoryCheck {
         &self,
         transport: &dyn Transport,
         settings: &AgentSettings,
-        question: &Request,
+        question: &Call<DirectoryEvidence>,
+        is_copy: bool,
         addresses: BTreeSet<String>,
     ) -> (Vec<DirectoryEvidence>, Failures) {
         let answers = Mutex::new((Vec::new(), Failures::new()));
         let lock = || answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_copy = matches!(question, Request::CheckDirectory(state) if state.is_copy);
         let ask = |address: String| async move {
-            let answer = match try_ask_once(transport, &address, question, REQUEST_TIMEOUT).await {
-                Ok(Response::DirectoryChecked(evidence)) => evidence,
+            let answer = match try_call_once(transport, &address, question, REQUEST_TIMEOUT).await {
+                Ok(Ok(evidence)) => evidence,
                 // For a copy, this is the reason that an operator must know. Otherwise the registration reports it.
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
                     let forgotten =
@@ -297,15 +298,8 @@ impl DirectoryCheck {
                     let (node, voters) = (self.node, BTreeSet::new());
                     DirectoryEvidence { forgotten, has_quorum: false, seen_at: None, node, voters }
                 }
-                response => {
-                    let failure = match response {
-                        Ok(Response::Failed(error)) => error.to_string(),
-                        Ok(other) => format!("unexpected response: {other:?}"),
-                        Err(error) => error.reason(),
-                    };
-                    lock().1.insert(address, failure);
-                    return;
-                }
+                Ok(Err(error)) => return drop(lock().1.insert(address, error.to_string())),
+                Err(error) => return drop(lock().1.insert(address, error.reason())),
             };
             lock().0.push(answer);
         };

@@ -23,9 +23,9 @@ use crate::{
         progress_log::{Failures, ProgressLog},
     },
     expiry::holder::LossReason,
-    lease::{Requester as _, membership_result, try_ask_once},
+    lease::try_call_once,
     raft::{Member, Membership},
-    rpc::{Request, RequestError, Response},
+    rpc::{Call, JoinReply, RequestError},
     runtime::{self, injected_bug::injected},
     transport::{CallError, NotSentReason},
     types::{AgentName, NodeId},
@@ -151,35 +151,34 @@ impl Node {
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
-            return match self.ask(&self.join_request(), REQUEST_TIMEOUT).await.response {
-                Response::Done => Ok(true),
-                Response::DirectoryChecked(_) => Err(RegistrationError::Superseded),
-                Response::Failed(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
-                _ => Ok(false),
+            return match self.join_call().send(self, REQUEST_TIMEOUT).await.result {
+                Ok(JoinReply::Registered) => Ok(true),
+                Ok(JoinReply::Superseded) => Err(RegistrationError::Superseded),
+                Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
+                Err(_) => Ok(false),
             };
         }
         let mut addresses: BTreeSet<&str> = self.known_addresses.iter().map(String::as_str).collect();
         addresses.extend(membership.members.values().map(|(member, _)| member.addr.as_str()));
         addresses.remove(self.member.addr.as_str());
         for address in addresses {
-            let request = self.join_request();
-            let failure =
-                match try_ask_once(self.transport.as_ref(), address, &request, REQUEST_TIMEOUT).await {
-                    Ok(Response::Done) => return Ok(true),
-                    Ok(Response::DirectoryChecked(_)) => return Err(RegistrationError::Superseded),
-                    Ok(Response::Failed(RequestError::Refused(detail))) => {
-                        return Err(RegistrationError::Refused(detail));
-                    }
-                    Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                        *outdated = Some(format!(
-                            "the agent at {address} belongs to a later generation of the cluster: {reason}"
-                        ));
-                        reason.to_string()
-                    }
-                    Ok(Response::Failed(error)) => error.to_string(),
-                    Ok(other) => format!("unexpected response: {other:?}"),
-                    Err(error) => error.reason(),
-                };
+            let call = self.join_call();
+            let failure = match try_call_once(self.transport.as_ref(), address, &call, REQUEST_TIMEOUT).await
+            {
+                Ok(Ok(JoinReply::Registered)) => return Ok(true),
+                Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
+                Ok(Err(RequestError::Refused(detail))) => {
+                    return Err(RegistrationError::Refused(detail));
+                }
+                Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
+                    *outdated = Some(format!(
+                        "the agent at {address} belongs to a later generation of the cluster: {reason}"
+                    ));
+                    reason.to_string()
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.reason(),
+            };
             failures.insert(address.to_owned(), failure);
         }
         Ok(false)
@@ -233,17 +232,9 @@ impl Node {
         Ok(())
     }
 
-    fn join_request(&self) -> Request {
-        Request::Join {
-            node: self.owner.node,
-            agent: self.owner.agent.clone(),
-            address: self.member.addr.clone(),
-            learner_only: self.member.learner_only,
-            in_memory: self.member.in_memory,
-            timing: self.timing,
-            start_number: self.start_number(),
-            version: self.member.version,
-        }
+    fn join_call(&self) -> Call<JoinReply> {
+        let member = Member { start_number: self.start_number(), ..self.member.clone() };
+        Call::join(self.owner.agent.clone(), self.owner.node, &member, self.timing)
     }
 
     fn start_number(&self) -> u64 {
@@ -323,7 +314,7 @@ impl Node {
     async fn leave_membership(&self) -> Result<(), RequestError> {
         let timeout = LEAVE_TIMEOUT + self.timing.election_timeout_max * LEAVE_ELECTIONS;
         let mut deadline = self.clock.now() + timeout;
-        let request = Request::RemoveSelf { node: self.owner.node };
+        let call = Call::remove_self(self.owner.node);
         loop {
             let result = if self.consensus.leadership().is_leader {
                 // The timeout is needed, because without a majority this never ends. The change itself continues in its
@@ -339,7 +330,7 @@ impl Node {
                     }
                 }
             } else {
-                membership_result(self.ask(&request, REQUEST_TIMEOUT).await.response)
+                call.send(self, REQUEST_TIMEOUT).await.result
             };
             let Err(error) = result else { return Ok(()) };
             // Even a refusal may be temporary: another member may be restarting, or the leader may be new.

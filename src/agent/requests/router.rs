@@ -14,7 +14,7 @@ use crate::{
     config::Timing,
     lease::{CallBatcher, FinalResponse, Requester, RetryState, classify_call_error},
     raft::{Consensus, LeaderInfo},
-    rpc::{BatchedRequest, LEADER_REQUEST, Request, RequestError, Response},
+    rpc::{BatchedRequest, Call, LEADER_REQUEST, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
     state_machine::Outcome,
     transport::{ConnectionClass, Payload, Peer, Transport},
@@ -58,15 +58,14 @@ impl Requester for Node {
                         }
                         answer
                     }
-                    Either::Second(reason) => FinalResponse {
-                        response: Response::Failed(RequestError::Stopped(reason)),
-                        repeated: true,
-                    },
+                    Either::Second(reason) => {
+                        FinalResponse::new(Response::Failed(RequestError::Stopped(reason)), true)
+                    }
                 }
             } else {
                 // Boxed, so that the futures of requests to the leader stay small.
                 let response = Box::pin(self.handle_locally(request, timeout)).await;
-                FinalResponse { response: response.unwrap_or_else(Response::Failed), repeated: false }
+                FinalResponse::new(response.unwrap_or_else(Response::Failed), false)
             }
         })
     }
@@ -81,6 +80,11 @@ impl Requester for Node {
 }
 
 impl Node {
+    /// [Asks the leader](Self::ask_leader), and returns its reply.
+    pub(crate) async fn call_leader<R>(&self, call: &Call<R>, timeout: Duration) -> Result<R, RequestError> {
+        call.reply(self.ask_leader(call.request(), timeout).await.response)
+    }
+
     /// Asks the leader until it answers or the timeout passes. If the future is dropped, it is not sent again, but a
     /// request that is on its way may still take effect.
     pub(crate) async fn ask_leader(&self, request: &Request, timeout: Duration) -> FinalResponse {
@@ -215,10 +219,8 @@ impl Forwarder {
         let result = self.batcher.call(request, timeout, |batch| {
             let forwarder = self.clone();
             self.tasks.spawn(batch.send(move |requests| async move {
-                match forwarder.call(&Request::Batch(requests), leader, timeout).await? {
-                    Response::Batch(results) => Ok(results),
-                    other => Err(RequestError::Unknown(format!("unexpected response: {other:?}"))),
-                }
+                let call = Call::batch(requests);
+                call.reply(forwarder.call(call.request(), leader, timeout).await?)
             }));
         });
         result.await.map_err(error_of_leader)

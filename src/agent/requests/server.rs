@@ -21,7 +21,7 @@ use crate::{
     codec, config,
     lease::{FinalResponse, Requester as _},
     raft::{self, ConsensusError},
-    rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, Request, RequestError, Response, TimedRequest, code},
+    rpc::{BOOTSTRAP, Call, LEADER_REQUEST, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime::{self, BoxFuture, Either, clock},
     state_machine::{Command, Entry, HolderInfo, NameReport, Outcome},
     transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role},
@@ -402,15 +402,7 @@ impl Node {
     /// are linearizable.
     pub(crate) async fn catch_up(&self, within: Duration) -> Result<(), RequestError> {
         let start = self.clock.now();
-        let index = match self.ask_leader(&Request::ReadIndex, within).await.response {
-            Response::Index(index) => index,
-            Response::Failed(error) => return Err(error),
-            other => {
-                return Err(RequestError::Unavailable(format!(
-                    "the leader sent an unexpected response: {other:?}"
-                )));
-            }
-        };
+        let index = self.call_leader(&Call::read_index(), within).await?;
         let left = within.saturating_sub(self.clock.now().since(start));
         runtime::timeout(left, self.replica.wait_for_applied(index)).await.map_err(|runtime::TimedOut| {
             let within = round_to_ms(within);

@@ -28,9 +28,9 @@ use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
     config::Timing,
     error::StartError,
-    lease::{Renewer, try_ask_once},
+    lease::{Renewer, try_call_once},
     raft::{Consensus, JournalSummary, Member, Replica},
-    rpc::{Request, Response},
+    rpc::Call,
     runtime::{self, Either, Tasks, clock::Clock, injected_bug::injected, lock, watch},
     state_machine::Owner,
     storage::{IdentityStore, Journal, RecoveredState},
@@ -531,10 +531,10 @@ impl Startup {
             let mut failures = Failures::new();
             for address in addresses.iter().filter(|address| **address != self.settings.address) {
                 let answer =
-                    try_ask_once(self.transport.as_ref(), address, &Request::Status, REQUEST_TIMEOUT).await;
+                    try_call_once(self.transport.as_ref(), address, &Call::status(), REQUEST_TIMEOUT).await;
                 let failure = match answer {
                     // A founder that has only promised has no members yet.
-                    Ok(Response::Status(status))
+                    Ok(Ok(status))
                         if !status.members.is_empty() && expected.is_none_or(|id| id == status.cluster) =>
                     {
                         let difference = manager::timing_difference(&self.settings.timing, &status.timing);
@@ -543,8 +543,8 @@ impl Startup {
                         }
                         return Ok(status.cluster);
                     }
-                    Ok(Response::Failed(error)) => error.to_string(),
-                    Ok(_) => "it is not a member of the cluster to join".to_owned(),
+                    Ok(Err(error)) => error.to_string(),
+                    Ok(Ok(_)) => "it is not a member of the cluster to join".to_owned(),
                     Err(error) => error.reason(),
                 };
                 failures.insert(address.clone(), failure);

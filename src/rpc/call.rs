@@ -1,0 +1,229 @@
+//! [`Call`]: a [`Request`] together with the type of its reply.
+//!
+//! On the wire, every request is a variant of one enum, and every response a variant of another. This file says which
+//! response belongs to which request. So a caller gets the value that it has asked for, or a [`RequestError`].
+
+use super::{
+    BatchedRequest, Changes, DirectoryEvidence, DirectoryState, Filter, MemberReport, PastEvent, QueueStatus,
+    RenewResult, Request, RequestError, Response, StatusReport,
+};
+use crate::{
+    config::Timing,
+    raft::Member,
+    state_machine::{Acquire, HolderInfo, NameReport, Outcome, Revocation, TransferTo},
+    types::{AgentName, LeaseId, Name, NodeId, Token},
+};
+
+/// A request whose reply has the type `R`. [`Request`] describes each of them.
+pub(crate) struct Call<R> {
+    request: Request,
+    /// Takes the reply out of a response, or returns why there is none.
+    take_reply: fn(Response) -> Result<R, RequestError>,
+}
+
+/// A [`Call`] whose reply is in the responses that match the pattern.
+macro_rules! call {
+    ($request:expr, $($response:pat $(if $guard:expr)? => $reply:expr),+) => {
+        Call {
+            request: $request,
+            take_reply: |response| match response {
+                $($response $(if $guard)? => Ok($reply),)+
+                other => Err(failure_of(other)),
+            },
+        }
+    };
+}
+
+/// The error for a response without the reply. If it belongs to another request, the effect of this one is unknown.
+fn failure_of(response: Response) -> RequestError {
+    match response {
+        Response::Failed(failure) => failure,
+        other => RequestError::Unknown(format!("unexpected response: {other:?}")),
+    }
+}
+
+impl<R> Call<R> {
+    pub(crate) fn request(&self) -> &Request {
+        &self.request
+    }
+
+    /// The reply in a response to this call.
+    pub(crate) fn reply(&self, response: Response) -> Result<R, RequestError> {
+        (self.take_reply)(response)
+    }
+}
+
+/// Calls that propose a log entry.
+impl Call<Outcome> {
+    fn proposal(request: Request) -> Self {
+        call!(request, Response::Outcome(outcome) => outcome)
+    }
+
+    pub(crate) fn acquire(acquire: Acquire) -> Self {
+        Self::proposal(Request::Acquire(acquire))
+    }
+
+    pub(crate) fn release(lease_id: LeaseId, exit_code: Option<i32>) -> Self {
+        Self::proposal(Request::Release { lease_id, exit_code })
+    }
+
+    pub(crate) fn cancel(lease_id: LeaseId) -> Self {
+        Self::proposal(Request::Cancel { lease_id })
+    }
+
+    pub(crate) fn transfer(lease_id: LeaseId, to: TransferTo, attempt: u64) -> Self {
+        Self::proposal(Request::Transfer { lease_id, to, attempt })
+    }
+
+    pub(crate) fn revoke(name: Name, token: Token, revocation: Revocation) -> Self {
+        let Revocation { by, reason, successor } = revocation;
+        Self::proposal(Request::Revoke { name, token, by, reason, successor })
+    }
+
+    pub(crate) fn set_memory_budget(bytes: u64, seen: u64) -> Self {
+        Self::proposal(Request::SetMemoryBudget { bytes, seen })
+    }
+}
+
+/// All other calls. Each names its reply.
+impl Call<()> {
+    pub(crate) fn batch(requests: Vec<BatchedRequest>) -> Call<Vec<Result<Outcome, RequestError>>> {
+        call!(Request::Batch(requests), Response::Batch(results) => results)
+    }
+
+    pub(crate) fn renew(leases: Vec<LeaseId>) -> Call<Vec<RenewResult>> {
+        call!(Request::Renew { leases }, Response::Renewed(results) => results)
+    }
+
+    pub(crate) fn renew_one(lease_id: LeaseId) -> Call<RenewResult> {
+        let request = Request::Renew { leases: vec![lease_id] };
+        call!(request, Response::Renewed(mut results) if results.len() == 1 => results.remove(0))
+    }
+
+    pub(crate) fn await_grant(lease_id: LeaseId, timeout_ms: u64) -> Call<QueueStatus> {
+        call!(Request::AwaitGrant { lease_id, timeout_ms }, Response::QueueStatus(status) => status)
+    }
+
+    pub(crate) fn expire_now(leases: Vec<LeaseId>) -> Self {
+        Self::without_reply(Request::ExpireNow { leases })
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn time_left(leases: Vec<LeaseId>) -> Call<Vec<Option<std::time::Duration>>> {
+        call!(Request::TimeLeft { leases }, Response::TimeLeft(times) => times)
+    }
+
+    pub(crate) fn holder(name: Name) -> Call<Option<HolderInfo>> {
+        call!(Request::Holder { name }, Response::Holder(holder) => holder)
+    }
+
+    pub(crate) fn name_report(name: Name) -> Call<NameReport> {
+        call!(Request::NameReport { name }, Response::NameReport(report) => *report)
+    }
+
+    pub(crate) fn leases(
+        prefix: String,
+        after: Option<(Name, Token)>,
+        limit: u32,
+    ) -> Call<Page<(Name, HolderInfo)>> {
+        call!(Request::Leases { prefix, after, limit }, Response::Leases { leases, more } => (leases, more))
+    }
+
+    pub(crate) fn watch(filter: Filter, after: Option<u64>, timeout_ms: u64) -> Call<Changes> {
+        call!(Request::Watch { filter, after, timeout_ms }, Response::Changes(changes) => changes)
+    }
+
+    pub(crate) fn history(filter: Filter, since_unix_ms: u64) -> Call<Page<PastEvent>> {
+        call!(Request::History { filter, since_unix_ms }, Response::History { events, more } => (events, more))
+    }
+
+    pub(crate) fn status() -> Call<StatusReport> {
+        call!(Request::Status, Response::Status(report) => *report)
+    }
+
+    pub(crate) fn applied_index() -> Call<u64> {
+        call!(Request::AppliedIndex, Response::Index(index) => index)
+    }
+
+    pub(crate) fn read_index() -> Call<u64> {
+        call!(Request::ReadIndex, Response::Index(index) => index)
+    }
+
+    pub(crate) fn members() -> Call<Vec<MemberReport>> {
+        call!(Request::Members, Response::Members(members) => members)
+    }
+
+    pub(crate) fn join(agent: AgentName, node: NodeId, member: &Member, timing: Timing) -> Call<JoinReply> {
+        let Member { learner_only, in_memory, start_number, version, .. } = *member;
+        let address = member.addr.clone();
+        call!(
+            Request::Join { node, agent, address, learner_only, in_memory, timing, start_number, version },
+            Response::Done => JoinReply::Registered,
+            Response::DirectoryChecked(_) => JoinReply::Superseded
+        )
+    }
+
+    pub(crate) fn check_directory(state: DirectoryState) -> Call<DirectoryEvidence> {
+        call!(Request::CheckDirectory(state), Response::DirectoryChecked(evidence) => evidence)
+    }
+
+    pub(crate) fn remove_self(node: NodeId) -> Self {
+        Self::without_reply(Request::RemoveSelf { node })
+    }
+
+    pub(crate) fn leave(node: NodeId) -> Self {
+        Self::without_reply(Request::Leave { node })
+    }
+
+    pub(crate) fn promote(node: NodeId) -> Self {
+        Self::without_reply(Request::Promote { node })
+    }
+
+    pub(crate) fn remove(node: NodeId) -> Self {
+        Self::without_reply(Request::Remove { node })
+    }
+
+    fn without_reply(request: Request) -> Self {
+        call!(request, Response::Done => ())
+    }
+}
+
+/// As many items as fit into a response, and whether there are more.
+pub(crate) type Page<T> = (Vec<T>, bool);
+
+/// The reply to [`Call::join`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JoinReply {
+    Registered,
+    /// The cluster knows a later start of this member.
+    Superseded,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_returns_its_reply_or_the_failure() {
+        assert_eq!(Call::read_index().reply(Response::Index(7)), Ok(7));
+        let failure = RequestError::Refused("no".to_owned());
+        assert_eq!(Call::read_index().reply(Response::Failed(failure.clone())), Err(failure));
+    }
+
+    #[test]
+    fn response_to_another_request_leaves_the_effect_unknown() {
+        let unknown = RequestError::Unknown("unexpected response: Done".to_owned());
+        assert_eq!(Call::cancel(LeaseId::from_bits(1)).reply(Response::Done), Err(unknown));
+    }
+
+    #[test]
+    fn renewal_of_one_lease_needs_exactly_one_result() {
+        let reply = |count| {
+            Call::renew_one(LeaseId::from_bits(1))
+                .reply(Response::Renewed(vec![RenewResult::Extended; count]))
+        };
+        assert_eq!(reply(1), Ok(RenewResult::Extended));
+        assert!(matches!(reply(0), Err(RequestError::Unknown(_))));
+        assert!(matches!(reply(2), Err(RequestError::Unknown(_))));
+    }
+}

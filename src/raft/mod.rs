@@ -58,6 +58,7 @@ use self::{
     membership::AddressBook,
     network::Network,
     proposals::ProposalQueue,
+    replication::PacerFactory,
     state_machine_adapter::StateMachineAdapter,
     types::{Handle, Types},
 };
@@ -155,14 +156,14 @@ impl Consensus {
         let state_machine =
             StateMachineAdapter::restore(journal, replica.clone(), snapshot, has_started.clone()).await?;
         let addresses = AddressBook::default();
-        let network = Network {
-            transport,
+        let pacers = PacerFactory {
             addresses: addresses.clone(),
             log: log.clone(),
             urgent: replica.watch_urgent(),
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
+        let network = Network { transport, addresses: addresses.clone(), pacers };
         let raft = openraft::Raft::build(node, Arc::new(config), network, log.clone(), state_machine)
             .await
             .map_err(io::Error::other)?;

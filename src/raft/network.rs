@@ -1,16 +1,14 @@
 //! Implements openraft's network over the transport. Each message is one call, encoded by `codec`.
 //!
 //! Replication, votes and heartbeats use the control connection, and snapshots the bulk connection. Both may share a slow
-//! link. So log entries and snapshots are sent in parts, whose size follows the speed of the link (`message_size.rs`).
+//! link. So log entries and snapshots are sent in parts, whose size follows the speed of the link. `replication/`
+//! decides on sizes and pauses.
 
 use std::{
     borrow::Cow,
     future::Future,
     pin::pin,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -33,19 +31,14 @@ use super::{
     leader_contact::LeaderContact,
     log::{EntryStatus, Log},
     membership::AddressBook,
-    replica::UrgentCommits,
-    replication::{
-        append_batcher::{self, AppendBatcher},
-        message_size::{MessageSize, transfer_time_max},
-        pipeline::{self, Pipeline},
-    },
-    types::{Handle, LogId, Member, Snapshot, SnapshotMeta, Types, Vote},
+    replication::{Pacer, PacerFactory, pipeline, transfer_time_max},
+    types::{Handle, Member, Snapshot, SnapshotMeta, Types, Vote},
 };
 use crate::{
     codec,
-    runtime::{self, Either, injected_bug::injected, watch},
+    runtime::{self, Either},
     transport::{CallError, ConnectionClass, Method, Peer, Transport},
-    types::{NodeId, limits::ENTRIES_PER_APPEND_MAX},
+    types::NodeId,
 };
 
 /// The transport methods of Raft messages. The numbers are part of the wire format.
@@ -80,11 +73,7 @@ pub(super) enum SnapshotProgress {
 pub(crate) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) addresses: AddressBook,
-    pub(super) log: Log,
-    pub(super) urgent: watch::Receiver<UrgentCommits>,
-    pub(super) heartbeat: Duration,
-    /// A peer that is further behind gets a snapshot instead of log entries.
-    pub(super) lag_max: u64,
+    pub(super) pacers: PacerFactory,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -94,14 +83,7 @@ impl RaftNetworkFactory<Types> for Network {
         PeerClient {
             transport: self.transport.clone(),
             addresses: self.addresses.clone(),
-            log: self.log.clone(),
-            urgent: self.urgent.clone(),
-            heartbeat: self.heartbeat,
-            message_size: MessageSize::new(self.heartbeat),
-            lag_max: self.lag_max,
-            was_interrupted: AtomicBool::new(false),
-            was_late: AtomicBool::new(false),
-            sent_commit: AtomicU64::new(0),
+            pacer: self.pacers.pacer(target),
             peer: Peer { address: node.addr.clone(), node: Some(target) },
         }
     }
@@ -111,17 +93,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct PeerClient {
     transport: Arc<dyn Transport>,
     addresses: AddressBook,
-    log: Log,
-    urgent: watch::Receiver<UrgentCommits>,
-    heartbeat: Duration,
-    message_size: MessageSize,
-    lag_max: u64,
-    /// See [`should_interrupt`](Self::should_interrupt).
-    was_interrupted: AtomicBool,
-    /// Whether a commit didn't need the last answer; see `append_batcher.rs`.
-    was_late: AtomicBool,
-    /// The commit index in the last request.
-    sent_commit: AtomicU64,
+    pacer: Pacer,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
 }
@@ -164,88 +136,11 @@ impl PeerClient {
     /// Sends the entries that fit into a message. openraft sends the others after the response.
     pub(super) async fn append(
         &self,
-        mut rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<Types>,
         within: Duration,
     ) -> pipeline::Response {
-        let (count, bytes_max) = (rpc.entries.len(), self.message_size.bytes());
-        injected!(AppendsOfAnySize => let bytes_max = usize::MAX);
-        let mut request = codec::encode(&rpc);
-        while request.len() > bytes_max && rpc.entries.len() > 1 {
-            let fitting = rpc.entries.len() * bytes_max / request.len();
-            rpc.entries.truncate(fitting.max(1));
-            request = codec::encode(&rpc);
-        }
-        let is_cut = rpc.entries.len() < count;
-        if is_cut && self.should_interrupt(&rpc) {
-            let text = "the peer is far behind, and may need a snapshot";
-            return Err(RPCError::Network(NetworkError::from_string(text)));
-        }
-        let (is_full, within) = (request.len() > bytes_max / 2, within + transfer_time_max(request.len()));
-        let began = Types::now();
-        let known_commit =
-            self.sent_commit.swap(rpc.leader_commit.map_or(0, |id| id.index), Ordering::Relaxed);
-        // A follower with waiters needs many messages anyway. So it should be one of the fast ones.
-        let has_waiters = self.lacks_urgent_commit(known_commit)(&self.urgent.borrow());
-        let response = self.call_encoded(ConnectionClass::Control, APPEND, request, within).await;
-        match &response {
-            Err(_) => self.message_size.adapt(None),
-            Ok(_) if is_full => self.message_size.adapt(Some(began.elapsed())),
-            Ok(_) => {}
-        }
-        let last = rpc.entries.last().map(|entry| entry.log_id);
-        match (&response, last) {
-            (Ok(AppendEntriesResponse::Success), _) if is_cut => {
-                return Ok(AppendEntriesResponse::PartialSuccess(last));
-            }
-            (Ok(AppendEntriesResponse::Success), Some(last)) if (count as u64) < ENTRIES_PER_APPEND_MAX => {
-                // openraft has not seen this answer yet, so it has not counted for a commit.
-                let is_late = self.log.committed() >= Some(last) && !has_waiters || self.learners() > 0;
-                self.was_late.store(is_late, Ordering::Relaxed);
-            }
-            _ => {}
-        }
-        response
-    }
-
-    /// The number of learners in the cluster if the peer is one of them, else 0.
-    fn learners(&self) -> u32 {
-        self.peer.node.map_or(0, |node| self.addresses.learners_with(node))
-    }
-
-    /// Returns a test for whether the peer needs a later commit than this one at once.
-    fn lacks_urgent_commit(&self, known_commit: u64) -> impl Fn(&UrgentCommits) -> bool + use<> {
-        let (peer, addresses) = (self.peer.node, self.addresses.clone());
-        // A client has a node id of its own, and may wait at any member.
-        let is_elsewhere = move |node| Some(node) != peer && addresses.with_address(node, |_| ()).is_some();
-        move |urgent| {
-            urgent.index_for_all > known_commit
-                || urgent.index > known_commit && !urgent.node.is_some_and(&is_elsewhere)
-        }
-    }
-
-    /// A pause from now on. After `least`, it ends as soon as the peer lacks a commit that is [urgent](super::Replica::mark_urgent).
-    fn pause(&self, least: Duration) -> pipeline::Pause {
-        let (began, mut urgent) = (Types::now(), self.urgent.clone());
-        let lacks_commit = self.lacks_urgent_commit(self.sent_commit.load(Ordering::Relaxed));
-        Box::pin(async move {
-            if !least.is_zero() {
-                runtime::sleep(least).await;
-            }
-            if let Some(left) = append_batcher::PAUSE.checked_sub(began.elapsed()) {
-                let _ = runtime::timeout(left, urgent.wait_for(lacks_commit)).await;
-            }
-        })
-    }
-
-    /// Whether this request should fail, so that openraft considers a snapshot.
-    ///
-    /// As long as all requests succeed, openraft sends log entries, and doesn't purge them before. So the log would grow
-    /// without a limit if the link is slower than the cluster's changes. If there is no snapshot yet, openraft sends the
-    /// same entries again. So every other request is sent.
-    fn should_interrupt(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
-        let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
-        let lag = index(&rpc.leader_commit).saturating_sub(index(&rpc.prev_log_id));
-        lag > self.lag_max && !self.was_interrupted.fetch_xor(true, Ordering::Relaxed)
+        let send = |request, within| self.call_encoded(ConnectionClass::Control, APPEND, request, within);
+        self.pacer.append(rpc, within, send).await
     }
 }
 
@@ -280,13 +175,7 @@ impl RaftNetworkV2<Types> for PeerClient {
     {
         let (client, within) = (&*self, option.soft_ttl());
         let call = move |rpc| client.append(rpc, within);
-        let batch_pause = || {
-            let pause = || client.pause(append_batcher::learner_pause(client.learners(), client.heartbeat));
-            client.was_late.swap(false, Ordering::Relaxed).then(pause)
-        };
-        let input = AppendBatcher::new(input, batch_pause);
-        let responses: BoxStream<'s, _> =
-            Box::pin(Pipeline::new(input, call, || client.pause(Duration::ZERO)));
+        let responses: BoxStream<'s, _> = Box::pin(client.pacer.stream(input, call));
         Box::pin(async move { Ok(responses) })
     }
 
@@ -327,7 +216,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         let within = option.soft_ttl() + transfer_time_max(total);
         let (mut offset, mut last_progress) = (0, Types::now());
         loop {
-            let end = (offset + self.message_size.bytes()).min(total);
+            let end = (offset + self.pacer.message_size().bytes()).min(total);
             let chunk = SnapshotChunk {
                 vote,
                 meta: snapshot.meta.clone(),
@@ -342,14 +231,14 @@ impl RaftNetworkV2<Types> for PeerClient {
                 Either::Second(closed) => return Err(StreamingError::Closed(closed)),
             };
             if response.is_err() {
-                self.message_size.adapt(None);
+                self.pacer.message_size().adapt(None);
             }
             let received = match response {
                 Ok(SnapshotProgress::Installed(response)) => return Ok(response),
                 Ok(SnapshotProgress::Received(bytes)) => usize::try_from(bytes).unwrap_or(usize::MAX),
                 // openraft would begin again with a new snapshot.
                 Err(_) if offset > 0 && last_progress.elapsed() < option.soft_ttl() => {
-                    runtime::sleep(self.heartbeat).await;
+                    runtime::sleep(self.pacer.retry_pause()).await;
                     continue;
                 }
                 Err(RPCError::Unreachable(error)) => return Err(StreamingError::Unreachable(error)),
@@ -359,7 +248,7 @@ impl RaftNetworkV2<Types> for PeerClient {
                     return Err(StreamingError::Network(NetworkError::new(&error)));
                 }
             };
-            self.message_size.adapt(Some(began.elapsed()));
+            self.pacer.message_size().adapt(Some(began.elapsed()));
             if received <= offset || received >= total {
                 let text =
                     format!("the peer has {received} of {total} bytes after a part from byte {offset}");

@@ -8,7 +8,7 @@
 //!
 //! **Batches.** The leader proposes one batch of at most [`PROPOSALS_IN_FLIGHT_MAX`] entries at a time. Entries wait in a
 //! queue until the last batch is applied, and a task proposes them as the next one. They lose no time, because a follower
-//! gets one batch at a time anyway (`pipeline.rs`), and they share a pass through openraft and a write to the disk.
+//! gets one batch at a time anyway (`replication/pipeline.rs`), and they share a pass through openraft and a write to the disk.
 //!
 //! This also limits the log. An entry stays in it when its client gives up, and clients without a response retry. Without
 //! the limit, 100,000 clients that asked for one name created 1.2 million entries in a test, and the followers never caught up.

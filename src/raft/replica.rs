@@ -13,6 +13,7 @@ use std::{
     sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
 };
 
+use super::replication::UrgentCommits;
 use crate::{
     codec::{self, OutdatedProgram},
     runtime::{injected_bug::injected, watch},
@@ -53,17 +54,6 @@ pub(crate) struct Replica {
     index: watch::Sender<u64>,
     urgent: watch::Sender<UrgentCommits>,
     listener: OnceLock<Weak<dyn ApplyListener>>,
-}
-
-/// The commits that are [urgent](Replica::mark_urgent).
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct UrgentCommits {
-    /// The latest one.
-    pub(super) index: u64,
-    /// The node id of the agent or client that waits for it, if it is known.
-    pub(super) node: Option<NodeId>,
-    /// The latest one for another node. It counts for all, because that node is forgotten.
-    pub(super) index_for_all: u64,
 }
 
 struct ReplicaState {
@@ -219,12 +209,7 @@ impl Replica {
     /// Makes the leader tell followers at once that this index is committed, because a caller waits for the replica of one
     /// of them: a waiter that has got its lease, or a linearizable read. `node` is the caller's node id, if it is known.
     pub(crate) fn mark_urgent(&self, index: u64, node: Option<NodeId>) {
-        self.urgent.send_modify(|urgent| {
-            if urgent.node != node {
-                urgent.index_for_all = urgent.index;
-            }
-            (urgent.index, urgent.node) = (urgent.index.max(index), node);
-        });
+        self.urgent.send_modify(|urgent| urgent.add(index, node));
     }
 
     /// Watches the commits that are [urgent](Self::mark_urgent).

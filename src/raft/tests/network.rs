@@ -19,7 +19,7 @@ use crate::{
         log::Log,
         membership::AddressBook,
         network::{Network, PeerClient, SnapshotChunk, SnapshotProgress},
-        replica::UrgentCommits,
+        replication::{PacerFactory, UrgentCommits},
         types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Types, Vote, leader_of},
     },
     runtime::watch,
@@ -78,14 +78,14 @@ where
 {
     let transport = Arc::new(FakePeer { respond, sizes: Mutex::default() });
     let addresses = AddressBook::default();
-    let mut network = Network {
-        transport: transport.clone(),
-        addresses,
+    let pacers = PacerFactory {
+        addresses: addresses.clone(),
         log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), usize::MAX).unwrap(),
         urgent: watch::channel(UrgentCommits::default()).1,
         heartbeat: HEARTBEAT,
         lag_max: 1_000,
     };
+    let mut network = Network { transport: transport.clone(), addresses, pacers };
     (network.new_client(NodeId::from_bits(2), &Member::default()).await, transport)
 }
 

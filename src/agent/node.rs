@@ -13,7 +13,7 @@ use super::{
     events::{apply_notifier::ApplyNotifier, history::HistoryLog},
     lessor::Lessor,
     membership::{bootstrap::Bootstrapper, manager::MembershipManager},
-    requests::router::Forwarder,
+    requests::forwarder::Forwarder,
 };
 use crate::{
     config::Timing,

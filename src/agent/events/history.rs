@@ -10,7 +10,6 @@
 //! each name stay, so that a busy name doesn't displace a nightly job.
 
 use std::{
-    collections::BTreeMap,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -18,14 +17,14 @@ use std::{
 
 use tokio::sync::Notify;
 
+use super::encoded_events::{EncodedEvent, EncodedEvents, decode};
 use crate::{
     agent::node::Node,
-    codec,
     rpc::{Filter, PastEvent, RequestError, Response},
     runtime::{self, clock},
     state_machine::{Acquire, Outcome, time_of},
     storage::RecordFile,
-    types::limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
+    types::limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX},
 };
 
 #[cfg(feature = "http")]
@@ -213,109 +212,6 @@ impl HistoryLog {
     }
 }
 
-/// The events of the history, encoded one after the other in one buffer.
-///
-/// A busy agent adds and removes tens of thousands of events each second, and rarely reads one. As values they would take
-/// more memory, and each would keep small allocations that are slow to free later.
-#[derive(Default)]
-struct EncodedEvents {
-    /// The name of each event, and then the encoded event.
-    bytes: Vec<u8>,
-    summaries: Vec<EventSummary>,
-    /// The sum of [`PastEvent::size`].
-    size: usize,
-}
-
-/// The data of an event that needs no decoding.
-#[derive(Clone, Copy)]
-struct EventSummary {
-    unix_ms: i64,
-    is_in_log: bool,
-    /// [`PastEvent::size`]
-    size: u32,
-    /// Positions in the buffer.
-    name_start: u32,
-    record_start: u32,
-    end: u32,
-}
-
-/// One of the [`EncodedEvents`].
-struct EncodedEvent<'a> {
-    summary: &'a EventSummary,
-    name: &'a [u8],
-    /// See [`decode`].
-    record: &'a [u8],
-}
-
-impl EncodedEvents {
-    /// The approximate size of the events when they are decoded.
-    fn size(&self) -> usize {
-        self.size
-    }
-
-    fn push(&mut self, event: &PastEvent) {
-        let name = event.name.as_str().as_bytes();
-        let about = (event.time.timestamp_millis(), event.index.is_some(), event.size() as u32);
-        self.push_with(name, about, |bytes| codec::encode_into(event, bytes));
-    }
-
-    fn push_with(
-        &mut self,
-        name: &[u8],
-        (unix_ms, is_in_log, size): (i64, bool, u32),
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
-        let name_start = self.bytes.len() as u32;
-        self.bytes.extend_from_slice(name);
-        let record_start = self.bytes.len() as u32;
-        write(&mut self.bytes);
-        let end = self.bytes.len() as u32;
-        self.summaries.push(EventSummary { unix_ms, is_in_log, size, name_start, record_start, end });
-        self.size += size as usize;
-    }
-
-    /// The events, the oldest first.
-    fn iter(&self) -> impl DoubleEndedIterator<Item = EncodedEvent<'_>> {
-        let part = |start: u32, end: u32| &self.bytes[start as usize..end as usize];
-        self.summaries.iter().map(move |summary| EncodedEvent {
-            summary,
-            name: part(summary.name_start, summary.record_start),
-            record: part(summary.record_start, summary.end),
-        })
-    }
-
-    /// A copy of those of the latest `count` events that `is_wanted` chooses. It sees the latest first.
-    fn select<'a>(&'a self, count: usize, is_wanted: impl FnMut(&EncodedEvent<'a>) -> bool) -> Self {
-        let wanted: Vec<_> = self.iter().rev().take(count).filter(is_wanted).collect();
-        let mut copy = Self::default();
-        for EncodedEvent { summary, name, record } in wanted.into_iter().rev() {
-            let about = (summary.unix_ms, summary.is_in_log, summary.size);
-            copy.push_with(name, about, |bytes| bytes.extend_from_slice(record));
-        }
-        copy
-    }
-
-    /// Keeps the latest few events of each name, up to this [size](Self::size).
-    fn thin_out(&mut self, size_max: usize) {
-        let (mut counts, mut size): (BTreeMap<&[u8], usize>, usize) = Default::default();
-        *self = self.select(usize::MAX, move |event| {
-            if size + event.summary.size as usize > size_max {
-                return false;
-            }
-            let count = counts.entry(event.name).or_default();
-            *count += 1;
-            let is_kept = *count <= HISTORY_EVENTS_PER_NAME;
-            size += if is_kept { event.summary.size as usize } else { 0 };
-            is_kept
-        });
-    }
-}
-
-/// Decodes the record of an event.
-fn decode(bytes: &[u8]) -> Option<PastEvent> {
-    codec::decode(bytes).ok()
-}
-
 #[cfg(feature = "http")]
 impl Node {
     /// Asks all members, also without a majority. Cancel-safe.
@@ -338,7 +234,7 @@ mod tests {
     use super::*;
     use crate::{
         state_machine::{Event, Owner},
-        types::{AgentName, LeaseId, Name, NodeId, Token},
+        types::{AgentName, LeaseId, Name, NodeId, Token, limits::HISTORY_EVENTS_PER_NAME},
     };
 
     fn granted(name: &str, index: u64) -> PastEvent {

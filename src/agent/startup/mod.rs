@@ -22,7 +22,7 @@ use super::{
     },
     node::Node,
     progress_log::{Failures, ProgressLog},
-    requests::{router::Forwarder, server::AgentServer},
+    requests::{forwarder::Forwarder, server::AgentServer},
 };
 use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},

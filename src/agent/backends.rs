@@ -7,13 +7,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    membership::bootstrap::{BootstrapPlan, SaveCluster},
-    startup::AgentSettings,
-};
+use super::membership::bootstrap::{BootstrapPlan, SaveCluster};
 use crate::{
     codec,
-    config::Quotas,
+    config::{Quotas, Timing},
     error::StartError,
     raft::{ApplyListener, Compaction},
     runtime::{self, watch},
@@ -115,11 +112,12 @@ impl Backends {
         self.data_dir.as_ref().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string())
     }
 
-    /// Listens on an address. If the others use the same one, fails if they can't reach it.
+    /// Listens on an address. If the agents at the addresses `others` use the same one, fails if they can't reach it.
     pub(crate) async fn bind(
         &self,
         listen: &str,
-        settings: &AgentSettings,
+        others: Option<&[String]>,
+        timing: &Timing,
         identity: watch::Receiver<LocalIdentity>,
     ) -> Result<Arc<dyn Transport>, BindError> {
         if let Some(backend) = &self.backend {
@@ -131,15 +129,15 @@ impl Backends {
         let mut tcp = TcpSettings {
             quotas: self.quotas,
             security: self.security.clone(),
-            callee_keepalive_interval: settings.timing.election_timeout_max / 2,
+            callee_keepalive_interval: timing.election_timeout_max / 2,
             ..TcpSettings::default()
         };
         if let Some(resolver) = &self.resolver {
             tcp.resolver = resolver.clone();
         }
         let transport = TcpTransport::bind(listen, identity, tcp).await?;
-        if settings.address == settings.listen
-            && let Err(error) = transport.check_reachable(listen, settings.start_mode.addresses()).await
+        if let Some(others) = others
+            && let Err(error) = transport.check_reachable(listen, others).await
         {
             transport.shutdown().await;
             return Err(error);

@@ -6,7 +6,7 @@ use super::{
     Agent,
     backends::Backends,
     membership::planner::MembershipPolicy,
-    startup::{AgentSettings, StartMode},
+    settings::{AgentSettings, StartMode},
 };
 use crate::{
     config::{self, ConfigError, ConfigFault, Quotas, Timing},

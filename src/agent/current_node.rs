@@ -1,105 +1,90 @@
-//! The present node of an agent. There is none while the agent starts for the first time. The node changes when an agent
-//! without a data directory has lost its cluster: then the agent starts again as a new member, and its handles continue
-//! with the new node.
+//! [`CurrentNode`]: leads the calls of an agent's handles to its present node. There is none while the agent starts for the
+//! first time. `lifecycle/restart_loop.rs` sets the node, and replaces it when its cluster is lost.
 
-#[cfg(feature = "http")]
-use std::path::Path;
-use std::{
-    future::Future,
-    pin::Pin,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use super::{
-    node::Node,
-    startup::{self, AgentSettings, Startup},
-};
+use super::{lifecycle::ShutdownCause, node::Node, settings::AgentSettings, status_report};
 use crate::{
     config::Timing,
     error::StartError,
     lease::{FinalResponse, Requester},
-    rpc::{MemberRole, Request, RequestError, Response, StatusReport},
-    runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
-    transport::Security,
-    types::{AgentName, ClusterId, NodeId},
+    rpc::{Request, RequestError, Response, StatusReport},
+    runtime::{self, BoxFuture, Tasks, clock::Clock, watch},
+    types::{AgentName, NodeId},
 };
 
 /// Why an agent that is starting can't answer.
 pub(super) const STARTING: &str = "this agent is still starting, and waits for a majority of the others";
-/// The pause after a failed start.
-const START_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
-pub(super) struct CurrentNode {
+pub(crate) struct CurrentNode {
     settings: Arc<AgentSettings>,
-    /// `None` until the first start has succeeded.
-    node: watch::Sender<Option<Arc<Node>>>,
-    /// Why the first start failed.
-    start_error: OnceLock<StartError>,
+    /// Wakes its receivers only for a new node.
+    slot: watch::Sender<Slot>,
     /// Tasks that continue when the node changes.
     tasks: Tasks,
 }
 
+/// The place of the present node.
+enum Slot {
+    /// No node has been ready yet. After an error, none will be.
+    Empty(Option<StartError>),
+    /// The node may have stopped.
+    Node(Arc<Node>),
+    /// The node has lost its cluster. Requests wait for the next one.
+    Lost(Arc<Node>),
+}
+
 impl CurrentNode {
-    /// Starts the first node in the background. `within` is the timeout.
-    pub(super) fn start(
-        settings: Arc<AgentSettings>,
-        startup: Startup,
-        within: Option<Duration>,
-    ) -> Arc<Self> {
-        let (node, start_error) = (watch::Sender::new(None), OnceLock::new());
-        let current = Arc::new(Self { settings, node, start_error, tasks: Tasks::new() });
-        current.tasks.spawn_with_cleanup(current.clone().run(startup, within));
-        current
+    pub(super) fn new(settings: Arc<AgentSettings>) -> Arc<Self> {
+        Arc::new(Self { settings, slot: watch::Sender::new(Slot::Empty(None)), tasks: Tasks::new() })
     }
 
-    /// The present node. It may have stopped. `None` until the first start has succeeded.
+    pub(super) fn settings(&self) -> &Arc<AgentSettings> {
+        &self.settings
+    }
+
+    /// The agent's own tasks. They stop when it is shut down.
+    pub(super) fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
+    /// Sends all requests to this node from now on.
+    pub(super) fn set_node(&self, node: Arc<Node>) {
+        self.slot.send_replace(Slot::Node(node));
+    }
+
+    /// Makes requests wait for the node after this one.
+    pub(super) fn mark_lost(&self, node: Arc<Node>) {
+        self.set_without_waking(Slot::Lost(node));
+    }
+
+    /// Stops the agent, because its first start has failed.
+    pub(super) fn stop_without_node(&self, error: StartError) {
+        self.set_without_waking(Slot::Empty(Some(error)));
+        self.tasks.stop();
+    }
+
+    fn set_without_waking(&self, new: Slot) {
+        self.slot.send_if_modified(|slot| {
+            *slot = new;
+            false
+        });
+    }
+
+    /// The latest node. It may have stopped. `None` until the first start has succeeded.
     pub(super) fn get(&self) -> Option<Arc<Node>> {
-        self.node.borrow().clone()
+        match &*self.slot.borrow() {
+            Slot::Node(node) | Slot::Lost(node) => Some(node.clone()),
+            Slot::Empty(_) => None,
+        }
     }
 
-    /// Starts the first node, and then a new one whenever the cluster of the present one is lost. Ends when the agent stops.
-    async fn run(self: Arc<Self>, startup: Startup, within: Option<Duration>) {
-        let mut node = match startup::start(startup, &self.tasks, within).await {
-            Ok(node) => node,
-            Err(error) => {
-                let _ = self.start_error.set(error);
-                return self.tasks.stop();
-            }
-        };
-        loop {
-            node.warn_of_other_storage();
-            self.node.send_replace(Some(node.clone()));
-            if node.is_durable {
-                return;
-            }
-            let stopped = runtime::select2(self.tasks.stopping(), node.wait_until_stopped());
-            if let Either::First(_) = runtime::select2(stopped, node.wait_until_cluster_is_lost()).await {
-                return;
-            }
-            tracing::warn!(
-                agent = %self.settings.name,
-                "a majority of the voters has ended, and they had no data directories; \
-                 the leases are lost, and this agent joins or forms a new cluster"
-            );
-            node.give_up_cluster().await;
-            let listen = node.transport.address().unwrap_or(&self.settings.listen).to_owned();
-            node = loop {
-                let started = match Startup::new(self.settings.clone(), &listen).await {
-                    Ok(startup) => startup::start(startup, &self.tasks, None).await,
-                    Err(error) => Err(error),
-                };
-                match started {
-                    Ok(next) => break next,
-                    Err(_) if self.tasks.is_stopping() => return,
-                    Err(error) => {
-                        tracing::error!(agent = %self.settings.name, %error, "can't join a new cluster; trying again");
-                        runtime::select2(self.tasks.stopping(), runtime::sleep(START_PAUSE)).await;
-                    }
-                }
-            };
-            node.renewer.resume();
+    /// Why the first start failed.
+    fn start_error(&self) -> Option<StartError> {
+        match &*self.slot.borrow() {
+            Slot::Empty(error) => error.clone(),
+            Slot::Node(_) | Slot::Lost(_) => None,
         }
     }
 
@@ -108,16 +93,15 @@ impl CurrentNode {
     /// # Errors
     /// Why the agent did not start.
     pub(super) async fn ready(&self) -> Result<Arc<Node>, StartError> {
-        let is_ready = |node: &Option<Arc<Node>>| node.as_ref().is_some_and(|node| !node.has_lost_cluster());
-        let mut nodes = self.node.subscribe();
-        runtime::select2(nodes.wait_for(is_ready), self.tasks.stopping()).await;
-        self.get().ok_or_else(|| self.start_error.get().cloned().unwrap_or(StartError::Stopped))
+        let mut slot = self.slot.subscribe();
+        runtime::select2(slot.wait_for(|slot| matches!(slot, Slot::Node(_))), self.tasks.stopping()).await;
+        self.get().ok_or_else(|| self.start_error().unwrap_or(StartError::Stopped))
     }
 
     /// The same for a request.
     pub(super) async fn node_within(&self, within: Duration) -> Result<Arc<Node>, RequestError> {
-        if let Some(node) = self.get().filter(|node| !node.has_lost_cluster()) {
-            return Ok(node);
+        if let Slot::Node(node) = &*self.slot.borrow() {
+            return Ok(node.clone());
         }
         match runtime::timeout(within, self.ready()).await {
             Ok(Ok(node)) => Ok(node),
@@ -134,8 +118,8 @@ impl CurrentNode {
                 Ok(node) => node,
                 Err(error) => return error.to_string(),
             };
-            let reason = node.wait_until_stopped().await;
-            if !node.has_lost_cluster() || self.tasks.is_stopping() {
+            let reason = node.lifecycle().wait_until_stopped().await;
+            if !node.lifecycle().has_lost_cluster() || self.tasks.is_stopping() {
                 return reason;
             }
         }
@@ -143,40 +127,10 @@ impl CurrentNode {
 
     /// The status of the agent.
     pub(super) fn status(&self) -> StatusReport {
-        if let Some(node) = self.get() {
-            return node.status();
+        match self.get() {
+            Some(node) => node.router().status(),
+            None => status_report::without_node(&self.settings, self.start_error().as_ref()),
         }
-        StatusReport {
-            agent: self.settings.name.clone(),
-            node: NodeId::default(),
-            cluster: ClusterId::from_bits(0),
-            address: self.settings.address.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            role: MemberRole::Learner,
-            term: 0,
-            leader: None,
-            applied: 0,
-            members: Vec::new(),
-            leases: 0,
-            waiters: 0,
-            memory_used: 0,
-            memory_budget: 0,
-            durable: self.settings.backends.is_durable(),
-            timing: self.settings.timing,
-            stopped: self.start_error.get().map(ToString::to_string),
-            format_version: 0,
-            has_quorum: false,
-            behind: 0,
-        }
-    }
-
-    pub(super) fn security(&self) -> &Security {
-        &self.settings.backends.security
-    }
-
-    #[cfg(feature = "http")]
-    pub(super) fn data_dir(&self) -> Option<&Path> {
-        self.settings.backends.data_dir.as_deref()
     }
 
     /// Whether [`shut_down`](Self::shut_down) was called.
@@ -189,7 +143,7 @@ impl CurrentNode {
         self.tasks.stop();
         self.tasks.wait().await;
         if let Some(node) = self.get() {
-            node.shut_down().await;
+            node.shut_down(ShutdownCause::Requested).await;
         }
     }
 
@@ -218,15 +172,16 @@ impl Requester for CurrentNode {
     }
 
     fn node_id(&self) -> NodeId {
-        self.get().map_or(NodeId::default(), |node| node.owner.node)
+        self.get().map_or(NodeId::default(), |node| node.id())
     }
 
     fn applied_index(&self, within: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
         Box::pin(async move {
             loop {
                 let node = self.node_within(within).await?;
-                match node.applied_index(within).await {
-                    Err(RequestError::Stopped(_)) if node.has_lost_cluster() && !self.is_stopping() => {}
+                match node.router().applied_index(within).await {
+                    Err(RequestError::Stopped(_))
+                        if node.lifecycle().has_lost_cluster() && !self.is_stopping() => {}
                     result => return result,
                 }
             }
@@ -242,12 +197,12 @@ impl Requester for CurrentNode {
             };
             let left = within.saturating_sub(self.settings.clock.now().since(start));
             // The lease id of an acquire, and its index, belong to one cluster.
-            if matches!(request, Request::Acquire(acquire) if acquire.owner.node != node.owner.node) {
+            if matches!(request, Request::Acquire(acquire) if acquire.owner.node != node.id()) {
                 return FinalResponse::for_old_cluster(lost("ask again"), false);
             }
-            let answer = node.ask(request, left).await;
+            let answer = node.router().ask(request, left).await;
             let has_stopped = matches!(answer.response, Response::Failed(RequestError::Stopped(_)));
-            if !has_stopped || !node.has_lost_cluster() || self.is_stopping() {
+            if !has_stopped || !node.lifecycle().has_lost_cluster() || self.is_stopping() {
                 return answer;
             }
             FinalResponse::for_old_cluster(lost("ask again"), false)
@@ -256,7 +211,7 @@ impl Requester for CurrentNode {
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         match self.get() {
-            Some(node) => node.lease_tasks.spawn(task),
+            Some(node) => node.router().spawn(task),
             None => self.tasks.spawn(task),
         }
     }

@@ -1,8 +1,9 @@
 //! The lessor: on the leader, it has a deadline for each holder and waiter, confirms renewals, and expires leases that
 //! were not renewed. Idle on the other members.
 //!
-//! [`LeaderExpiry`] contains the rules for deadlines, and has no clock and no I/O. This file gives it the time, reports
-//! applied changes to it, and proposes the expiries that it returns.
+//! [`LeaderExpiry`] contains the rules for deadlines, and has no clock and no I/O. This file gives it the time, and
+//! proposes the expiries that it returns. `lessor/deadlines.rs` reports applied changes to it, and `lessor/leadership.rs` changes
+//! of the leader.
 //!
 //! # Why no lease ends early, and none has two holders
 //!
@@ -26,16 +27,18 @@
 //! 5. **Each term gets deadlines once.** They are never created again for the same term, because an `Expire` of this
 //!    term may still be on its way for a lease that new deadlines would treat as renewable.
 
+pub(super) mod deadlines;
+pub(super) mod leadership;
+
 use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
+use self::deadlines::Deadlines;
+use super::context::NodeContext;
 use crate::{
     expiry::leader::{LeaderExpiry, TimerStatus},
     raft::{Consensus, ConsensusError, LeadershipProof, Replica},
@@ -46,7 +49,7 @@ use crate::{
         injected_bug::injected,
         lock,
     },
-    state_machine::{Command, Entry, Event},
+    state_machine::{Command, Entry},
     types::{Drift, LeaseId, Moment, Token, limits::EXPIRE_MAX},
 };
 
@@ -61,35 +64,9 @@ pub(crate) struct Lessor {
     drift: Drift,
     /// The timeout of a proposed expiry. After it, the expiry is proposed again.
     commit_timeout: Duration,
-    state: Mutex<LeaderState>,
-    /// Wakes the timer, because a deadline is earlier than its planned wake-up, or because the leadership changed.
-    wake_timer: Notify,
-    /// Notified when an entry of the pending term was applied.
-    pending_term_applied: Notify,
-    /// The term that this node leads, while it has applied no entry of this term. Otherwise 0.
-    pending_term: AtomicU64,
-    /// The planned wake-up of the timer. [`Moment::NEVER`] while the timer is awake.
-    next_wake: Mutex<Moment>,
+    deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
     tasks: Tasks,
-}
-
-/// The deadlines of the present leadership.
-#[derive(Default)]
-struct LeaderState {
-    /// `Some` while this node leads and has applied an entry of its term.
-    expiry: Option<LeaderExpiry>,
-    /// The last term whose deadlines were removed.
-    last_ended_term: u64,
-}
-
-impl LeaderState {
-    /// Removes the deadlines, and returns their term.
-    fn end_term(&mut self) -> Option<u64> {
-        let term = self.expiry.take()?.term();
-        self.last_ended_term = self.last_ended_term.max(term);
-        Some(term)
-    }
 }
 
 /// The callers that wait for the next confirmation of the leadership.
@@ -101,47 +78,22 @@ struct PendingConfirmations {
 }
 
 impl Lessor {
-    pub(crate) fn new(
-        consensus: Consensus,
-        replica: Arc<Replica>,
-        clock: Arc<dyn Clock>,
-        drift: Drift,
-        commit_timeout: Duration,
-        tasks: Tasks,
-    ) -> Arc<Self> {
+    pub(crate) fn new(context: &NodeContext, deadlines: Arc<Deadlines>) -> Arc<Self> {
+        let NodeContext { settings, consensus, replica, tasks, .. } = context.clone();
         Arc::new(Self {
             consensus,
             replica,
-            clock,
-            drift,
-            commit_timeout,
-            state: Mutex::default(),
-            wake_timer: Notify::new(),
-            pending_term_applied: Notify::new(),
-            pending_term: AtomicU64::new(0),
-            next_wake: Mutex::new(Moment::NEVER),
+            clock: settings.clock.clone(),
+            drift: settings.timing.clock_drift_max,
+            commit_timeout: settings.attempt_timeout(),
+            deadlines,
             confirmations: Mutex::default(),
             tasks,
         })
     }
 
-    /// The term that this node leads, if it has applied an entry of this term.
-    pub(crate) fn ready_term(&self) -> Option<u64> {
-        lock(&self.state).expiry.as_ref().map(LeaderExpiry::term)
-    }
-
-    /// The time until the first lease expires, if it is not renewed. `None` if there is no lease, or if this node doesn't lead.
-    #[cfg(feature = "http")]
-    pub(crate) fn shortest_remaining(&self) -> Option<Duration> {
-        lock(&self.state).expiry.as_ref()?.shortest_remaining(self.clock.now())
-    }
-
-    /// The time until each of these leases expires, if it is not renewed. Only for display: no quorum confirms it.
-    pub(crate) fn time_left(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, RequestError> {
-        let state = lock(&self.state);
-        let expiry = state.expiry.as_ref().ok_or(RequestError::NotLeader { leader: None })?;
-        let now = self.clock.now();
-        Ok(leases.iter().map(|id| Some(expiry.deadline(id)?.since(now))).collect())
+    pub(crate) fn deadlines(&self) -> &Deadlines {
+        &self.deadlines
     }
 
     /// Whether this replica has applied the bootstrap of the cluster.
@@ -154,20 +106,14 @@ impl Lessor {
         self.replica.read().table().version()
     }
 
-    /// Waits until an entry of the pending term was applied. Then call [`update_leadership`](Self::update_leadership)
-    /// again. Cancel-safe.
-    pub(crate) async fn wait_for_pending_term(&self) {
-        self.pending_term_applied.notified().await;
-    }
-
     /// Starts or removes the deadlines. Call this when the leader changes: with the term if this node leads, otherwise
     /// with `None`.
     pub(crate) fn update_leadership(&self, led_term: Option<u64>) {
         let reading = self.replica.read();
-        let mut state = lock(&self.state);
+        let mut state = lock(&self.deadlines.state);
         // The read lock keeps entries from being applied between this check and the next ones.
         let pending = led_term.filter(|term| reading.term() < *term).unwrap_or(0);
-        self.pending_term.store(pending, Ordering::Release);
+        self.deadlines.pending_term.store(pending, Ordering::Release);
         match led_term {
             Some(term) if reading.term() == term => {
                 if term > state.last_ended_term && state.expiry.as_ref().is_none_or(|old| old.term() != term)
@@ -190,7 +136,7 @@ impl Lessor {
                         expiry.forbid_renewal(&id);
                     }
                     state.expiry = Some(expiry);
-                    self.wake_timer.notify_one();
+                    self.deadlines.wake_timer.notify_one();
                 }
             }
             _ => {
@@ -199,55 +145,6 @@ impl Lessor {
                 }
             }
         }
-    }
-
-    /// Updates the deadlines after an entry was applied. Called under the table's write lock.
-    pub(crate) fn on_apply(&self, term: u64, events: &[Event]) {
-        if term == self.pending_term.load(Ordering::Acquire) {
-            self.pending_term_applied.notify_one();
-        }
-        let mut state = lock(&self.state);
-        let Some(expiry) = state.expiry.as_mut() else { return };
-        let now = self.clock.now();
-        let mut has_new_deadline = false;
-        for event in events {
-            crate::metrics::count_if_expired(event);
-            match event {
-                Event::Queued { lease_id, ttl_ms, .. } => {
-                    expiry.start(*lease_id, None, Duration::from_millis(*ttl_ms), now);
-                    has_new_deadline = true;
-                }
-                Event::Granted { lease_id, token, ttl_ms, .. } => {
-                    expiry.start(*lease_id, Some(*token), Duration::from_millis(*ttl_ms), now);
-                    has_new_deadline = true;
-                }
-                // The lock delay has the lease id of the ended lease. It can't be renewed, and `Expire` ends it.
-                Event::LockDelayStarted { lease_id, key, delay_ms, .. } => {
-                    injected!(LockDelayHalved => let delay_ms = &(delay_ms / 2));
-                    expiry.start(*lease_id, Some(*key), Duration::from_millis(*delay_ms), now);
-                    expiry.forbid_renewal(lease_id);
-                    has_new_deadline = true;
-                }
-                Event::Ended { lease_id, .. }
-                | Event::LeftQueue { lease_id, .. }
-                | Event::LockDelayEnded { lease_id, .. } => expiry.remove(lease_id),
-                Event::Revoked { lease_id, .. } => expiry.forbid_renewal(lease_id),
-                Event::Bootstrapped { .. } => {}
-            }
-        }
-        if has_new_deadline {
-            let next = expiry.next_wake();
-            drop(state);
-            if next.is_some_and(|next| next < *lock(&self.next_wake)) {
-                self.wake_timer.notify_one();
-            }
-        }
-    }
-
-    /// Removes the deadlines, because a snapshot replaced the table. A leader never installs a snapshot, so this node
-    /// was deposed.
-    pub(crate) fn on_snapshot(&self) {
-        lock(&self.state).end_term();
     }
 
     /// Renews leases and waiters. `arrived` is this node's clock when the request arrived. A `proof` must be from
@@ -276,7 +173,7 @@ impl Lessor {
             )));
         }
         let reading = self.replica.read();
-        let mut state = lock(&self.state);
+        let mut state = lock(&self.deadlines.state);
         let expiry = match state.expiry.as_mut() {
             Some(expiry) if expiry.term() == proof.term => expiry,
             _ => return Err(RequestError::NotLeader { leader: None }),
@@ -288,23 +185,6 @@ impl Lessor {
                 false => RenewResult::Rejected(RenewRejection::new(reading.table(), id)),
             })
             .collect())
-    }
-
-    /// Expires these leases and waiters now, because the process that had them has ended. Ignores others, and those
-    /// that can't be renewed any more.
-    ///
-    /// # Errors
-    /// [`RequestError::NotLeader`] if this node is not the leader, or not ready yet.
-    pub(crate) fn expire_now(&self, leases: &[LeaseId]) -> Result<(), RequestError> {
-        let mut state = lock(&self.state);
-        let expiry = state.expiry.as_mut().ok_or(RequestError::NotLeader { leader: None })?;
-        let now = self.clock.now();
-        for id in leases {
-            expiry.expire_now(id, now);
-        }
-        drop(state);
-        self.wake_timer.notify_one();
-        Ok(())
     }
 
     /// Confirms that this node still leads. Callers that arrive during a confirmation share the next one, so that each
@@ -347,17 +227,17 @@ impl Lessor {
         loop {
             let now = self.clock.now();
             let requested = {
-                let state = lock(&self.state);
+                let state = lock(&self.deadlines.state);
                 let next = state.expiry.as_ref().and_then(LeaderExpiry::next_wake);
                 next.unwrap_or(Moment::NEVER).min(now + TIMER_SLEEP_MAX)
             };
-            *lock(&self.next_wake) = requested;
+            *lock(&self.deadlines.next_wake) = requested;
             let sleep = runtime::sleep_before_deadline(requested.since(now));
-            runtime::select2(self.wake_timer.notified(), runtime::sleep(sleep)).await;
-            *lock(&self.next_wake) = Moment::NEVER;
+            runtime::select2(self.deadlines.wake_timer.notified(), runtime::sleep(sleep)).await;
+            *lock(&self.deadlines.next_wake) = Moment::NEVER;
             let mut clock_went_back = false;
             let expired = {
-                let mut state = lock(&self.state);
+                let mut state = lock(&self.deadlines.state);
                 let Some(expiry) = state.expiry.as_mut() else { continue };
                 // Read under the lock. Otherwise a renewal could be handled first, with a later reading, and this one
                 // would look like a clock that went back.
@@ -413,7 +293,7 @@ impl Lessor {
             Err(runtime::TimedOut) => format!("not committed within {:?}", self.commit_timeout),
         };
         tracing::warn!(term, leases = ids.len(), error, "leases could not be expired; trying again");
-        let mut state = lock(&self.state);
+        let mut state = lock(&self.deadlines.state);
         if let Some(expiry) = state.expiry.as_mut().filter(|expiry| expiry.term() == term) {
             expiry.retry_expiry(&ids, self.clock.now());
         }

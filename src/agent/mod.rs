@@ -1,51 +1,53 @@
 //! The embedded agent: a Raft node in this process.
 //!
-//! | file | contents |
+//! | file or folder | contents |
 //! | --- | --- |
-//! | `builder.rs`, `startup.rs`, `bootstrap.rs` | settings; start; forming a new cluster |
-//! | `progress_log.rs` | what a starting agent is waiting for |
-//! | `directory_check.rs` | recognizes data directories that are old copies |
-//! | `registration.rs`, `membership.rs` | this agent as a member; changes of the membership, on the leader |
-//! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
-//! | `node.rs`, `current_node.rs` | the running agent, and its shutdown; a new start without a data directory |
-//! | `lost_cluster.rs` | notices that a cluster in memory is lost |
+//! | `builder.rs`, `settings.rs` | the settings, and their checks |
+//! | `lifecycle.rs` | the states of an agent, and the loop that starts it again |
+//! | `startup/`, `progress_log.rs` | the phases of a start; what a starting agent is waiting for |
+//! | `current_node.rs` | leads the calls of the program to the present node |
+//! | `node.rs`, `context.rs` | the owner of the parts below, and their shutdown; the layers that they are built on |
+//! | `requests/` | the way of a request: to the leader, or to the local replica |
 //! | `lessor.rs` | renewals and expiry of leases, on the leader |
-//! | `router.rs`, `server.rs` | requests to the leader; requests from others |
-//! | `apply_notifier.rs`, `history.rs`, `watch_server.rs` | listeners for applied entries; the latest events; watches |
+//! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
+//! | `events/` | listeners for applied entries, watches, the history |
+//! | `status_report.rs` | the answer to `status` |
+//! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
 mod backends;
 mod builder;
+mod context;
 mod current_node;
 pub mod disaster_recovery;
 mod events;
 mod lessor;
+mod lifecycle;
 #[cfg(feature = "metrics")]
 mod measured_journal;
 mod membership;
 mod node;
 mod progress_log;
 mod requests;
+mod settings;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulated;
 mod startup;
+mod status_report;
 #[cfg(any(test, feature = "test-support"))]
 mod tests;
 
-use std::{
-    fmt,
-    ops::Deref,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 pub use self::builder::AgentBuilder;
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 use self::{
     current_node::{CurrentNode, STARTING},
+    lifecycle::{LEFT_REASON, restart_loop},
     node::Node,
-    startup::{AgentSettings, Startup},
+    settings::AgentSettings,
+    startup::Startup,
 };
 use crate::{
     config::{ConfigError, ConfigFault},
@@ -131,8 +133,9 @@ impl Agent {
     /// Opens the port and the storage, and starts the rest in the background. `within` is the timeout.
     async fn start(settings: AgentSettings, within: Option<Duration>) -> Result<Self, StartError> {
         let settings = Arc::new(settings);
-        let startup = Startup::new(settings.clone(), &settings.listen).await?;
-        let current = CurrentNode::start(settings.clone(), startup, within);
+        let startup = Startup::open(settings.clone(), &settings.listen).await?;
+        let current = CurrentNode::new(settings.clone());
+        current.tasks().spawn_with_cleanup(restart_loop::run(current.clone(), startup, within));
         let cluster = ClusterHandle::new(current.clone(), settings.renewer.clone());
         Ok(Self { shared: Arc::new(Shared { current, cluster }) })
     }
@@ -158,7 +161,7 @@ impl Agent {
     /// didn't hear the leader. An agent that is cut off together with the leader may still return true for moments.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
-        self.current_node().is_some_and(|node| node.consensus.has_quorum())
+        self.current_node().is_some_and(|node| node.consensus().has_quorum())
     }
 
     /// The holder of the name according to this agent's replica, which may be behind the leader:
@@ -171,8 +174,8 @@ impl Agent {
         let name = Name::new(name)?;
         let starting = || ReadError::Unavailable { detail: STARTING.to_owned() };
         let node = self.current_node().ok_or_else(starting)?;
-        let age = node.replica_age();
-        let reading = node.replica.read();
+        let age = node.consensus().replica_age();
+        let reading = node.replica().read();
         Ok(reading.table().holder(&name).map(|view| HolderInfo { age, ..view.info() }))
     }
 
@@ -180,19 +183,19 @@ impl Agent {
     #[cfg(feature = "http")]
     pub(crate) async fn history(&self, call: &Call<Page<PastEvent>>) -> Result<ClusterHistory, ReadError> {
         let starting = || ReadError::Unavailable { detail: STARTING.to_owned() };
-        Ok(self.current_node().ok_or_else(starting)?.ask_history(call).await)
+        Ok(self.current_node().ok_or_else(starting)?.router().cluster_history(call).await)
     }
 
     /// The name and holder of the lease with this id, if it is held according to this agent's replica.
     pub(crate) fn find_local(&self, id: LeaseId) -> Option<(Name, HolderInfo)> {
         let node = self.current_node()?;
-        let reading = node.replica.read();
+        let reading = node.replica().read();
         reading.table().lease(&id).map(|view| (view.name.clone(), view.info()))
     }
 
     /// As [`find_local`](Self::find_local), but linearizable.
     pub(crate) async fn find(&self, id: LeaseId) -> Result<Option<(Name, HolderInfo)>, ReadError> {
-        self.shared.current.node_within(READ_TIMEOUT).await?.catch_up(READ_TIMEOUT).await?;
+        self.shared.current.node_within(READ_TIMEOUT).await?.router().leader().catch_up(READ_TIMEOUT).await?;
         Ok(self.find_local(id))
     }
 
@@ -205,21 +208,21 @@ impl Agent {
     ) -> std::collections::BTreeMap<crate::types::Token, Duration> {
         let Some(node) = self.current_node() else { return Default::default() };
         let (tokens, leases): (Vec<_>, _) = {
-            let replica = node.replica.read();
+            let replica = node.replica().read();
             let held = leases
                 .iter()
                 .filter_map(|(name, holder)| replica.table().lease_with_token(name, holder.token));
             held.map(|view| (view.lease.token, view.lease.lease_id)).unzip()
         };
-        let times =
-            node.call_leader(&Call::time_left(leases), node.attempt_timeout).await.unwrap_or_default();
+        let within = self.shared.current.settings().attempt_timeout();
+        let times = node.router().leader().call(&Call::time_left(leases), within).await.unwrap_or_default();
         tokens.into_iter().zip(times).filter_map(|(token, time)| Some((token, time?))).collect()
     }
 
     /// The time until the first lease of the cluster expires, if it is not renewed. Only the leader knows it.
     #[cfg(feature = "http")]
     pub(crate) fn shortest_remaining(&self) -> Option<Duration> {
-        self.current_node()?.lessor.shortest_remaining()
+        self.current_node()?.lessor().deadlines().shortest_remaining()
     }
 
     /// Calls a function with each name that is held and waited for, its number of waiters, and the log index that queued the
@@ -230,7 +233,7 @@ impl Agent {
         let Some(node) = self.current_node() else { return };
         let mut last: Option<(Name, Token)> = None;
         loop {
-            let reading = node.replica.read();
+            let reading = node.replica().read();
             let table = reading.table();
             if table.counts().waiters == 0 {
                 return;
@@ -258,7 +261,7 @@ impl Agent {
     /// The use of the agent's disk. `None` in memory, and if it can't be measured.
     #[cfg(feature = "http")]
     pub(crate) async fn disk_usage(&self) -> Option<DiskUsage> {
-        let dir = self.shared.current.data_dir()?.to_owned();
+        let dir = self.shared.current.settings().backends.data_dir.clone()?;
         runtime::spawn_blocking(move || DiskUsage::of(&dir)).await.ok()?.ok()
     }
 
@@ -272,7 +275,7 @@ impl Agent {
     /// a log index of its requests belong to the same one.
     #[cfg(feature = "http")]
     pub(crate) async fn present_node(&self, within: Duration) -> Result<Arc<dyn Requester>, RequestError> {
-        Ok(self.shared.current.node_within(within).await?)
+        Ok(self.shared.current.node_within(within).await?.router().clone())
     }
 
     /// Replaces the [permissions](AgentBuilder::permissions), also those of [`AgentBuilder::allow`]. Returns whether they
@@ -290,7 +293,7 @@ impl Agent {
 
     /// The certificates and permissions of this agent.
     pub(crate) fn security(&self) -> &Security {
-        self.shared.current.security()
+        &self.shared.current.settings().backends.security
     }
 
     /// Leaves the cluster for good: releases the leases, transfers leadership, ends the membership, then stops as
@@ -311,7 +314,7 @@ impl Agent {
         Box::pin(async move {
             let node = self.shared.current.node_within(Duration::ZERO).await?;
             node.leave_and_stop().await?;
-            node.refuse_requests(membership::registration::LEFT_REASON);
+            node.lifecycle().refuse_requests(LEFT_REASON);
             self.shared.current.shut_down().await;
             Ok(())
         })
@@ -320,7 +323,7 @@ impl Agent {
     /// Whether the agent has left the cluster, and stopped for that reason.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.current_node().is_some_and(|node| node.has_left.load(Ordering::Acquire))
+        self.current_node().is_some_and(|node| node.lifecycle().has_left())
     }
 
     /// The agent's state: role, term, leader, members, counts. Immediate, without network traffic. While the agent is

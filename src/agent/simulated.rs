@@ -24,7 +24,7 @@ impl Agent {
     /// The voters, if this agent is the leader, a quorum answered a moment ago, and no change of voters is running.
     pub(crate) fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
         let node = self.current_node()?;
-        let consensus = &node.consensus;
+        let consensus = node.consensus();
         let membership = consensus.membership();
         let is_settled = membership.is_committed && !membership.is_joint && consensus.has_recent_quorum_ack();
         let voters = membership.members.into_iter().filter(|(_, (_, is_voter))| *is_voter);
@@ -34,23 +34,18 @@ impl Agent {
     /// Whether the committed membership has a later start of this member, or lacks a member that was removed.
     pub(crate) fn knows_later_start(&self, node: NodeId, start_number: u64, was_removed: bool) -> bool {
         let Some(current) = self.current_node() else { return false };
-        let membership = current.consensus.membership();
+        let membership = current.consensus().membership();
         let listed = membership.members.get(&node);
         membership.is_committed
             && listed.map_or(was_removed, |(member, _)| member.start_number > start_number)
     }
 }
 
-impl Node {
-    /// [`LateExpiryOfLastStart`](crate::runtime::injected_bug::InjectedBug::LateExpiryOfLastStart): the leader gets the
-    /// request a second time, and ends the leases that this agent has by then.
-    pub(super) fn expire_leases_late(self: &Arc<Self>) {
-        const DELAY: Duration = Duration::from_secs(2);
-        let node = self.clone();
-        self.tasks.spawn(async move {
-            runtime::sleep(DELAY).await;
-            let leases = node.replica.read().table().lease_ids_of(node.owner.node).collect();
-            let _ = node.call_leader(&Call::expire_now(leases), DELAY).await;
-        });
-    }
+/// [`LateExpiryOfLastStart`](crate::runtime::injected_bug::InjectedBug::LateExpiryOfLastStart): the leader gets the request a
+/// second time, and ends the leases that this agent has by then.
+pub(super) async fn expire_leases_late(node: Arc<Node>) {
+    const DELAY: Duration = Duration::from_secs(2);
+    runtime::sleep(DELAY).await;
+    let leases = node.replica().read().table().lease_ids_of(node.id()).collect();
+    let _ = node.router().leader().call(&Call::expire_now(leases), DELAY).await;
 }

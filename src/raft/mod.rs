@@ -325,6 +325,11 @@ impl Consensus {
         self.quorum_ack_age().into_iter().chain(heard).min()
     }
 
+    /// How old this node's replica may be: the time since its [last contact](Self::last_contact).
+    pub(crate) fn replica_age(&self) -> Duration {
+        self.last_contact().unwrap_or(Duration::MAX)
+    }
+
     /// Whether the cluster works, as far as this node knows.
     pub(crate) fn has_quorum(&self) -> bool {
         self.last_contact().is_some_and(|age| age < self.leader_lease)

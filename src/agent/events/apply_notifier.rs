@@ -5,19 +5,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::sync::oneshot;
 
-use super::recent_events::RecentEvents;
+use super::recent_events::SharedEvents;
 use crate::{
-    agent::lessor::Lessor,
+    agent::lessor::deadlines::Deadlines,
     lease::Renewer,
     raft::{ApplyListener, Replica},
     rpc::QueueStatus,
-    runtime::{self, clock::Clock},
+    runtime::{self, clock::Clock, lock},
     state_machine::{Event, LeaseTable},
     types::{LeaseId, NodeId},
 };
@@ -29,31 +29,24 @@ type GrantListeners = BTreeMap<LeaseId, Vec<oneshot::Sender<()>>>;
 pub(crate) struct ApplyNotifier {
     /// Called first. Only simulations and tests have one.
     listener: Option<Arc<dyn ApplyListener>>,
-    lessor: OnceLock<Arc<Lessor>>,
-    renewer: OnceLock<Arc<Renewer>>,
+    deadlines: Arc<Deadlines>,
+    renewer: Arc<Renewer>,
     grant_listeners: Mutex<GrantListeners>,
-    recent_events: Mutex<RecentEvents>,
+    recent_events: SharedEvents,
 }
 
 impl ApplyNotifier {
-    pub(crate) fn new(listener: Option<Arc<dyn ApplyListener>>) -> Arc<Self> {
-        Arc::new(Self {
-            listener,
-            lessor: OnceLock::new(),
-            renewer: OnceLock::new(),
-            grant_listeners: Mutex::default(),
-            recent_events: Mutex::default(),
-        })
+    pub(crate) fn new(
+        listener: Option<Arc<dyn ApplyListener>>,
+        deadlines: Arc<Deadlines>,
+        renewer: Arc<Renewer>,
+    ) -> Arc<Self> {
+        let (grant_listeners, recent_events) = Default::default();
+        Arc::new(Self { listener, deadlines, renewer, grant_listeners, recent_events })
     }
 
-    pub(crate) fn attach(&self, lessor: Arc<Lessor>, renewer: Arc<Renewer>) {
-        let _ = self.lessor.set(lessor);
-        let _ = self.renewer.set(renewer);
-    }
-
-    /// The latest events. Under the table's read lock, they end exactly at the present state of the table.
-    pub(crate) fn recent_events(&self) -> MutexGuard<'_, RecentEvents> {
-        self.recent_events.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn recent_events(&self) -> SharedEvents {
+        self.recent_events.clone()
     }
 
     /// Waits until the lease id holds or has ended, or until the time is over. Returns its status at that moment.
@@ -116,15 +109,11 @@ impl ApplyListener for ApplyNotifier {
         if let Some(listener) = &self.listener {
             listener.on_apply(index, term, wall_unix_ms, events, table);
         }
-        if let Some(lessor) = self.lessor.get() {
-            lessor.on_apply(term, events);
-        }
+        self.deadlines.on_apply(term, events);
         if events.is_empty() {
             return;
         }
-        if let Some(renewer) = self.renewer.get() {
-            renewer.handle_events(events);
-        }
+        self.renewer.handle_events(events);
         {
             let mut listeners = self.grant_listeners();
             for event in events {
@@ -136,7 +125,7 @@ impl ApplyListener for ApplyNotifier {
                 }
             }
         }
-        self.recent_events().push(index, wall_unix_ms, events);
+        lock(&self.recent_events).push(index, wall_unix_ms, events);
     }
 
     fn on_membership_change(
@@ -156,14 +145,10 @@ impl ApplyListener for ApplyNotifier {
         if let Some(listener) = &self.listener {
             listener.on_snapshot(index, table);
         }
-        if let Some(lessor) = self.lessor.get() {
-            lessor.on_snapshot();
-        }
-        if let Some(renewer) = self.renewer.get() {
-            renewer.handle_snapshot(table);
-        }
+        self.deadlines.on_snapshot();
+        self.renewer.handle_snapshot(table);
         // Wakes all callers. They read the status of their lease ids again.
         self.grant_listeners().clear();
-        self.recent_events().clear(index);
+        lock(&self.recent_events).clear(index);
     }
 }

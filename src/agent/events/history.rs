@@ -17,20 +17,20 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::encoded_events::{EncodedEvent, EncodedEvents, decode};
+use super::{
+    encoded_events::{EncodedEvent, EncodedEvents, decode},
+    recent_events::SharedEvents,
+};
 use crate::{
-    agent::node::Node,
+    raft::Replica,
     rpc::{Filter, PastEvent, RequestError, Response},
-    runtime::{self, clock},
+    runtime::{self, Tasks, clock},
     state_machine::{Acquire, Outcome, time_of},
     storage::RecordFile,
-    types::limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX},
-};
-
-#[cfg(feature = "http")]
-use crate::{
-    lease::call_once,
-    rpc::{Call, ClusterHistory, Page},
+    types::{
+        AgentName,
+        limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX},
+    },
 };
 
 /// The pause before the next events are collected. So short that a busy cluster has no more events in this time than
@@ -42,8 +42,10 @@ const REPEATED_REASON_PAUSE: Duration = Duration::from_secs(60);
 const REPEATED_REASONS_MAX: usize = 256;
 
 /// See the module's documentation.
-#[derive(Default)]
 pub(crate) struct HistoryLog {
+    agent: AgentName,
+    replica: Arc<Replica>,
+    recent_events: SharedEvents,
     state: Mutex<HistoryState>,
     has_new_reason: Notify,
 }
@@ -79,16 +81,26 @@ impl HistoryState {
 }
 
 impl HistoryLog {
+    pub(crate) fn new(agent: AgentName, replica: Arc<Replica>, recent_events: SharedEvents) -> Arc<Self> {
+        Arc::new(Self {
+            agent,
+            replica,
+            recent_events,
+            state: Mutex::default(),
+            has_new_reason: Notify::new(),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Collects the events that this agent has applied since the last call.
-    fn collect(&self, node: &Node) {
+    fn collect(&self) {
         let mut state = self.lock();
         let (entries, index) = {
-            let reading = node.replica.read();
-            let latest = node.apply_notifier.recent_events();
+            let reading = self.replica.read();
+            let latest = runtime::lock(&self.recent_events);
             let entries: Vec<_> = latest.available_after(state.last_index).cloned().collect();
             (entries, reading.index())
         };
@@ -102,7 +114,7 @@ impl HistoryLog {
     }
 
     /// Notes why an acquire got no lease. Does nothing if it got one, or waits.
-    pub(crate) fn note_response(&self, node: &Node, acquire: &Acquire, response: &Response) {
+    pub(crate) fn note_response(&self, acquire: &Acquire, response: &Response) {
         let reason = match response {
             Response::Outcome(Outcome::Held(holder)) => format!("it is {holder}"),
             Response::Outcome(Outcome::InLockDelay(delay)) => format!("it is reserved for {}", delay.agent),
@@ -115,7 +127,7 @@ impl HistoryLog {
             Response::Failed(error) => error.to_string(),
             _ => return,
         };
-        let event = PastEvent::not_acquired(clock::wall_unix_ms(), &node.owner.agent, acquire, reason);
+        let event = PastEvent::not_acquired(clock::wall_unix_ms(), &self.agent, acquire, reason);
         let is_same = |other: PastEvent| {
             let age = event.time - other.time;
             (&other.agent, &other.kind) == (&event.agent, &event.kind)
@@ -128,15 +140,15 @@ impl HistoryLog {
         };
         if !self.lock().events.iter().rev().take(REPEATED_REASONS_MAX).any(is_repeated) {
             // The events before this one come first.
-            self.collect(node);
+            self.collect();
             self.lock().push(&event);
             self.has_new_reason.notify_one();
         }
     }
 
     /// The latest events since this time, in order, as many as fit into a response. Also returns whether there are more.
-    pub(crate) fn events(&self, node: &Node, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
-        self.collect(node);
+    pub(crate) fn events(&self, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
+        self.collect();
         let state = self.lock();
         let since = time_of(since_unix_ms).timestamp_millis();
         let is_wanted =
@@ -154,20 +166,20 @@ impl HistoryLog {
         (found, false)
     }
 
-    /// Collects events, and writes them to the file if there is one. Ends after the node's tasks were stopped.
-    pub(crate) async fn run(self: Arc<Self>, node: Arc<Node>, path: Option<PathBuf>) {
+    /// Collects events, and writes them to the file if there is one. Ends after these tasks were stopped.
+    pub(crate) async fn run(self: Arc<Self>, tasks: Tasks, path: Option<PathBuf>) {
         let history = self.clone();
         let mut file = match path {
             Some(path) => runtime::spawn_blocking(move || history.open(path)).await.ok().flatten(),
             None => None,
         };
-        while !node.tasks.is_stopping() {
+        while !tasks.is_stopping() {
             let next_index = self.lock().last_index + 1;
             let new_event =
-                runtime::select2(node.replica.wait_for_applied(next_index), self.has_new_reason.notified());
-            runtime::select2(node.tasks.stopping(), new_event).await;
-            runtime::select2(node.tasks.stopping(), runtime::sleep(COLLECT_PAUSE)).await;
-            self.collect(&node);
+                runtime::select2(self.replica.wait_for_applied(next_index), self.has_new_reason.notified());
+            runtime::select2(tasks.stopping(), new_event).await;
+            runtime::select2(tasks.stopping(), runtime::sleep(COLLECT_PAUSE)).await;
+            self.collect();
             let Some(mut open) = file.take() else { continue };
             let (events, replaces) = self.lock().take_unwritten();
             if events.size() == 0 && !replaces {
@@ -212,29 +224,12 @@ impl HistoryLog {
     }
 }
 
-#[cfg(feature = "http")]
-impl Node {
-    /// Asks all members, also without a majority. Cancel-safe.
-    pub(crate) async fn ask_history(&self, call: &Call<Page<PastEvent>>) -> ClusterHistory {
-        /// The page asks every few seconds, and an agent may have been silent for long.
-        const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
-        let ask = |node, address: String| async move {
-            if node == self.owner.node {
-                call.send(self, MEMBER_TIMEOUT).await.result
-            } else {
-                call_once(self.transport.as_ref(), &address, call, MEMBER_TIMEOUT).await
-            }
-        };
-        ClusterHistory::collect(self.status().members, ask).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
         state_machine::{Event, Owner},
-        types::{AgentName, LeaseId, Name, NodeId, Token, limits::HISTORY_EVENTS_PER_NAME},
+        types::{LeaseId, Name, NodeId, Token, limits::HISTORY_EVENTS_PER_NAME},
     };
 
     fn granted(name: &str, index: u64) -> PastEvent {
@@ -248,6 +243,10 @@ mod tests {
             metadata: bytes::Bytes::new(),
         };
         PastEvent::new(index, 1_000 * index, &event).unwrap()
+    }
+
+    fn empty_history() -> Arc<HistoryLog> {
+        HistoryLog::new(AgentName::new("a").unwrap(), Replica::new(), SharedEvents::default())
     }
 
     fn decoded(state: &HistoryState) -> Vec<PastEvent> {
@@ -273,7 +272,7 @@ mod tests {
     fn history_is_kept_in_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
-        let history = HistoryLog::default();
+        let history = empty_history();
         let mut file = history.open(path.clone()).unwrap();
         for index in [3, 7] {
             history.lock().push(&granted("x", index));
@@ -281,7 +280,7 @@ mod tests {
             assert_eq!((events.iter().count(), replaces), (1, false));
             file.append(events.iter().map(|event| event.record)).unwrap();
         }
-        let restarted = HistoryLog::default();
+        let restarted = empty_history();
         restarted.lock().push(&granted("x", 3));
         restarted.open(path).unwrap();
         let state = restarted.lock();

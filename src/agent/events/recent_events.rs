@@ -4,7 +4,10 @@
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+};
 
 use crate::{
     state_machine::Event,
@@ -21,6 +24,9 @@ pub(crate) struct EntryEvents {
     /// Their approximate size.
     bytes: usize,
 }
+
+/// Shared by the notifier and the readers. Under the table's read lock, the events end exactly at the present state of the table.
+pub(crate) type SharedEvents = Arc<Mutex<RecentEvents>>;
 
 /// The events of the latest entries, limited in number and size.
 #[derive(Debug, Default)]

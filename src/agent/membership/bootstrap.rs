@@ -43,8 +43,9 @@
 //! A new cluster may follow another one: it was in memory, or its data directories were deleted. Clients may still rely on
 //! its leases. Their last renewal was before a majority ended, so before the founders promised. So the new cluster grants
 //! nothing until `memory_ttl_max`, and the drift of the clocks, has passed since the promise: only then does its leader
-//! propose the bootstrap entry (`node.rs`). Without data directories no ttl is longer. With them a ttl can be, and such a
-//! lease is only safe while not all members lose their directories.
+//! propose the bootstrap entry (`src/agent/lessor/leadership.rs`).
+//! Without data directories no ttl is longer. With them a ttl can be, and such a lease is only safe while not all
+//! members lose their directories.
 //!
 //! # Clusters in memory
 //!

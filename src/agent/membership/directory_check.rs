@@ -29,6 +29,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::Future,
     pin::pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -37,14 +38,13 @@ use std::{
 use super::bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
 use crate::{
     agent::{
-        node::Node,
         progress_log::{Failures, ProgressLog},
-        startup::AgentSettings,
+        settings::AgentSettings,
     },
     config::Timing,
     error::StartError,
     lease::try_call_once,
-    raft::JournalSummary,
+    raft::{Consensus, JournalSummary},
     rpc::{Call, DirectoryEvidence, DirectoryState},
     runtime::{self, injected_bug::injected},
     storage::LastStart,
@@ -62,6 +62,11 @@ const DOUBT_ELECTIONS: u32 = 20;
 /// How long all members have for their answers, if one of them answers.
 fn answer_time(timing: &Timing) -> Duration {
     timing.election_timeout_max.max(ANSWER_TIME_MIN)
+}
+
+/// How long a member that is asked looks for a quorum. Its answer must arrive in time, even if there is none.
+pub(crate) fn quorum_timeout(timing: &Timing) -> Duration {
+    (answer_time(timing) / 2).min(REQUEST_TIMEOUT / 4)
 }
 
 /// The state of a member according to its data directory.
@@ -118,11 +123,14 @@ impl DirectoryCheck {
         other.node == self.node && self.last_start.is_copy && self.has_log() && !has_newer
     }
 
-    /// Compares the directory of another agent with the state that this member knows. `running` is this member's node, if
-    /// it has started. `None` if this agent can't know anything about it.
+    /// Compares the directory of another agent with the state that this member knows. `None` if this agent can't know
+    /// anything about it.
+    ///
+    /// If this member's node has started, `running` has its Raft node, and a future that resolves to whether it has caught up
+    /// with a quorum, within the [`quorum_timeout`].
     pub(crate) async fn answer(
         &self,
-        running: Option<&Arc<Node>>,
+        running: Option<(&Consensus, impl Future<Output = bool>)>,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
         if asked.node == self.node && asked.address == self.address {
@@ -132,15 +140,11 @@ impl DirectoryCheck {
         if running.is_none() && self.is_copy_of(asked) {
             return None;
         }
-        let has_quorum = match running {
-            // The answer must arrive in time, even if there is no quorum.
-            Some(node) => {
-                let within = (answer_time(&node.timing) / 2).min(REQUEST_TIMEOUT / 4);
-                Box::pin(node.catch_up(within)).await.is_ok()
-            }
-            None => false,
+        let (running, has_quorum) = match running {
+            Some((consensus, has_quorum)) => (Some(consensus), has_quorum.await),
+            None => (None, false),
         };
-        let present = running.map(|node| node.consensus.membership().members).unwrap_or_default();
+        let present = running.map(|consensus| consensus.membership().members).unwrap_or_default();
         let has_data = !self.journal.members.is_empty() || !present.is_empty();
         if !has_data && asked.last_index > 0 {
             return None;
@@ -152,9 +156,9 @@ impl DirectoryCheck {
             [self.journal.members.get(&asked.node), present.get(&asked.node).map(|(member, _)| member)];
         let start_number = listed.into_iter().flatten().map(|member| member.start_number).max();
         injected!(StartNumbersIgnored => let start_number = None);
-        let acknowledged = running.map_or(0, |node| {
-            let is_newer = node.consensus.leadership().term >= asked.term;
-            let (replication, _) = node.consensus.replication();
+        let acknowledged = running.map_or(0, |consensus| {
+            let is_newer = consensus.leadership().term >= asked.term;
+            let (replication, _) = consensus.replication();
             // After a later term, the member may have removed entries that this leader had sent.
             replication.get(&asked.node).filter(|_| is_newer).map_or(0, |progress| progress.matched_index)
         });

@@ -6,16 +6,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use super::bootstrap::{BootstrapRequest, BootstrapResponse, send_request};
+use super::bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request};
 use crate::{
-    agent::node::Node,
+    agent::{context::NodeContext, settings::AgentSettings},
     codec,
+    raft::Consensus,
     runtime::{self, injected_bug::injected},
-    transport::CallError,
-    types::NodeId,
+    transport::{CallError, Transport},
+    types::{ClusterId, NodeId},
 };
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
@@ -33,19 +35,35 @@ enum Found {
     Nothing,
 }
 
-impl Node {
+/// See the module's documentation.
+pub(crate) struct LostClusterDetector {
+    settings: Arc<AgentSettings>,
+    node_id: NodeId,
+    cluster: ClusterId,
+    consensus: Consensus,
+    transport: Arc<dyn Transport>,
+    bootstrapper: Arc<Bootstrapper>,
+}
+
+impl LostClusterDetector {
+    pub(crate) fn new(context: &NodeContext, bootstrapper: Arc<Bootstrapper>) -> Self {
+        let NodeContext { settings, node_id, cluster, consensus, transport, .. } = context.clone();
+        Self { settings, node_id, cluster, consensus, transport, bootstrapper }
+    }
+
     /// Waits until the cluster is lost. Never resolves for an agent with a data directory. Cancel-safe.
-    pub(crate) async fn wait_until_cluster_is_lost(&self) {
-        if self.is_durable {
+    pub(crate) async fn wait_until_lost(&self) {
+        let AgentSettings { timing, clock, backends, .. } = &*self.settings;
+        if backends.is_durable() {
             std::future::pending::<()>().await;
         }
-        let silence_max = self.timing.election_timeout_max * SILENT_ELECTIONS;
+        let silence_max = timing.election_timeout_max * SILENT_ELECTIONS;
         let mut last_message = self.consensus.last_leader_message();
-        let mut last_heard = self.clock.now();
+        let mut last_heard = clock.now();
         let mut has_heard = false;
         loop {
-            runtime::sleep(self.timing.heartbeat).await;
-            let now = self.clock.now();
+            runtime::sleep(timing.heartbeat).await;
+            let now = clock.now();
             let message = self.consensus.last_leader_message();
             if message != last_message || self.consensus.has_recent_quorum_ack() {
                 (last_message, last_heard, has_heard) = (message, now, true);
@@ -53,12 +71,12 @@ impl Node {
             // If the clock goes back, the agent doesn't wait for the lost time as well.
             last_heard = last_heard.min(now);
             let silence = now.since(last_heard);
-            self.bootstrapper.set_hears_leader(has_heard && silence < self.timing.election_timeout_max);
+            self.bootstrapper.set_hears_leader(has_heard && silence < timing.election_timeout_max);
             if silence >= silence_max {
                 if self.is_cluster_lost().await {
                     return;
                 }
-                runtime::sleep(self.timing.election_timeout_min).await;
+                runtime::sleep(timing.election_timeout_min).await;
             }
         }
     }
@@ -80,13 +98,13 @@ impl Node {
         {
             voters.insert(plan.coordinator, (member.agent.clone(), member.addr.clone()));
         }
-        let mut addresses: BTreeSet<&String> = self.known_addresses.iter().collect();
+        let mut addresses: BTreeSet<&String> = self.settings.start_mode.addresses().iter().collect();
         addresses.extend(voters.values().map(|(_, address)| address));
-        addresses.remove(&self.member.addr);
+        addresses.remove(&self.settings.address);
         let found = futures_util::future::join_all(addresses.into_iter().map(|address| async move {
-            (address, self.identify(address, self.timing.election_timeout_max).await)
+            (address, self.identify(address, self.settings.timing.election_timeout_max).await)
         }));
-        let mut running = BTreeMap::from([(self.member.agent.clone(), self.owner.node)]);
+        let mut running = BTreeMap::from([(self.settings.name.as_str().to_owned(), self.node_id)]);
         let mut elsewhere = BTreeSet::new();
         for (address, found) in found.await {
             match found {

@@ -28,7 +28,7 @@ use tokio::sync::{Notify, oneshot};
 use self::view::{MembershipView, Observation};
 use super::planner::{MembershipChange, MembershipPolicy};
 use crate::{
-    agent::lessor::Lessor,
+    agent::{context::NodeContext, lessor::Lessor},
     codec::OutdatedProgram,
     config::{self, Timing},
     raft::{ConfigChange, Consensus, LeaderInfo, Member, Membership},
@@ -65,28 +65,16 @@ fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
 }
 
 impl MembershipManager {
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "each is a part of the node, named at the one place that calls it"
-    )]
-    pub(crate) fn new(
-        node: NodeId,
-        consensus: Consensus,
-        lessor: Arc<Lessor>,
-        clock: Arc<dyn Clock>,
-        timing: Timing,
-        policy: MembershipPolicy,
-        is_fixed: bool,
-        tasks: Tasks,
-    ) -> Arc<Self> {
+    pub(crate) fn new(context: &NodeContext, lessor: Arc<Lessor>) -> Arc<Self> {
+        let NodeContext { settings, node_id, consensus, tasks, .. } = context.clone();
         Arc::new(Self {
-            node,
+            node: node_id,
             consensus,
             lessor,
-            clock,
-            timing,
-            policy,
-            is_fixed,
+            clock: settings.clock.clone(),
+            timing: settings.timing,
+            policy: settings.membership_policy,
+            is_fixed: settings.fixed_membership,
             change_lock: Arc::default(),
             observation: Mutex::default(),
             unreachable: Mutex::default(),

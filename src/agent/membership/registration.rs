@@ -1,4 +1,4 @@
-//! Registers this agent as a member, keeps its address in the membership up to date, and leaves the cluster.
+//! Registers this agent as a member, and keeps its address in the membership up to date.
 //!
 //! An agent reads its own copy of the membership. It asks all agents that it knows to register it, if the membership
 //! doesn't contain it or has another address, or if it has had no message of a leader for a long time: it may have been
@@ -6,29 +6,32 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use super::{
-    bootstrap::{
-        BootstrapRequest, REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, agreement::START_PROMISED,
-        send_request, sleep_between,
-    },
+    bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
     directory_check::START_NUMBER_INTERVAL,
 };
 use crate::{
     agent::{
-        node::Node,
+        context::NodeContext,
+        lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog},
+        settings::AgentSettings,
     },
-    expiry::holder::LossReason,
-    lease::try_call_once,
-    raft::{Member, Membership},
+    codec::{self, OLDEST_FORMAT_VERSION},
+    lease::{Requester, try_call_once},
+    raft::{Consensus, Member, Membership},
     rpc::{Call, JoinReply, RequestError},
     runtime::{self, injected_bug::injected},
-    transport::{CallError, NotSentReason},
-    types::{AgentName, NodeId},
+    storage::IdentityStore,
+    transport::{CallError, Transport},
+    types::NodeId,
 };
 
 /// The pause between two checks of a registered agent.
@@ -37,13 +40,6 @@ const CHECK_PAUSE: (Duration, Duration) = (Duration::from_millis(800), Duration:
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// An agent that hears no leader for this many of the longest election timeouts asks whether it is still a member.
 const SILENT_ELECTIONS: u32 = 20;
-/// How long an agent tries to leave.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
-/// This many of the longest election timeouts are added to [`LEAVE_TIMEOUT`], because a new leader needs some time
-/// before it can change the membership.
-const LEAVE_ELECTIONS: u32 = 5;
-/// The stop reason of an agent that has left.
-pub(crate) const LEFT_REASON: &str = "it has left the cluster";
 
 /// Why an agent can't be registered.
 pub(crate) enum RegistrationError {
@@ -53,19 +49,81 @@ pub(crate) enum RegistrationError {
     Refused(String),
 }
 
-impl Node {
+/// The facts about a member that its start has found.
+pub(crate) struct MemberStart {
+    /// The number of this start for the membership.
+    pub(crate) number: u64,
+    /// Whether this agent bootstrapped the cluster together with the other founders.
+    pub(crate) is_founder: bool,
+    /// `None` in memory.
+    pub(crate) identity_store: Option<Arc<dyn IdentityStore>>,
+}
+
+/// See the module's documentation.
+pub(crate) struct Registration {
+    settings: Arc<AgentSettings>,
+    node_id: NodeId,
+    /// The entry that this agent wants to have in the membership.
+    member: Member,
+    /// The present start number, which replaces the one in `member`.
+    start_number: AtomicU64,
+    is_founder: bool,
+    identity_store: Option<Arc<dyn IdentityStore>>,
+    lifecycle: Arc<Lifecycle>,
+    consensus: Consensus,
+    transport: Arc<dyn Transport>,
+    requester: Arc<dyn Requester>,
+}
+
+impl Registration {
+    pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
+        let NodeContext { settings, node_id, lifecycle, consensus, transport, .. } = context.clone();
+        let MemberStart { number, is_founder, identity_store } = start;
+        let member = Member {
+            agent: settings.name.as_str().to_owned(),
+            addr: settings.address.clone(),
+            learner_only: settings.learner_only,
+            in_memory: !settings.backends.is_durable(),
+            start_number: number,
+            version: codec::newest_version(),
+        };
+        let start_number = AtomicU64::new(number);
+        Self {
+            settings,
+            node_id,
+            member,
+            start_number,
+            is_founder,
+            identity_store,
+            lifecycle,
+            consensus,
+            transport,
+            requester,
+        }
+    }
+
+    /// Whether this agent bootstrapped the cluster together with the other founders.
+    pub(crate) fn is_founder(&self) -> bool {
+        self.is_founder
+    }
+
+    /// Whether the plan of the bootstrap has made this agent a member, with the entry that it wants.
+    pub(crate) fn is_as_planned(&self) -> bool {
+        self.is_founder && (self.member.start_number, self.member.version) == (0, OLDEST_FORMAT_VERSION)
+    }
+
     /// Waits until the membership contains this agent with its present address, and a leader has contacted it. Asks
     /// other agents to register it if necessary. Reports a long wait to `progress`. Cancel-safe.
     ///
     /// # Errors
     /// [`RegistrationError`] if the cluster refuses this agent.
     pub(crate) async fn register(&self, progress: &ProgressLog) -> Result<(), RegistrationError> {
-        let silence_max = self.timing.election_timeout_max * SILENT_ELECTIONS;
-        let (mut start, last_message) = (self.clock.now(), self.consensus.last_leader_message());
+        let silence_max = self.settings.timing.election_timeout_max * SILENT_ELECTIONS;
+        let (mut start, last_message) = (self.settings.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
         loop {
             let membership = self.consensus.membership();
-            let listed = membership.members.get(&self.owner.node);
+            let listed = membership.members.get(&self.node_id);
             if listed.is_some_and(|(member, _)| member.start_number > self.start_number()) {
                 return Err(RegistrationError::Superseded);
             }
@@ -75,12 +133,12 @@ impl Node {
             // and no response tells it so.
             let has_leader =
                 self.consensus.last_leader_message() > last_message || self.consensus.has_recent_quorum_ack();
-            if is_registered && has_leader || self.is_closing() {
+            if is_registered && has_leader || self.lifecycle.is_closing() {
                 return Ok(());
             }
             // A founder with an empty log is registered by the coordinator of the bootstrap.
             let can_wait = is_registered || membership.members.is_empty() && self.is_founder;
-            let now = self.clock.now();
+            let now = self.settings.clock.now();
             // If the clock goes back, the agent doesn't wait for the lost time as well.
             start = start.min(now);
             let is_silent = now.since(start) >= silence_max;
@@ -104,7 +162,7 @@ impl Node {
                 } else {
                     ("waiting to become a member of the cluster", "the other agents give the reasons")
                 };
-                progress.report(self.clock.as_ref(), wait, remedy, &failures);
+                progress.report(self.settings.clock.as_ref(), wait, remedy, &failures);
             }
             sleep_between(if is_silent { CHECK_PAUSE } else { RETRY_PAUSE }).await;
         }
@@ -112,27 +170,28 @@ impl Node {
 
     /// Waits until this agent has taken the place of its former self, whose data it doesn't have. That one never comes back.
     /// While it counts as a voter, the next restart or replacement of an agent could cost the majority. Cancel-safe.
-    pub(crate) async fn take_place(&self, voters_max: usize, progress: &ProgressLog) {
+    pub(crate) async fn take_place(&self, progress: &ProgressLog) {
         injected!(ReadyWithoutVote => return);
-        while !self.is_founder && !self.member.learner_only && !self.is_closing() {
+        let voters_max = self.settings.membership_policy.voters_max;
+        while !self.is_founder && !self.member.learner_only && !self.lifecycle.is_closing() {
             let membership = self.consensus.membership();
             let voters = || membership.members.iter().filter(|(_, (_, is_voter))| *is_voter);
-            let votes = voters().any(|(node, _)| *node == self.owner.node);
+            let votes = voters().any(|(node, _)| *node == self.node_id);
             // With a data directory, it may have got the vote of another dead member. Then the former self only loses its
             // vote when there is one more learner.
             let former = voters()
-                .find(|(node, (member, _))| **node != self.owner.node && member.agent == self.member.agent)
-                .filter(|_| !(votes && self.is_durable));
+                .find(|(node, (member, _))| **node != self.node_id && member.agent == self.member.agent)
+                .filter(|_| !(votes && !self.member.in_memory));
             // An even number of voters can't afford more failures than one less.
             let is_needed =
-                !self.is_durable && !votes && voters().count() % 2 == 0 && voters().count() < voters_max;
+                self.member.in_memory && !votes && voters().count() % 2 == 0 && voters().count() < voters_max;
             if former.is_none() && !is_needed && membership.is_committed && !membership.is_joint {
                 return;
             }
             let former =
                 former.map(|(node, (member, _))| (member.addr.clone(), format!("it was node {node}")));
             progress.report(
-                self.clock.as_ref(),
+                self.settings.clock.as_ref(),
                 "waiting for the vote of this agent's former self",
                 "check that a majority of the voters runs, and that no other agent has the same name",
                 &former.into_iter().collect(),
@@ -151,14 +210,15 @@ impl Node {
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
-            return match self.join_call().send(self, REQUEST_TIMEOUT).await.result {
+            return match self.join_call().send(&*self.requester, REQUEST_TIMEOUT).await.result {
                 Ok(JoinReply::Registered) => Ok(true),
                 Ok(JoinReply::Superseded) => Err(RegistrationError::Superseded),
                 Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
                 Err(_) => Ok(false),
             };
         }
-        let mut addresses: BTreeSet<&str> = self.known_addresses.iter().map(String::as_str).collect();
+        let mut addresses: BTreeSet<&str> =
+            self.settings.start_mode.addresses().iter().map(String::as_str).collect();
         addresses.extend(membership.members.values().map(|(member, _)| member.addr.as_str()));
         addresses.remove(self.member.addr.as_str());
         for address in addresses {
@@ -184,57 +244,9 @@ impl Node {
         Ok(false)
     }
 
-    /// Checks a member that wants to register this address: the address must lead to it, and no other agent may run under
-    /// its name. Otherwise two agents with one address or name would replace each other again and again.
-    pub(crate) async fn check_new_address(
-        &self,
-        node: NodeId,
-        agent: &AgentName,
-        address: &str,
-    ) -> Result<(), RequestError> {
-        let members = self.consensus.membership().members;
-        let listed = members.get(&node);
-        if listed.is_some_and(|(member, _)| member.addr == address) {
-            return Ok(());
-        }
-        let contact = |address, node| {
-            let (transport, request) = (self.transport.as_ref(), BootstrapRequest::Identify);
-            async move { send_request(transport, (address, Some(node)), &request, REQUEST_TIMEOUT / 2).await }
-        };
-        match contact(address, node).await {
-            Ok(_) => {}
-            Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
-                let found = found.and_then(|found| members.get(&found));
-                let found = found.map_or("another agent", |(member, _)| member.agent.as_str());
-                return Err(RequestError::Unavailable(format!(
-                    "{found} runs at the address {address} of this agent; stop one of them, or advertise another address"
-                )));
-            }
-            Err(error) => {
-                return Err(RequestError::Unavailable(format!(
-                    "no connection to this agent at its address {address} ({}); advertise one that others can use",
-                    error.reason()
-                )));
-            }
-        }
-        injected!(DuplicateNameAccepted => return Ok(()));
-        let namesakes = members.iter().filter(|(other, (member, _))| {
-            listed.is_none() && **other != node && member.agent == agent.as_str()
-        });
-        for (other, (member, _)) in namesakes {
-            if contact(&member.addr, *other).await.is_ok() {
-                return Err(RequestError::Unavailable(format!(
-                    "another agent with the name {agent} runs at {}; stop one of them, or give it another name",
-                    member.addr
-                )));
-            }
-        }
-        Ok(())
-    }
-
     fn join_call(&self) -> Call<JoinReply> {
         let member = Member { start_number: self.start_number(), ..self.member.clone() };
-        Call::join(self.owner.agent.clone(), self.owner.node, &member, self.timing)
+        Call::join(self.settings.name.clone(), self.node_id, &member, self.settings.timing)
     }
 
     fn start_number(&self) -> u64 {
@@ -245,7 +257,7 @@ impl Node {
     /// before are recognized.
     async fn renew_start_number(&self) {
         let members = self.consensus.membership().members;
-        let is_voter = members.get(&self.owner.node).is_some_and(|(_, is_voter)| *is_voter);
+        let is_voter = members.get(&self.node_id).is_some_and(|(_, is_voter)| *is_voter);
         let Some(store) = self.identity_store.clone().filter(|_| is_voter && members.len() > 1) else {
             return;
         };
@@ -258,111 +270,39 @@ impl Node {
         }
     }
 
-    /// Checks the registration from time to time, and renews it if necessary. Runs until the node stops.
-    pub(crate) async fn keep_registered(self: Arc<Self>) {
-        let mut last_renewal = self.clock.now();
-        let refusals = ProgressLog::new(self.clock.as_ref());
+    /// Checks the registration from time to time, and renews it if necessary. Returns only if another agent has started as
+    /// this member.
+    pub(crate) async fn renew_until_superseded(&self) {
+        let mut last_renewal = self.settings.clock.now();
+        let refusals = ProgressLog::new(self.settings.clock.as_ref());
         loop {
             sleep_between(CHECK_PAUSE).await;
-            let now = self.clock.now();
+            let now = self.settings.clock.now();
             if now.since(last_renewal) >= START_NUMBER_INTERVAL {
                 last_renewal = now;
                 self.renew_start_number().await;
             }
-            match self.register(&ProgressLog::new(self.clock.as_ref())).await {
+            match self.register(&ProgressLog::new(self.settings.clock.as_ref())).await {
                 Ok(()) => {}
-                Err(RegistrationError::Superseded) => {
-                    self.fail("another agent has started with a copy of its data directory".to_owned());
-                    self.consensus.shutdown().await;
-                    return;
-                }
+                Err(RegistrationError::Superseded) => return,
                 Err(RegistrationError::Refused(detail)) => {
                     let wait = "this agent is not a member any more, and the leader refuses to register it";
-                    refusals.report(self.clock.as_ref(), wait, &detail, &Failures::new());
+                    refusals.report(self.settings.clock.as_ref(), wait, &detail, &Failures::new());
                 }
             }
         }
     }
 
-    /// Releases the leases, transfers leadership and leaves the membership. If this fails, the agent continues without
-    /// its leases.
-    async fn leave(&self) -> Result<(), RequestError> {
-        self.is_closing.store(true, Ordering::Release);
-        let leases = self.renewer.end_all(&LossReason::AgentStopped);
-        self.release_leases(leases).await;
-        let result = self.leave_membership().await;
-        match &result {
-            Ok(()) => {
-                self.has_left.store(true, Ordering::Release);
-                tracing::info!(agent = %self.owner.agent, "the agent has left the cluster");
-            }
-            Err(_) => self.resume(),
+    /// Warns if this agent keeps everything in memory, and a voter doesn't.
+    pub(crate) fn warn_of_other_storage(&self) {
+        let members = self.consensus.membership().members;
+        let is_mixed = || members.values().any(|(member, is_voter)| *is_voter && !member.in_memory);
+        if self.member.in_memory && !self.member.learner_only && is_mixed() {
+            tracing::warn!(
+                agent = %self.settings.name,
+                "this agent has no data directory, but others have one; each restart costs its vote for a while, so \
+                 start it with --data-dir (AgentBuilder::data_dir), or with --learner-only"
+            );
         }
-        result
-    }
-
-    /// Accepts leases again, unless the agent is being shut down or has stopped.
-    fn resume(&self) {
-        // Locked, so that a shutdown starts either before or after all of this.
-        let shutdown_started = self.shutdown_started.lock().unwrap_or_else(PoisonError::into_inner);
-        if !*shutdown_started && self.stop_reason.borrow().is_none() {
-            self.renewer.resume();
-            self.is_closing.store(false, Ordering::Release);
-        }
-    }
-
-    async fn leave_membership(&self) -> Result<(), RequestError> {
-        let timeout = LEAVE_TIMEOUT + self.timing.election_timeout_max * LEAVE_ELECTIONS;
-        let mut deadline = self.clock.now() + timeout;
-        let call = Call::remove_self(self.owner.node);
-        loop {
-            let result = if self.consensus.leadership().is_leader {
-                // The timeout is needed, because without a majority this never ends. The change itself continues in its
-                // own task.
-                match runtime::timeout(REQUEST_TIMEOUT, self.membership_manager.add_successor()).await {
-                    Err(runtime::TimedOut) => Err(RequestError::Unavailable(format!(
-                        "no other member became a voter within {REQUEST_TIMEOUT:?}"
-                    ))),
-                    Ok(Err(error)) => Err(error),
-                    Ok(Ok(())) => {
-                        self.consensus.transfer_leadership(self.timing.election_timeout_max).await;
-                        Err(RequestError::Unavailable("no other member took over leadership".to_owned()))
-                    }
-                }
-            } else {
-                call.send(self, REQUEST_TIMEOUT).await.result
-            };
-            let Err(error) = result else { return Ok(()) };
-            // Even a refusal may be temporary: another member may be restarting, or the leader may be new.
-            let now = self.clock.now();
-            deadline = deadline.min(now + timeout);
-            if matches!(error, RequestError::Stopped(_)) || now >= deadline {
-                return Err(match error {
-                    RequestError::NotLeader { .. } => {
-                        RequestError::Unavailable("no leader was found".to_owned())
-                    }
-                    error => error,
-                });
-            }
-            sleep_between(RETRY_PAUSE).await;
-        }
-    }
-
-    /// Leaves the cluster, and then shuts the node down. Returns as soon as the agent has left.
-    pub(crate) async fn leave_and_stop(self: &Arc<Self>) -> Result<(), RequestError> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let node = self.clone();
-        self.tasks.spawn_detached(async move {
-            let result = node.leave().await;
-            let has_left = result.is_ok();
-            let _ = sender.send(result);
-            if has_left {
-                // The program may end as soon as the node has stopped. The response must be sent before.
-                runtime::sleep(RESPONSE_GRACE).await;
-                node.refuse_requests(LEFT_REASON);
-                node.shut_down().await;
-            }
-        });
-        receiver.await.unwrap_or_else(|_| Err(RequestError::Stopped("the agent is shutting down".to_owned())))
     }
 }

@@ -1,4 +1,4 @@
-//! [`Forwarder`]: sends a request of a follower to the leader, once. `router.rs` sends it again if that fails.
+//! [`Forwarder`]: sends a request of a follower to the leader, once. `leader_route.rs` sends it again if that fails.
 //!
 //! Acquires and releases at the same time share one message. A single one is sent at once. A renewal gets the follower's term,
 //! which saves the leader a round trip (`src/agent/lessor.rs`).
@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    agent::context::NodeContext,
     codec,
     lease::{CallBatcher, classify_call_error},
     raft::Consensus,
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// See the module's documentation.
-pub(crate) struct Forwarder {
+pub(super) struct Forwarder {
     node: NodeId,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
@@ -30,19 +31,15 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn new(
-        node: NodeId,
-        consensus: Consensus,
-        transport: Arc<dyn Transport>,
-        tasks: Tasks,
-    ) -> Arc<Self> {
+    pub(super) fn new(context: &NodeContext) -> Arc<Self> {
+        let NodeContext { node_id: node, consensus, transport, tasks, .. } = context.clone();
         let (in_flight, batcher) = (Arc::new(()), CallBatcher::new(BATCHED_REQUESTS_MAX));
         Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher })
     }
 
     /// Sends a request to this leader. A batch goes to the leader of its first request. If that is another one by now, the
     /// request fails or times out like any other that comes too late. Cancel-safe.
-    pub(crate) async fn forward(
+    pub(super) async fn forward(
         self: &Arc<Self>,
         request: &Request,
         leader: NodeId,

@@ -1,5 +1,16 @@
 //! The way of a request through an agent.
+//!
+//! ```text
+//! a client ──► server ──► router ──► replica_handler
+//!                           ▲  │
+//!   this agent's leases ────┘  └───► leader_route ──► leader_handler, if this node leads
+//!                                         │
+//!                                         └─────────► forwarder ──► the leader's server ──► its leader_handler
+//! ```
 
-pub(super) mod forwarder;
+mod forwarder;
+pub(super) mod leader_handler;
+pub(super) mod leader_route;
+mod replica_handler;
 pub(super) mod router;
 pub(super) mod server;

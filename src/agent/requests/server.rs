@@ -1,38 +1,31 @@
-//! Handles requests: those from the network, those that need the leader, and those that the local replica can answer.
+//! [`AgentServer`]: decodes the requests that arrive from the network, checks their callers, and passes them to the node's parts.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     agent::{
-        events::watch_server,
+        context::NodeContext,
         membership::{
+            address_check::check_new_address,
             bootstrap::{BootstrapRequest, Bootstrapper},
-            directory_check::DirectoryCheck,
+            directory_check::{self, DirectoryCheck},
         },
         node::Node,
     },
     codec, config,
     lease::{FinalResponse, Requester as _},
-    raft::{self, ConsensusError},
-    rpc::{BOOTSTRAP, Call, LEADER_REQUEST, REQUEST, Request, RequestError, Response, TimedRequest, code},
-    runtime::{self, BoxFuture, Either, clock},
-    state_machine::{Command, Entry, HolderInfo, NameReport, Outcome},
-    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role},
-    types::{
-        Moment, Name, Token,
-        limits::{
-            BATCHED_REQUESTS_MAX, PAGE_MAX, REASON_BYTES_MAX, RENEW_MAX, REQUEST_BYTES_MAX,
-            REQUEST_TIMEOUT_MAX,
-        },
-        round_to_ms,
+    raft,
+    rpc::{
+        BOOTSTRAP, DirectoryEvidence, DirectoryState, LEADER_REQUEST, REQUEST, Request, RequestError,
+        Response, TimedRequest, code,
     },
+    runtime::{self, BoxFuture, Tasks},
+    state_machine::Outcome,
+    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
+    types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
 };
 
 /// The cost of a list of leases: up to a thousand leases are read, copied and encoded.
@@ -45,21 +38,32 @@ const RENEWALS_PER_COST: usize = 128;
 pub(crate) struct AgentServer {
     bootstrapper: Arc<Bootstrapper>,
     directory_check: Arc<DirectoryCheck>,
-    node: OnceLock<Arc<Node>>,
+    /// Set once, because the server must answer other starting agents before the node can be built.
+    serving: OnceLock<Arc<Serving>>,
+}
+
+/// The node, and the other values that the server needs for its requests.
+struct Serving {
+    node: Arc<Node>,
+    receiver: raft::Receiver,
+    transport: Arc<dyn Transport>,
+    tasks: Tasks,
 }
 
 impl AgentServer {
     pub(crate) fn new(bootstrapper: Arc<Bootstrapper>, directory_check: Arc<DirectoryCheck>) -> Arc<Self> {
-        Arc::new(Self { bootstrapper, directory_check, node: OnceLock::new() })
+        Arc::new(Self { bootstrapper, directory_check, serving: OnceLock::new() })
     }
 
     /// Handles all requests from now on.
-    pub(crate) fn set_node(&self, node: Arc<Node>) {
-        let _ = self.node.set(node);
+    pub(crate) fn set_node(&self, context: &NodeContext, node: Arc<Node>) {
+        let NodeContext { consensus, transport, tasks, .. } = context.clone();
+        let _ =
+            self.serving.set(Arc::new(Serving { node, receiver: consensus.receiver(), transport, tasks }));
     }
 
-    fn node(&self) -> Result<&Arc<Node>, RequestRefusal> {
-        self.node.get().ok_or_else(|| {
+    fn serving(&self) -> Result<&Arc<Serving>, RequestRefusal> {
+        self.serving.get().ok_or_else(|| {
             RequestRefusal::new(code::NOT_SERVING, "this agent is still starting; try again later")
         })
     }
@@ -122,11 +126,12 @@ impl AgentServer {
             .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
         if let Request::CheckDirectory(state) = &request {
             require_member(caller)?;
-            if let Some(evidence) = self.directory_check.answer(self.node.get(), state).await {
+            if let Some(evidence) = Box::pin(self.answer_directory_check(state)).await {
                 return respond(caller, &Response::DirectoryChecked(evidence));
             }
         }
-        let node = self.node()?;
+        let Serving { node, transport, .. } = &**self.serving()?;
+        let router = node.router();
         match &request {
             Request::Join { node: member, .. } | Request::RemoveSelf { node: member } => {
                 require_member(caller)?;
@@ -137,16 +142,18 @@ impl AgentServer {
                 if let Request::Join { agent, address, .. } = &request
                     && config::normalize_address(address, false).as_ref() == Some(address)
                 {
-                    node.consensus.remember_address(*member, address);
-                    if let Err(error) = node.check_new_address(*member, agent, address).await {
+                    node.consensus().remember_address(*member, address);
+                    if let Err(error) =
+                        check_new_address(node.consensus(), &**transport, *member, agent, address).await
+                    {
                         return respond(caller, &Response::Failed(error));
                     }
                 }
             }
-            Request::Leave { node: member } if *member != node.owner.node => {
+            Request::Leave { node: member } if *member != node.id() => {
                 let text = format!(
                     "{} has this address now; try again when the members show the new address of {member}",
-                    node.owner.agent
+                    router.agent_name()
                 );
                 return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
             }
@@ -155,23 +162,33 @@ impl AgentServer {
             }
             _ => {}
         }
-        let arrived = node.clock.now();
+        let arrived = router.clock().now();
         let _work = match caller.role {
             Role::Member => None,
-            Role::Client | Role::Reader => node.transport.admit_work(caller, cost(&request)).await,
+            Role::Client | Role::Reader => transport.admit_work(caller, cost(&request)).await,
         };
         // The caller also waited while the request was queued, and may stop waiting after its timeout.
-        let queued = node.clock.now().since(arrived);
+        let queued = router.clock().now().since(arrived);
         let within = timeout.min(REQUEST_TIMEOUT_MAX).saturating_sub(queued);
-        respond(caller, &response_for_caller(node.ask(&request, within).await))
+        respond(caller, &response_for_caller(router.ask(&request, within).await))
+    }
+
+    async fn answer_directory_check(&self, asked: &DirectoryState) -> Option<DirectoryEvidence> {
+        let running = self.serving.get().map(|serving| {
+            let router = serving.node.router();
+            let within = directory_check::quorum_timeout(&router.timing());
+            (serving.node.consensus(), async move { router.leader().catch_up(within).await.is_ok() })
+        });
+        self.directory_check.answer(running, asked).await
     }
 
     async fn handle_leader_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
         require_member(caller)?;
-        let node = self.node()?;
-        let arrived = node.clock.now();
+        let router = self.serving()?.node.router();
+        let arrived = router.clock().now();
         let request: Request = decode(&payload)?;
-        let response = node.handle_as_leader(request, arrived).await.unwrap_or_else(Response::Failed);
+        let response =
+            router.leader().handler().handle(request, arrived).await.unwrap_or_else(Response::Failed);
         respond(caller, &response)
     }
 
@@ -193,7 +210,7 @@ impl AgentServer {
         payload: Bytes,
     ) -> Result<Bytes, RequestRefusal> {
         require_member(caller)?;
-        match self.node()?.receiver.receive(method, &payload).await {
+        match self.serving()?.receiver.receive(method, &payload).await {
             Some(Ok(response)) => Ok(response),
             Some(Err(error @ raft::ReceiveError::Codec(_))) => {
                 Err(RequestRefusal::new(code::MALFORMED, error.to_string()))
@@ -224,210 +241,16 @@ impl Handler for AgentServer {
     }
 
     fn disconnected(&self, caller: &Caller) {
-        let Ok(node) = self.node().cloned() else { return };
+        let Ok(serving) = self.serving().cloned() else { return };
         if let (Role::Member, ConnectionClass::Control, Some(member)) =
             (caller.role, caller.class, caller.node)
         {
-            let tasks = node.tasks.clone();
-            tasks.spawn(async move { node.receiver.disconnected(member, node.is_leader_gone()).await });
+            let tasks = serving.tasks.clone();
+            tasks.spawn(async move {
+                let is_gone = serving.node.router().leader().is_leader_gone();
+                serving.receiver.disconnected(member, is_gone).await;
+            });
         }
-    }
-}
-
-impl From<ConsensusError> for RequestError {
-    fn from(error: ConsensusError) -> Self {
-        match error {
-            // The caller finds the leader by itself.
-            ConsensusError::NotLeader { .. } => Self::NotLeader { leader: None },
-            ConsensusError::Refused(quota) => Self::Refused(quota),
-            ConsensusError::Unknown(detail) => Self::Unknown(detail),
-            ConsensusError::Stopped(detail) => Self::Stopped(detail),
-        }
-    }
-}
-
-impl Node {
-    /// Handles a request that needs the leader. Fails if this node doesn't lead. `arrived` is this node's clock when
-    /// the request arrived.
-    pub(crate) async fn handle_as_leader(
-        &self,
-        request: Request,
-        arrived: Moment,
-    ) -> Result<Response, RequestError> {
-        if let Some(reason) = self.stop_reason.borrow().clone() {
-            return Err(RequestError::Stopped(reason));
-        }
-        let command = match request {
-            Request::Renew { leases } | Request::RenewInTerm { leases, .. } if leases.len() > RENEW_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the request renews {} leases, and the maximum is {RENEW_MAX}; split it",
-                    leases.len()
-                )));
-            }
-            Request::Renew { leases } => {
-                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, None).await?));
-            }
-            Request::RenewInTerm { leases, member, term } => {
-                let proof = self.consensus.confirm_leadership_with(member, term).await;
-                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, proof).await?));
-            }
-            Request::ExpireNow { leases } => {
-                return self.lessor.expire_now(&leases).map(|()| Response::Done);
-            }
-            Request::TimeLeft { leases } => return self.lessor.time_left(&leases).map(Response::TimeLeft),
-            Request::ReadIndex => {
-                let index = self.lessor.confirm_leadership().await?.read_index;
-                self.replica.mark_urgent(index, None);
-                return Ok(Response::Index(index));
-            }
-            Request::Join { .. }
-            | Request::RemoveSelf { .. }
-            | Request::Members
-            | Request::Promote { .. }
-            | Request::Remove { .. } => {
-                // Boxed, because these are rare, and would make the futures of all other requests larger.
-                let mut response = Box::pin(self.membership_manager.handle(request)).await?;
-                if let Response::Members(members) = &mut response {
-                    // A failure of a connection that nobody needs any more is no problem.
-                    for member in members.iter_mut().filter(|member| !member.is_reachable(&self.timing)) {
-                        member.problem = self.transport.connection_failure(&member.address);
-                    }
-                }
-                return Ok(response);
-            }
-            Request::Batch(requests) if requests.len() > BATCHED_REQUESTS_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the batch has {} requests, and the maximum is {BATCHED_REQUESTS_MAX}; split it",
-                    requests.len()
-                )));
-            }
-            Request::Batch(requests) => {
-                let proposals = requests.into_iter().map(|request| self.propose(request.into()));
-                return Ok(Response::Batch(join_all(proposals).await));
-            }
-            Request::Acquire(acquire) => Command::Acquire(acquire),
-            Request::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
-            Request::Cancel { lease_id } => Command::Cancel { lease_id },
-            Request::Transfer { lease_id, to, attempt } => Command::Transfer { lease_id, to, attempt },
-            Request::Revoke { reason, .. } if reason.len() > REASON_BYTES_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the reason has {} bytes, and the maximum is {REASON_BYTES_MAX}",
-                    reason.len()
-                )));
-            }
-            Request::Revoke { name, token, by, reason, successor } => {
-                Command::Revoke { name, token, by, reason, successor }
-            }
-            Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
-            other => return Err(RequestError::Refused(format!("{other:?} is not a request to the leader"))),
-        };
-        self.propose(command).await.map(Response::Outcome)
-    }
-
-    /// Proposes the command of a request, and waits until it is applied.
-    async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
-        if let Command::Acquire(acquire) = &command
-            && Duration::from_millis(acquire.ttl_ms) > self.memory_ttl_max
-            && self.consensus.is_in_memory()
-        {
-            return Err(RequestError::Refused(format!(
-                "a ttl of {:?} is too long: without data directories the longest is {:?}; request a shorter one, \
-                 or give all agents data directories or a longer limit (--memory-ttl-max, \
-                 AgentBuilder::memory_ttl_max)",
-                Duration::from_millis(acquire.ttl_ms),
-                self.memory_ttl_max
-            )));
-        }
-        let command = command.for_version(|| self.lessor.cluster_version());
-        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
-        let proposed_at = self.clock.now();
-        let outcome = self.consensus.propose(entry).await?;
-        crate::metrics::record_commit(self.clock.now().since(proposed_at));
-        Ok(outcome)
-    }
-
-    /// Handles a request with this node's replica. For linearizable requests, the replica first catches up with the
-    /// leader.
-    pub(crate) async fn handle_locally(
-        &self,
-        request: &Request,
-        within: Duration,
-    ) -> Result<Response, RequestError> {
-        let stop_reason = self.stop_reason.borrow().clone();
-        if let Some(reason) = stop_reason.filter(|_| !matches!(request, Request::Status)) {
-            return Err(RequestError::Stopped(reason));
-        }
-        Ok(match request {
-            Request::AwaitGrant { lease_id, timeout_ms } => {
-                let timeout = Duration::from_millis(*timeout_ms).min(within);
-                let clock = self.clock.as_ref();
-                let status = self.apply_notifier.await_grant(&self.replica, clock, *lease_id, timeout).await;
-                Response::QueueStatus(status)
-            }
-            Request::Holder { name } => {
-                self.catch_up(within).await?;
-                let reading = self.replica.read();
-                Response::Holder(reading.table().holder(name).map(|view| view.info()))
-            }
-            Request::NameReport { name } => {
-                self.catch_up(within).await?;
-                Response::NameReport(Box::new(NameReport::new(self.replica.read().table(), name)))
-            }
-            Request::Leases { prefix, after, limit } => {
-                self.catch_up(within).await?;
-                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
-                let after = after.as_ref().map(|(name, token)| (name, *token));
-                let (leases, more) = self.list_leases(prefix, after, limit);
-                Response::Leases { leases, more }
-            }
-            Request::Watch { filter, after, timeout_ms } => {
-                let timeout = Duration::from_millis(*timeout_ms).min(within);
-                let changes = watch_server::wait_for_changes(self, filter, *after, timeout);
-                match runtime::select2(changes, self.wait_until_stopped()).await {
-                    Either::First(changes) => Response::Changes(changes),
-                    Either::Second(reason) => return Err(RequestError::Stopped(reason)),
-                }
-            }
-            Request::History { filter, since_unix_ms } => {
-                let (events, more) = self.history_log.events(self, filter, *since_unix_ms);
-                Response::History { events, more }
-            }
-            Request::AppliedIndex => Response::Index(self.replica.read().index()),
-            Request::Status => Response::Status(Box::new(self.status())),
-            other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
-        })
-    }
-
-    /// Waits until this replica has applied everything that was acknowledged before the call. After that, local reads
-    /// are linearizable.
-    pub(crate) async fn catch_up(&self, within: Duration) -> Result<(), RequestError> {
-        let start = self.clock.now();
-        let index = self.call_leader(&Call::read_index(), within).await?;
-        let left = within.saturating_sub(self.clock.now().since(start));
-        runtime::timeout(left, self.replica.wait_for_applied(index)).await.map_err(|runtime::TimedOut| {
-            let within = round_to_ms(within);
-            RequestError::Unavailable(format!("this agent did not apply log index {index} within {within:?}"))
-        })
-    }
-
-    /// A page of the leases in this replica, and whether there are more.
-    fn list_leases(
-        &self,
-        prefix: &str,
-        after: Option<(&Name, Token)>,
-        limit: usize,
-    ) -> (Vec<(Name, HolderInfo)>, bool) {
-        let reading = self.replica.read();
-        let limit = limit.clamp(1, PAGE_MAX);
-        let mut leases: Vec<_> = reading
-            .table()
-            .leases(prefix, after)
-            .take(limit + 1)
-            .map(|view| (view.name.clone(), view.info()))
-            .collect();
-        let more = leases.len() > limit;
-        leases.truncate(limit);
-        (leases, more)
     }
 }
 

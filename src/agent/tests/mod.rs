@@ -10,4 +10,6 @@ pub(crate) mod fuzz;
 #[cfg(test)]
 mod goldens;
 #[cfg(test)]
+mod lifecycle;
+#[cfg(test)]
 mod planner;

@@ -91,7 +91,7 @@ impl MembershipManager {
     pub(super) fn view(&self) -> Result<MembershipView, RequestError> {
         let leadership = self.consensus.leadership();
         let term = leadership.term;
-        if !leadership.is_leader || self.lessor.ready_term() != Some(term) {
+        if !leadership.is_leader || self.lessor.deadlines().ready_term() != Some(term) {
             return Err(not_leader(&leadership));
         }
         if !self.lessor.is_bootstrapped() {

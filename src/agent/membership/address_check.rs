@@ -1,0 +1,59 @@
+//! Checks the address and the name of an agent that wants to register.
+
+use super::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request};
+use crate::{
+    raft::Consensus,
+    rpc::RequestError,
+    runtime::injected_bug::injected,
+    transport::{CallError, NotSentReason, Transport},
+    types::{AgentName, NodeId},
+};
+
+/// Checks a member that wants to register this address: the address must lead to it, and no other agent may run under
+/// its name. Otherwise two agents with one address or name would replace each other again and again.
+pub(crate) async fn check_new_address(
+    consensus: &Consensus,
+    transport: &dyn Transport,
+    node: NodeId,
+    agent: &AgentName,
+    address: &str,
+) -> Result<(), RequestError> {
+    let members = consensus.membership().members;
+    let listed = members.get(&node);
+    if listed.is_some_and(|(member, _)| member.addr == address) {
+        return Ok(());
+    }
+    let contact = |address, node| {
+        let request = BootstrapRequest::Identify;
+        async move { send_request(transport, (address, Some(node)), &request, REQUEST_TIMEOUT / 2).await }
+    };
+    match contact(address, node).await {
+        Ok(_) => {}
+        Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
+            let found = found.and_then(|found| members.get(&found));
+            let found = found.map_or("another agent", |(member, _)| member.agent.as_str());
+            return Err(RequestError::Unavailable(format!(
+                "{found} runs at the address {address} of this agent; stop one of them, or advertise another address"
+            )));
+        }
+        Err(error) => {
+            return Err(RequestError::Unavailable(format!(
+                "no connection to this agent at its address {address} ({}); advertise one that others can use",
+                error.reason()
+            )));
+        }
+    }
+    injected!(DuplicateNameAccepted => return Ok(()));
+    let namesakes = members
+        .iter()
+        .filter(|(other, (member, _))| listed.is_none() && **other != node && member.agent == agent.as_str());
+    for (other, (member, _)) in namesakes {
+        if contact(&member.addr, *other).await.is_ok() {
+            return Err(RequestError::Unavailable(format!(
+                "another agent with the name {agent} runs at {}; stop one of them, or give it another name",
+                member.addr
+            )));
+        }
+    }
+    Ok(())
+}

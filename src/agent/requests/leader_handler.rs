@@ -1,0 +1,160 @@
+//! [`LeaderHandler`]: handles the requests that need the leader. It passes renewals to the lessor and changes of the membership
+//! to the manager, and proposes a log entry for the others. Next: `src/raft/proposals.rs`.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+
+use crate::{
+    agent::{
+        context::NodeContext, lessor::Lessor, lifecycle::Lifecycle, membership::manager::MembershipManager,
+    },
+    config::Timing,
+    raft::{Consensus, ConsensusError, Replica},
+    rpc::{Request, RequestError, Response},
+    runtime::clock::{self, Clock},
+    state_machine::{Command, Entry, Outcome},
+    transport::Transport,
+    types::{
+        Moment,
+        limits::{BATCHED_REQUESTS_MAX, REASON_BYTES_MAX, RENEW_MAX},
+    },
+};
+
+/// See the module's documentation.
+pub(crate) struct LeaderHandler {
+    timing: Timing,
+    /// The longest ttl of a lease while a majority of the voters has no data directory.
+    memory_ttl_max: Duration,
+    clock: Arc<dyn Clock>,
+    lifecycle: Arc<Lifecycle>,
+    consensus: Consensus,
+    replica: Arc<Replica>,
+    transport: Arc<dyn Transport>,
+    lessor: Arc<Lessor>,
+    manager: Arc<MembershipManager>,
+}
+
+impl LeaderHandler {
+    pub(crate) fn new(context: &NodeContext, lessor: Arc<Lessor>, manager: Arc<MembershipManager>) -> Self {
+        let NodeContext { settings, lifecycle, consensus, replica, transport, .. } = context.clone();
+        Self {
+            timing: settings.timing,
+            memory_ttl_max: settings.memory_ttl_max(),
+            clock: settings.clock.clone(),
+            lifecycle,
+            consensus,
+            replica,
+            transport,
+            lessor,
+            manager,
+        }
+    }
+
+    /// Handles a request that needs the leader. Fails if this node doesn't lead. `arrived` is this node's clock when
+    /// the request arrived.
+    pub(super) async fn handle(&self, request: Request, arrived: Moment) -> Result<Response, RequestError> {
+        self.lifecycle.check_serving()?;
+        let command = match request {
+            Request::Renew { leases } | Request::RenewInTerm { leases, .. } if leases.len() > RENEW_MAX => {
+                return Err(RequestError::Refused(format!(
+                    "the request renews {} leases, and the maximum is {RENEW_MAX}; split it",
+                    leases.len()
+                )));
+            }
+            Request::Renew { leases } => {
+                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, None).await?));
+            }
+            Request::RenewInTerm { leases, member, term } => {
+                let proof = self.consensus.confirm_leadership_with(member, term).await;
+                return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, proof).await?));
+            }
+            Request::ExpireNow { leases } => {
+                return self.lessor.deadlines().expire_now(&leases).map(|()| Response::Done);
+            }
+            Request::TimeLeft { leases } => {
+                return self.lessor.deadlines().time_left(&leases).map(Response::TimeLeft);
+            }
+            Request::ReadIndex => {
+                let index = self.lessor.confirm_leadership().await?.read_index;
+                self.replica.mark_urgent(index, None);
+                return Ok(Response::Index(index));
+            }
+            Request::Join { .. }
+            | Request::RemoveSelf { .. }
+            | Request::Members
+            | Request::Promote { .. }
+            | Request::Remove { .. } => {
+                // Boxed, because these are rare, and would make the futures of all other requests larger.
+                let mut response = Box::pin(self.manager.handle(request)).await?;
+                if let Response::Members(members) = &mut response {
+                    // A failure of a connection that nobody needs any more is no problem.
+                    for member in members.iter_mut().filter(|member| !member.is_reachable(&self.timing)) {
+                        member.problem = self.transport.connection_failure(&member.address);
+                    }
+                }
+                return Ok(response);
+            }
+            Request::Batch(requests) if requests.len() > BATCHED_REQUESTS_MAX => {
+                return Err(RequestError::Refused(format!(
+                    "the batch has {} requests, and the maximum is {BATCHED_REQUESTS_MAX}; split it",
+                    requests.len()
+                )));
+            }
+            Request::Batch(requests) => {
+                let proposals = requests.into_iter().map(|request| self.propose(request.into()));
+                return Ok(Response::Batch(join_all(proposals).await));
+            }
+            Request::Acquire(acquire) => Command::Acquire(acquire),
+            Request::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
+            Request::Cancel { lease_id } => Command::Cancel { lease_id },
+            Request::Transfer { lease_id, to, attempt } => Command::Transfer { lease_id, to, attempt },
+            Request::Revoke { reason, .. } if reason.len() > REASON_BYTES_MAX => {
+                return Err(RequestError::Refused(format!(
+                    "the reason has {} bytes, and the maximum is {REASON_BYTES_MAX}",
+                    reason.len()
+                )));
+            }
+            Request::Revoke { name, token, by, reason, successor } => {
+                Command::Revoke { name, token, by, reason, successor }
+            }
+            Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
+            other => return Err(RequestError::Refused(format!("{other:?} is not a request to the leader"))),
+        };
+        self.propose(command).await.map(Response::Outcome)
+    }
+
+    /// Proposes the command of a request, and waits until it is applied.
+    async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
+        if let Command::Acquire(acquire) = &command
+            && Duration::from_millis(acquire.ttl_ms) > self.memory_ttl_max
+            && self.consensus.is_in_memory()
+        {
+            return Err(RequestError::Refused(format!(
+                "a ttl of {:?} is too long: without data directories the longest is {:?}; request a shorter one, \
+                 or give all agents data directories or a longer limit (--memory-ttl-max, \
+                 AgentBuilder::memory_ttl_max)",
+                Duration::from_millis(acquire.ttl_ms),
+                self.memory_ttl_max
+            )));
+        }
+        let command = command.for_version(|| self.lessor.cluster_version());
+        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
+        let proposed_at = self.clock.now();
+        let outcome = self.consensus.propose(entry).await?;
+        crate::metrics::record_commit(self.clock.now().since(proposed_at));
+        Ok(outcome)
+    }
+}
+
+impl From<ConsensusError> for RequestError {
+    fn from(error: ConsensusError) -> Self {
+        match error {
+            // The caller finds the leader by itself.
+            ConsensusError::NotLeader { .. } => Self::NotLeader { leader: None },
+            ConsensusError::Refused(quota) => Self::Refused(quota),
+            ConsensusError::Unknown(detail) => Self::Unknown(detail),
+            ConsensusError::Stopped(detail) => Self::Stopped(detail),
+        }
+    }
+}

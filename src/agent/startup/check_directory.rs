@@ -1,0 +1,61 @@
+//! Phase 2: checks that the data directory is not an old copy. This comes before the Raft node exists, because a copy has
+//! forgotten votes. `membership/directory_check.rs` has the rules.
+
+use std::sync::Arc;
+
+use super::{StartFailure, Startup};
+use crate::{
+    agent::{
+        membership::directory_check::{CheckedDirectory, DirectoryCheck},
+        requests::server::AgentServer,
+    },
+    error::StartError,
+    raft::JournalSummary,
+    runtime,
+    storage::IdentityStore,
+    types::Moment,
+};
+
+/// The result of the check.
+pub(super) struct CheckedStart {
+    /// Answers other starting agents, and later all requests.
+    pub(super) server: Arc<AgentServer>,
+    /// The number of this start for the membership. 0 in memory.
+    pub(super) number: u64,
+    /// When the check began. `None` in memory, where there is nothing to check.
+    pub(super) began: Option<Moment>,
+}
+
+pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure> {
+    let Startup { settings, node_id, identity_store, .. } = startup;
+    let journal = match identity_store {
+        Some(_) => {
+            JournalSummary::read(&startup.recovered).map_err(|error| startup.unreadable_log(&error))?
+        }
+        None => JournalSummary::default(),
+    };
+    let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
+    let check = DirectoryCheck::new(*node_id, settings.address.clone(), journal, last_start);
+    let server = AgentServer::new(startup.bootstrapper.clone(), check.clone());
+    let Some(store) = identity_store else { return Ok(CheckedStart { server, number: 0, began: None }) };
+    let began = Some(settings.clock.now());
+    // The other members may be starting too, and ask this one.
+    startup.transport.serve(server.clone());
+    let directory = CheckedDirectory {
+        has_cluster: startup.identity.borrow().cluster.is_some(),
+        has_promised: startup.bootstrapper.plan().is_some(),
+    };
+    if !check.run(startup.transport.as_ref(), settings, &startup.progress, directory).await? {
+        return Err(StartFailure::OldCopy);
+    }
+    let number = next_start_number(store.clone(), &check).await?;
+    Ok(CheckedStart { server, number, began })
+}
+
+/// Counts this start in the data directory. Returns the number for the membership.
+async fn next_start_number(store: Arc<dyn IdentityStore>, check: &DirectoryCheck) -> Result<u64, StartError> {
+    let number = runtime::spawn_blocking(move || store.next_start_number()).await;
+    let number = number.map_err(|_| StartError::Stopped)??;
+    // Without other members, no member can remember it. A change of the membership would only delay the start.
+    Ok(if check.has_others() { number } else { check.listed_start_number() })
+}

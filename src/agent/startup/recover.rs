@@ -1,0 +1,40 @@
+//! Phase 3: builds the Raft node from the stored log and snapshot. It neither votes nor answers yet.
+
+use std::sync::{Arc, Weak};
+
+use super::Startup;
+use crate::{
+    agent::{events::apply_notifier::ApplyNotifier, lessor::deadlines::Deadlines},
+    error::StartError,
+    raft::{Consensus, PersistedState, Replica},
+};
+
+/// The Raft node, its replica, and the listeners of that replica.
+pub(super) struct RecoveredRaft {
+    pub(super) consensus: Consensus,
+    pub(super) persisted: PersistedState,
+    pub(super) replica: Arc<Replica>,
+    pub(super) notifier: Arc<ApplyNotifier>,
+    pub(super) deadlines: Arc<Deadlines>,
+}
+
+pub(super) async fn run(startup: &mut Startup) -> Result<RecoveredRaft, StartError> {
+    let settings = &startup.settings;
+    let (replica, deadlines) = (Replica::new(), Deadlines::new(settings.clock.clone()));
+    let notifier =
+        ApplyNotifier::new(settings.backends.listener.clone(), deadlines.clone(), settings.renewer.clone());
+    let listener: Weak<ApplyNotifier> = Arc::downgrade(&notifier);
+    replica.set_listener(listener);
+    let built = Consensus::build(
+        startup.node_id,
+        &settings.timing,
+        (settings.backends.compaction(), settings.backends.quotas),
+        startup.transport.clone(),
+        (startup.journal.clone(), std::mem::take(&mut startup.recovered)),
+        replica.clone(),
+        startup.tasks.clone(),
+    );
+    let (consensus, persisted) = built.await.map_err(|error| startup.unreadable_log(&error))?;
+    startup.consensus = Some(consensus.clone());
+    Ok(RecoveredRaft { consensus, persisted, replica, notifier, deadlines })
+}

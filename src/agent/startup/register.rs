@@ -1,0 +1,99 @@
+//! Phase 7: makes the node a member, and waits until it can acquire leases. `membership/registration.rs` talks to the leader.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{StartFailure, Startup};
+use crate::{
+    agent::{membership::registration::RegistrationError, node::Node},
+    error::StartError,
+    rpc::{Call, RequestError},
+    runtime::{self, Either, injected_bug::injected},
+    types::{ClusterId, LeaseId, limits::RENEW_MAX},
+};
+
+/// The timeout of each request that ends the leases of the last start.
+const EXPIRE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) -> Result<(), StartFailure> {
+    let ended = runtime::select2(node.lifecycle().wait_until_stopped(), node.wait_until_cluster_is_lost());
+    match runtime::select2(become_member(startup, node, cluster), ended).await {
+        Either::First(registered) => registered?,
+        Either::Second(Either::First(reason)) => return Err(StartError::StoppedItself { reason }.into()),
+        Either::Second(Either::Second(())) => return Err(StartFailure::ClusterLost),
+    }
+    startup.tasks.spawn(node.clone().keep_registered());
+    if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {
+        injected!(LastStartNotExpired => return Ok(()));
+        injected!(LateExpiryOfLastStart => startup.tasks.spawn(crate::agent::simulated::expire_leases_late(node.clone())));
+        match expire_leases_of_last_start(node).await {
+            Ok(0) => {}
+            Ok(leases) => tracing::info!(leases, "the leases of this agent's last process end now"),
+            Err(error) => {
+                tracing::warn!(%error, "the leases of this agent's last process last until the end of their ttl");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Registers the node as a member, and waits until it can serve requests.
+async fn become_member(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) -> Result<(), StartFailure> {
+    let (Startup { settings, progress, .. }, registration) = (startup, node.registration());
+    let is_fixed = settings.fixed_membership;
+    // With a fixed membership, the founders are members already, with the data that the plan has. Another agent
+    // registers too: then it learns that it can't join.
+    if !is_fixed || !registration.is_as_planned() {
+        registration.register(progress).await.map_err(|error| match error {
+            RegistrationError::Superseded if !is_fixed => StartFailure::OldCopy,
+            RegistrationError::Superseded => {
+                let detail = "it knows a later start of this member".to_owned();
+                StartError::MembershipRefused { cluster, detail }.into()
+            }
+            RegistrationError::Refused(detail) => StartError::MembershipRefused { cluster, detail }.into(),
+        })?;
+    }
+    let wait = settings.wait_for_older_leases();
+    if registration.is_founder() && !wait.is_zero() {
+        progress.note(format!(
+            "a new cluster waits for {wait:?}, until the leases of an earlier one have ended; allow the start more time"
+        ));
+    }
+    if is_fixed {
+        wait_until_ready(node).await;
+    } else {
+        let ready = async {
+            wait_until_ready(node).await;
+            registration.take_place(progress).await;
+        };
+        // The member may be removed again before it knows a leader.
+        runtime::select2(ready, node.clone().keep_registered()).await;
+    }
+    Ok(())
+}
+
+/// Waits until the node can serve requests: it has applied the bootstrap of the cluster, and knows a leader.
+async fn wait_until_ready(node: &Node) {
+    loop {
+        let index = {
+            let reading = node.replica().read();
+            if reading.table().is_bootstrapped() {
+                break;
+            }
+            reading.index()
+        };
+        node.replica().wait_for_applied(index + 1).await;
+    }
+    node.consensus().watch_leadership().wait_for(|now| now.leader.is_some()).await;
+}
+
+/// Expires the leases and waiters of this member's last start, whose process has ended. Returns their number. Call this before
+/// the node acquires any lease. The requests name lease ids, so a late one can't end a newer lease.
+async fn expire_leases_of_last_start(node: &Node) -> Result<usize, RequestError> {
+    let leader = node.router().leader();
+    leader.catch_up(EXPIRE_TIMEOUT).await?;
+    let leases: Vec<LeaseId> = node.replica().read().table().lease_ids_of(node.id()).collect();
+    for leases in leases.chunks(RENEW_MAX) {
+        leader.call(&Call::expire_now(leases.to_vec()), EXPIRE_TIMEOUT).await?;
+    }
+    Ok(leases.len())
+}

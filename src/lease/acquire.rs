@@ -9,7 +9,7 @@
 //! | `acquisition.rs` | requests the lease with a new id, waits in the queue if necessary, returns a [`Lease`] |
 //! | `requester.rs` | the interface for sending the request |
 //! | `retry.rs` | what happens if there is no response |
-//! | `src/agent/current_node.rs`, `router.rs` | an agent sends the request to the leader |
+//! | `src/agent/current_node.rs`, `requests/` | an agent sends the request to the leader |
 //! | `src/client/failover.rs` | instead of that, a client sends it to an agent |
 //!
 //! ARCHITECTURE.md ("How an acquire works") describes what the leader does then.

@@ -1,5 +1,5 @@
 //! [`CallBatcher`]: calls at the same time share one message. [`Lease::renew`](super::Lease::renew) uses it, and so do the
-//! acquires and releases that a follower forwards (`src/agent/router.rs`).
+//! acquires and releases that a follower forwards (`src/agent/requests/forwarder.rs`).
 //!
 //! The first call spawns a task, and later ones join it until it sends the message. So the message is sent after each of
 //! its callers has read the clock (rule L1), and no call waits for the response to another message.

@@ -2,7 +2,7 @@
 //!
 //! `acquisition.rs` sends an acquire with [`Call::send`], which calls [`Requester::ask`]. The implementations:
 //!
-//! - `src/agent/router.rs`: an agent sends the request to the leader.
+//! - `src/agent/requests/router.rs`: an agent sends the request to the leader.
 //! - `src/agent/current_node.rs`: the same for `Agent`, whose node may be replaced by a new one.
 //! - `src/client/failover.rs`: a client sends the request to an agent, which forwards it to the leader.
 //!

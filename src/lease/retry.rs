@@ -1,8 +1,8 @@
 //! Retries of one request: what [`RetryState`] remembers, and how a single attempt goes.
 //!
-//! An agent sends its requests to the leader (`src/agent/router.rs`), a client sends them to an agent
+//! An agent sends its requests to the leader (`src/agent/requests/leader_route.rs`), a client sends them to an agent
 //! (`src/client/failover.rs`). Both use this file. To follow an acquire, read one of them next; the leader's
-//! side begins in `src/agent/server.rs`.
+//! side begins in `src/agent/requests/server.rs`.
 //!
 //! Every request is harmless to repeat (rule L7): commands are idempotent by lease id, a renewal only extends, and an
 //! applied index only grows. So if a response is lost, the same request is sent again, perhaps to another agent,

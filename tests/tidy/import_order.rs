@@ -41,7 +41,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str], &str)] = &[
 ];
 
 /// Folders and files without clock, I/O and async code. Time is a parameter.
-const PURE_CODE: &[&str] = &["src/state_machine/", "src/expiry/", "src/raft/membership_planner.rs"];
+const PURE_CODE: &[&str] = &["src/state_machine/", "src/expiry/", "src/agent/membership/planner.rs"];
 
 /// Words that are banned in pure code, because replicas or two runs of one seed could differ.
 const BANNED_IN_PURE_CODE: &[&str] = &[

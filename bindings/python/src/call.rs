@@ -1,8 +1,10 @@
-//! [`Call`]: a call of the library that runs in the background, while a thread or an asyncio task waits for it.
+//! [`Call`]: a call of the library that runs in the background, while a thread, an asyncio task or a greenlet
+//! waits for it.
 
 use std::{
     future::Future,
     sync::{Arc, Condvar, Mutex, PoisonError},
+    task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
@@ -14,7 +16,7 @@ use pyo3::{
 use tokio::task::AbortHandle;
 
 use crate::{
-    errors::{inherited, to_python},
+    errors::{Failure, cancelled, inherited},
     process::{Events, Process, ProcessBound, lock, stop_at_exit},
 };
 
@@ -25,7 +27,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// lease.
 type MakeResult = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// A call that runs in the background. Dropping it cancels the call.
+/// A call that runs in the background. Dropping it cancels the call, unless it was started to finish.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Call {
     running: ProcessBound<Running>,
@@ -33,12 +35,21 @@ pub(crate) struct Call {
 
 struct Running {
     progress: Arc<Progress>,
-    task: AbortHandle,
+    /// `None` if the task must finish even when nothing waits for it.
+    task: Option<AbortHandle>,
+}
+
+impl Running {
+    fn abort(&self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.task.abort();
+        self.abort();
     }
 }
 
@@ -48,12 +59,21 @@ struct Progress {
     has_ended: Condvar,
 }
 
+impl Progress {
+    fn wake(&self, waiting: Option<u64>) {
+        self.has_ended.notify_all();
+        if let Some(key) = waiting {
+            self.events.add_ended(key);
+        }
+    }
+}
+
 enum State {
-    /// Contains the key of the asyncio task that waits for the end.
+    /// Contains the key of the asyncio task or greenlet that waits for the end.
     Running(Option<u64>),
     Ended(MakeResult),
-    /// The result was taken, or the call was cancelled.
     Taken,
+    Cancelled,
 }
 
 /// Ends the call when the task ends, even if that is a panic.
@@ -70,41 +90,62 @@ impl EndOnDrop {
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        let cancelled: MakeResult =
-            Box::new(|_| Err(PyRuntimeError::new_err("the call was cancelled, or failed with a panic")));
-        let result = self.result.take().unwrap_or(cancelled);
+        let panicked: MakeResult = Box::new(|_| Err(PyRuntimeError::new_err("the call failed with a panic")));
+        let result = self.result.take().unwrap_or(panicked);
         let mut state = lock(&self.progress.state);
         // If the call was cancelled at this moment, the result is dropped.
         let State::Running(waiting) = *state else { return };
         *state = State::Ended(result);
         drop(state);
-        self.progress.has_ended.notify_all();
-        if let Some(key) = waiting {
-            self.progress.events.add_ended(key);
-        }
+        self.progress.wake(waiting);
     }
 }
 
 impl Call {
-    /// Runs the future on the runtime of this process.
+    /// Runs the future on the runtime of this process. Cancelling the call drops the future.
     pub(crate) fn start<F, T, E>(py: Python<'_>, future: F) -> PyResult<Self>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
-        E: Into<leasehold::Error> + Send + 'static,
+        E: Into<Failure> + Send + 'static,
     {
-        let process = Process::current(py)?;
-        let (events, state) = (process.events, Mutex::new(State::Running(None)));
-        let progress = Arc::new(Progress { events, state, has_ended: Condvar::new() });
-        let end = EndOnDrop { progress: progress.clone(), result: None };
-        let task = process.runtime.spawn(async move {
-            let result = future.await;
-            end.end_with(Box::new(move |py| match result {
-                Ok(value) => value.into_py_any(py),
-                Err(error) => Err(to_python(py, error.into())),
-            }));
-        });
-        Ok(Self { running: ProcessBound::new(Running { progress, task: task.abort_handle() }) })
+        let (progress, task) = spawn(Process::current(py)?, future);
+        Ok(Self { running: ProcessBound::new(Running { progress, task: Some(task) }) })
+    }
+
+    /// Runs the future to its end. Cancelling the call only discards the result.
+    ///
+    /// The futures of the library go on in the background once they were polled. But an aborted task may never be
+    /// polled at all.
+    pub(crate) fn start_to_finish<F, T, E>(py: Python<'_>, future: F) -> PyResult<Self>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+        E: Into<Failure> + Send + 'static,
+    {
+        let (progress, _) = spawn(Process::current(py)?, future);
+        Ok(Self { running: ProcessBound::new(Running { progress, task: None }) })
+    }
+
+    /// As [`start_to_finish`](Self::start_to_finish), with the first poll on this thread. A lease ends at the first
+    /// poll of its release or transfer, so every later call of this process comes after that end.
+    ///
+    /// The first poll must not block, and must draw no random number: see `process.rs`.
+    pub(crate) fn begin_here<F, T, E>(py: Python<'_>, future: F) -> PyResult<Self>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+        E: Into<Failure> + Send + 'static,
+    {
+        let _runtime = Process::current(py)?.runtime.enter();
+        let mut future = Box::pin(future);
+        let first_poll = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        Self::start_to_finish(py, async move {
+            match first_poll {
+                Poll::Ready(result) => result,
+                Poll::Pending => future.await,
+            }
+        })
     }
 
     fn running(&self) -> PyResult<&Running> {
@@ -112,10 +153,29 @@ impl Call {
     }
 }
 
+fn spawn<F, T, E>(process: &Process, future: F) -> (Arc<Progress>, AbortHandle)
+where
+    F: Future<Output = Result<T, E>> + Send + 'static,
+    T: for<'py> IntoPyObject<'py> + Send + 'static,
+    E: Into<Failure> + Send + 'static,
+{
+    let (events, state) = (process.events, Mutex::new(State::Running(None)));
+    let progress = Arc::new(Progress { events, state, has_ended: Condvar::new() });
+    let end = EndOnDrop { progress: progress.clone(), result: None };
+    let task = process.runtime.spawn(async move {
+        let result = future.await;
+        end.end_with(Box::new(move |py| match result {
+            Ok(value) => value.into_py_any(py),
+            Err(error) => Err(error.into().into_python(py)),
+        }));
+    });
+    (progress, task.abort_handle())
+}
+
 #[pymethods]
 impl Call {
-    /// Waits for the result, without the GIL. Raises `TimeoutError` after `timeout` seconds, and the exceptions of
-    /// signal handlers. Without a result, the call is cancelled.
+    /// Waits for the result, without the GIL. Raises `TimeoutError` after `timeout` seconds, `Cancelled` after
+    /// `cancel`, and the exceptions of signal handlers. Without a result, the call is cancelled.
     #[pyo3(signature = (timeout=None))]
     fn wait(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<PyAny>> {
         let running = self.running()?;
@@ -137,6 +197,7 @@ impl Call {
                 let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 match &*state {
                     State::Running(_) => None,
+                    State::Cancelled => Some(State::Cancelled),
                     _ => Some(std::mem::replace(&mut *state, State::Taken)),
                 }
             });
@@ -144,6 +205,7 @@ impl Call {
                 Some(State::Ended(make_result)) => {
                     return make_result(py).inspect_err(|_| stop_at_exit(py));
                 }
+                Some(State::Cancelled) => return Err(cancelled()),
                 Some(_) => return Err(PyRuntimeError::new_err("the result was already taken")),
                 None => {}
             }
@@ -168,11 +230,21 @@ impl Call {
         Ok(())
     }
 
-    /// Cancels the call. If it was granted a lease, that is released.
-    fn cancel(&self) {
-        let Ok(running) = self.running.get() else { return };
-        running.task.abort();
-        let state = std::mem::replace(&mut *lock(&running.progress.state), State::Taken);
+    /// Cancels the call, and wakes its waiter. If it was granted a lease, that is released. Returns false if the result
+    /// was taken or the call was cancelled before.
+    fn cancel(&self) -> bool {
+        let Ok(running) = self.running.get() else { return false };
+        let mut state = lock(&running.progress.state);
+        let waiting = match *state {
+            State::Running(waiting) => waiting,
+            State::Ended(_) => None,
+            State::Taken | State::Cancelled => return false,
+        };
+        let result = std::mem::replace(&mut *state, State::Cancelled);
         drop(state);
+        drop(result);
+        running.abort();
+        running.progress.wake(waiting);
+        true
     }
 }

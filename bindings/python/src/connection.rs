@@ -2,15 +2,16 @@
 
 use std::{ops::Deref, path::PathBuf, time::Duration};
 
-use leasehold::{Agent, Client, ClusterHandle, Mode, Role, Timing, Tls};
+use leasehold::{Agent, Client, ClusterHandle, HolderInfo, MemberReport, Mode, Name, Role, Timing, Tls};
 use pyo3::{exceptions::PyValueError, prelude::*};
 
 use crate::{
     call::Call,
-    errors::inherited,
+    errors::{Failure, inherited},
     lease::Lease,
+    own_leases::OwnLeases,
     process::ProcessBound,
-    reports::{HolderFields, MemberFields},
+    reports::{HolderFields, MemberFields, NameFields},
     watch::{Observer, Watch},
 };
 
@@ -194,10 +195,11 @@ impl Handle {
     fn acquire(
         &self,
         py: Python<'_>,
-        name: &str,
+        name: String,
         wait: bool,
         timeout: Option<f64>,
         options: AcquireOptions,
+        own_leases: Option<OwnLeases>,
     ) -> PyResult<Call> {
         let connection = self.connection()?;
         let mode = match (options.shared, options.permits) {
@@ -207,7 +209,7 @@ impl Handle {
             (true, Some(_)) => return Err(PyValueError::new_err("a lock has either shared or permits")),
         };
         let mut request = connection
-            .lease(name)
+            .lease(&name)
             .mode(mode)
             .metadata(options.metadata)
             .lock_delay(duration(options.lock_delay)?);
@@ -227,7 +229,11 @@ impl Handle {
             request = request.without_renewal();
         }
         Call::start(py, async move {
-            let lease = if wait { request.acquire().await } else { request.try_acquire().await };
+            let lease = match own_leases {
+                Some(own_leases) => own_leases.acquire(&connection, &name, request, wait).await,
+                None if wait => request.acquire().await.map_err(Failure::from),
+                None => request.try_acquire().await.map_err(Failure::from),
+            };
             lease.map(|lease| Lease::new(lease, connection))
         })
     }
@@ -238,6 +244,28 @@ impl Handle {
             py,
             async move { connection.holder(&name).await.map(|holder| holder.map(HolderFields::from)) },
         )
+    }
+
+    fn inspect(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move { connection.inspect(&name).await.map(NameFields::from) })
+    }
+
+    /// Returns the leases of all pages.
+    fn leases(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let mut all: Vec<(Name, HolderInfo)> = Vec::new();
+            loop {
+                let after = all.last().map(|(name, holder)| (name, holder.token));
+                let (page, more) = connection.leases(&prefix, after, usize::MAX).await?;
+                all.extend(page);
+                if !more {
+                    let all = all.into_iter().map(|(name, holder)| (name.to_string(), holder.into()));
+                    return Ok::<Vec<(_, HolderFields)>, Failure>(all.collect());
+                }
+            }
+        })
     }
 
     /// Returns the number of revoked leases.
@@ -251,6 +279,15 @@ impl Handle {
         Call::start(py, async move {
             let members = connection.members().await;
             members.map(|members| members.into_iter().map(MemberFields::from).collect::<Vec<_>>())
+        })
+    }
+
+    /// Removes the member with this agent name, address or node id.
+    fn remove_member(&self, py: Python<'_>, member: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let members = connection.members().await?;
+            connection.remove(find_member(&members, &member)?.node).await.map_err(Failure::from)
         })
     }
 
@@ -305,7 +342,7 @@ impl Handle {
     /// Makes an agent leave the cluster for good.
     fn leave(&self, py: Python<'_>) -> PyResult<Call> {
         let connection = self.connection()?;
-        Call::start(py, async move {
+        Call::start_to_finish(py, async move {
             match connection {
                 Connection::Agent(agent) => agent.leave().await,
                 Connection::Client(_) => Ok(()),
@@ -316,13 +353,33 @@ impl Handle {
     /// Stops the agent or client, and releases its leases.
     fn close(&self, py: Python<'_>) -> PyResult<Call> {
         let connection = self.connection()?;
-        Call::start(py, async move {
+        Call::start_to_finish(py, async move {
             match connection {
                 Connection::Agent(agent) => agent.shutdown().await,
                 Connection::Client(client) => client.close().await,
             }
             Ok::<_, leasehold::Error>(())
         })
+    }
+}
+
+fn find_member<'a>(members: &'a [MemberReport], wanted: &str) -> Result<&'a MemberReport, Failure> {
+    let mut matches = members.iter().filter(|member| {
+        [member.agent.as_str(), &member.address, &member.node.to_string()].contains(&wanted)
+    });
+    match (matches.next(), matches.next()) {
+        (Some(member), None) => Ok(member),
+        (None, _) => {
+            let names: Vec<&str> = members.iter().map(|member| member.agent.as_str()).collect();
+            Err(Failure::rejected(format!(
+                "there is no member {wanted:?}; the members are {}",
+                names.join(", ")
+            )))
+        }
+        (Some(one), Some(other)) => Err(Failure::rejected(format!(
+            "several members are called {wanted:?}; give a node id, such as {} or {}",
+            one.node, other.node
+        ))),
     }
 }
 

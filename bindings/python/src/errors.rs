@@ -1,12 +1,15 @@
 //! Converts the errors of the library to the exceptions in `leasehold/_errors.py`.
 
-use leasehold::{AcquireError, Error, FenceError, LeaseLost, RenewError, TransferError};
+use leasehold::{
+    AcquireError, Error, FenceError, HolderInfo, LeaseLost, LossReason, RenewError, TransferError,
+};
 use pyo3::prelude::*;
 
 use crate::{process::ProcessId, reports::HolderFields};
 
 mod exceptions {
     pyo3::import_exception!(leasehold._errors, AlreadyRan);
+    pyo3::import_exception!(leasehold._errors, Cancelled);
     pyo3::import_exception!(leasehold._errors, LeaseLost);
     pyo3::import_exception!(leasehold._errors, NotAcquired);
     pyo3::import_exception!(leasehold._errors, Rejected);
@@ -15,18 +18,46 @@ mod exceptions {
     pyo3::import_exception!(leasehold._errors, UnknownEffect);
 }
 
+/// Why a call has failed.
+pub(crate) enum Failure {
+    Library(Box<Error>),
+    /// An exception that is made when it is raised, so that making this value needs no GIL.
+    Python(PyErr),
+}
+
+impl<E: Into<Error>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Library(Box::new(error.into()))
+    }
+}
+
+impl Failure {
+    pub(crate) fn not_acquired(text: String, holder: HolderInfo) -> Self {
+        Self::Python(not_acquired(text, holder))
+    }
+
+    pub(crate) fn rejected(text: String) -> Self {
+        Self::Python(exceptions::Rejected::new_err(text))
+    }
+
+    pub(crate) fn into_python(self, py: Python<'_>) -> PyErr {
+        match self {
+            Self::Library(error) => to_python(py, *error),
+            Self::Python(error) => error,
+        }
+    }
+}
+
 pub(crate) fn to_python(py: Python<'_>, error: Error) -> PyErr {
     let text = error.to_string();
     match error {
-        Error::Lost(_) | Error::Renew(RenewError::Lost(_)) | Error::Transfer(TransferError::Lost(_)) => {
-            exceptions::LeaseLost::new_err(text)
+        Error::Lost(loss)
+        | Error::Renew(RenewError::Lost(loss))
+        | Error::Transfer(TransferError::Lost(loss)) => {
+            lease_lost(py, text, loss.name.as_str(), loss.token.get(), reason_name(&loss.reason))
         }
         Error::Acquire(AcquireError::Held { name, holder }) => {
-            let text = format!("{name:?} is {holder}; wait longer, or try again later");
-            match HolderFields::from(*holder).into_pyobject(py) {
-                Ok(holder) => exceptions::NotAcquired::new_err((text, holder.unbind())),
-                Err(error) => error,
-            }
+            not_acquired(format!("{name:?} is {holder}; wait longer, or try again later"), *holder)
         }
         Error::Acquire(AcquireError::AlreadyRan { .. }) => exceptions::AlreadyRan::new_err(text),
         Error::Acquire(AcquireError::TimedOut { .. } | AcquireError::InLockDelay { .. }) => {
@@ -39,16 +70,50 @@ pub(crate) fn to_python(py: Python<'_>, error: Error) -> PyErr {
     }
 }
 
-pub(crate) fn lost(lost: &LeaseLost) -> PyErr {
-    exceptions::LeaseLost::new_err(lost.to_string())
+fn not_acquired(text: String, holder: HolderInfo) -> PyErr {
+    exceptions::NotAcquired::new_err((text, HolderFields::from(holder)))
+}
+
+pub(crate) fn cancelled() -> PyErr {
+    exceptions::Cancelled::new_err("the wait was cancelled with `cancel()`; it has left the queue")
+}
+
+pub(crate) fn lost(py: Python<'_>, loss: LeaseLost) -> PyErr {
+    to_python(py, loss.into())
+}
+
+/// The same names as in the metric `leasehold_ended_total`.
+fn reason_name(reason: &LossReason) -> &'static str {
+    match reason {
+        LossReason::Released => "released",
+        LossReason::RenewalTimeout { .. } => "renewal_timeout",
+        LossReason::RenewalRejected => "renewal_rejected",
+        LossReason::Revoked { .. } => "revoked",
+        LossReason::Transferred { .. } => "transferred",
+        LossReason::ClockWentBack { .. } => "clock_went_back",
+        LossReason::ClusterLost => "cluster_lost",
+        LossReason::AgentStopped | LossReason::ClientClosed => "stopped",
+        _ => "other",
+    }
+}
+
+fn lease_lost(py: Python<'_>, text: String, name: &str, token: u64, reason: &str) -> PyErr {
+    let error = exceptions::LeaseLost::new_err(text);
+    let value = error.value(py);
+    let fields = value
+        .setattr("name", name)
+        .and_then(|()| value.setattr("token", token))
+        .and_then(|()| value.setattr("reason", reason));
+    fields.err().unwrap_or(error)
 }
 
 /// A forked child has used a lease of its parent.
-pub(crate) fn lost_by_fork(name: &str, token: u64, parent: ProcessId) -> PyErr {
-    exceptions::LeaseLost::new_err(format!(
+pub(crate) fn lost_by_fork(py: Python<'_>, name: &str, token: u64, parent: ProcessId) -> PyErr {
+    let text = format!(
         "the lease on {name:?} (token {token}) is lost: this process was forked from process {}, which keeps the lease; connect here, then acquire the lease again",
         parent.pid
-    ))
+    );
+    lease_lost(py, text, name, token, "forked")
 }
 
 /// A forked child has used something else of its parent.

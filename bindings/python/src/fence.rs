@@ -1,27 +1,66 @@
 //! [`Fence`]: the library's fence. Each call may block, so it releases the GIL.
+//!
+//! Greenlets share a thread, and can't block it: the greenlet that has the fence's lock may be one of them. So each
+//! call has a twin, `start_*`, that blocks a thread of the runtime instead.
 
-use std::path::PathBuf;
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, mpsc},
+};
 
 use leasehold::{FenceError, Token};
 use pyo3::prelude::*;
+use tokio::sync::oneshot;
 
 use crate::{
-    errors::{inherited, to_python},
-    process::ProcessBound,
+    call::Call,
+    errors::{Failure, inherited, to_python},
+    process::{ProcessBound, lock},
 };
 
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Fence {
-    fence: ProcessBound<leasehold::Fence>,
+    shared: ProcessBound<Shared>,
+}
+
+#[derive(Clone)]
+struct Shared {
+    fence: Arc<leasehold::Fence>,
+    /// Calls in the background take turns, so that a fence needs one thread however many greenlets wait.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// An admitted token. The fence admits no other one until this is ended or dropped.
+#[pyclass(frozen, module = "leasehold._native")]
+pub(crate) struct Admission {
+    end: ProcessBound<Mutex<Option<mpsc::Sender<()>>>>,
+}
+
+#[pymethods]
+impl Admission {
+    fn end(&self) {
+        if let Ok(end) = self.end.get() {
+            lock(end).take();
+        }
+    }
 }
 
 impl Fence {
+    fn open(path: Option<PathBuf>) -> Result<Self, FenceError> {
+        let fence = path.map_or_else(|| Ok(leasehold::Fence::in_memory()), leasehold::Fence::in_file)?;
+        Ok(Self { shared: ProcessBound::new(Shared { fence: Arc::new(fence), turn: Arc::default() }) })
+    }
+
+    fn shared(&self) -> PyResult<&Shared> {
+        self.shared.get().map_err(|parent| inherited("this fence", parent))
+    }
+
     fn call<T: Send>(
         &self,
         py: Python<'_>,
         call: impl FnOnce(&leasehold::Fence) -> Result<T, FenceError> + Send,
     ) -> PyResult<T> {
-        let fence = self.fence.get().map_err(|parent| inherited("this fence", parent))?;
+        let fence = &self.shared()?.fence;
         py.detach(|| call(fence)).map_err(|error| to_python(py, error.into()))
     }
 }
@@ -30,9 +69,7 @@ impl Fence {
 impl Fence {
     #[new]
     fn new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Self> {
-        let fence =
-            py.detach(|| path.map_or_else(|| Ok(leasehold::Fence::in_memory()), leasehold::Fence::in_file));
-        Ok(Self { fence: ProcessBound::new(fence.map_err(|error| to_python(py, error.into()))?) })
+        py.detach(|| Self::open(path)).map_err(|error| to_python(py, error.into()))
     }
 
     fn admit(&self, py: Python<'_>, token: u64) -> PyResult<()> {
@@ -46,4 +83,53 @@ impl Fence {
     fn largest(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         Ok(self.call(py, leasehold::Fence::largest)?.map(Token::get))
     }
+
+    #[staticmethod]
+    fn start_new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Call> {
+        Call::start(py, on_thread(|answer| drop(answer.send(Self::open(path)))))
+    }
+
+    fn start_admit(&self, py: Python<'_>, token: u64) -> PyResult<Call> {
+        let Shared { fence, turn } = self.shared()?.clone();
+        Call::start(py, async move {
+            let turn = turn.lock_owned().await;
+            on_thread(move |answer| {
+                let _turn = turn;
+                let mut answer = Some(answer);
+                let admitted = fence.admit_then(Token::new(token), || {
+                    let (end, ended) = mpsc::channel();
+                    let admission = Admission { end: ProcessBound::new(Mutex::new(Some(end))) };
+                    // If the call was cancelled, the admission is dropped here.
+                    drop(answer.take().map(|answer| answer.send(Ok(admission))));
+                    let _sender_is_dropped = ended.recv();
+                });
+                if let (Err(error), Some(answer)) = (admitted, answer) {
+                    drop(answer.send(Err(error)));
+                }
+            })
+            .await
+        })
+    }
+
+    fn start_largest(&self, py: Python<'_>) -> PyResult<Call> {
+        let Shared { fence, turn } = self.shared()?.clone();
+        Call::start(py, async move {
+            let turn = turn.lock_owned().await;
+            on_thread(move |answer| {
+                let _turn = turn;
+                drop(answer.send(fence.largest().map(|largest| largest.map(Token::get))));
+            })
+            .await
+        })
+    }
+}
+
+/// Runs the function on a thread that may block, and returns its answer. The function can go on after it has answered.
+async fn on_thread<T: Send + 'static>(
+    function: impl FnOnce(oneshot::Sender<Result<T, FenceError>>) + Send + 'static,
+) -> Result<T, Failure> {
+    let (answer, answered) = oneshot::channel();
+    tokio::runtime::Handle::current().spawn_blocking(|| function(answer));
+    let answer = answered.await.map_err(|_| Failure::rejected("the fence failed with a panic".to_owned()))?;
+    Ok(answer?)
 }

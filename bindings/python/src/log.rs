@@ -37,8 +37,10 @@ struct Logger;
 
 impl Subscriber for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // openraft's messages are about its internals.
-        metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("leasehold")
+        // openraft's messages are about its internals. `leasehold/_names.py` has its own warning for look-alike names.
+        let is_wanted =
+            metadata.target().starts_with("leasehold") && !metadata.target().ends_with("::look_alike");
+        metadata.is_event() && *metadata.level() <= Level::INFO && is_wanted
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

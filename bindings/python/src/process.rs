@@ -9,7 +9,8 @@
 //!
 //! All calls of the library run on this runtime, never on a thread of Python. Random numbers depend on this: a
 //! generator belongs to a thread, and a fork copies that of the thread that forks. Then several children
-//! would draw the same lease ids, and the cluster would refuse them.
+//! would draw the same lease ids, and the cluster would refuse them. Only the end of a lease begins on a thread of
+//! Python; it needs no random number.
 
 use std::{
     mem,
@@ -18,6 +19,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread::{self, ThreadId},
+    time::Duration,
 };
 
 use pyo3::{exceptions::PyOSError, prelude::*};
@@ -29,6 +31,8 @@ use crate::log::log_to;
 const WORKER_THREADS: usize = 2;
 /// The number of log messages that wait for Python. More are dropped.
 const MESSAGES_MAX: usize = 1_000;
+/// How often Python looks for event loops that were closed while a task waited.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a process among its ancestors. A process id alone can be used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +115,7 @@ pub(crate) struct Events {
 
 #[derive(Default)]
 struct WaitingEvents {
-    /// The keys of ended calls that asyncio waits for.
+    /// The keys of ended calls that asyncio or gevent waits for.
     ended: Vec<u64>,
     messages: Vec<Message>,
 }
@@ -132,14 +136,20 @@ impl Events {
     }
 }
 
-/// Waits for events. Returns the keys of ended calls, and log messages with their levels.
+/// Waits for events, at most for [`IDLE_INTERVAL`]. Returns the keys of ended calls, and log messages with their levels.
 #[pyfunction]
 pub(crate) fn next_events(py: Python<'_>) -> PyResult<(Vec<u64>, Vec<Message>)> {
     let events = Process::current(py)?.events;
     let waiting = py.detach(|| {
         let is_empty = |waiting: &mut WaitingEvents| waiting.ended.is_empty() && waiting.messages.is_empty();
-        let waiting = events.has_some.wait_while(lock(&events.waiting), is_empty);
-        mem::take(&mut *waiting.unwrap_or_else(PoisonError::into_inner))
+        loop {
+            let waited = events.has_some.wait_timeout_while(lock(&events.waiting), IDLE_INTERVAL, is_empty);
+            let (mut waiting, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            // An interpreter that ends gets no needless visit.
+            if !timeout.timed_out() || ENDING.get().is_none() {
+                return mem::take(&mut *waiting);
+            }
+        }
     });
     Ok((waiting.ended, waiting.messages))
 }

@@ -1,6 +1,6 @@
 //! The library's reports as dictionaries, from which Python makes the dataclasses in `leasehold/_reports.py`.
 
-use leasehold::{Change, ChangeKind, HolderInfo, Leader, MemberReport, Mode};
+use leasehold::{Change, ChangeKind, HolderInfo, Leader, MemberReport, Mode, NameReport, WaiterInfo};
 use pyo3::prelude::*;
 
 #[derive(IntoPyObject)]
@@ -28,15 +28,61 @@ impl From<HolderInfo> for HolderFields {
             revoked: info.revoked,
             waiters: info.waiters,
             shared: info.mode == Mode::Shared,
-            permits: if let Mode::Permits { of } = info.mode { Some(of) } else { None },
+            permits: permits(info.mode),
             holders: info.holders,
         }
     }
 }
 
+fn permits(mode: Mode) -> Option<u32> {
+    if let Mode::Permits { of } = mode { Some(of) } else { None }
+}
+
 #[expect(clippy::cast_precision_loss, reason = "exact for the next 200,000 years")]
 fn seconds_since_1970(unix_ms: i64) -> f64 {
     unix_ms as f64 / 1_000.0
+}
+
+#[derive(IntoPyObject)]
+struct WaiterFields {
+    agent: String,
+    position: u64,
+    ttl: f64,
+    shared: bool,
+    permits: Option<u32>,
+}
+
+impl From<WaiterInfo> for WaiterFields {
+    fn from(info: WaiterInfo) -> Self {
+        Self {
+            agent: info.agent.to_string(),
+            position: info.position,
+            ttl: info.ttl.as_secs_f64(),
+            shared: info.mode == Mode::Shared,
+            permits: permits(info.mode),
+        }
+    }
+}
+
+#[derive(IntoPyObject)]
+pub(crate) struct NameFields {
+    name: String,
+    holders: Vec<HolderFields>,
+    holder_count: u64,
+    waiters: Vec<WaiterFields>,
+    waiter_count: u64,
+}
+
+impl From<NameReport> for NameFields {
+    fn from(report: NameReport) -> Self {
+        Self {
+            name: report.name.to_string(),
+            holders: report.holders.into_iter().map(HolderFields::from).collect(),
+            holder_count: report.holder_count,
+            waiters: report.waiters.into_iter().map(WaiterFields::from).collect(),
+            waiter_count: report.waiter_count,
+        }
+    }
 }
 
 #[derive(IntoPyObject)]

@@ -1,61 +1,107 @@
-//! [`Watch`] and [`Observer`]: their next element, or `None` when the agent or client has stopped.
+//! [`Watch`] and [`Observer`]: streams of elements.
+//!
+//! `fill` waits until an element is ready, and `take` returns it. The result of a cancelled call is discarded, so it must
+//! not contain the element.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use pyo3::prelude::*;
-use tokio::sync::Mutex;
 
 use crate::{
     call::Call,
-    errors::inherited,
-    process::ProcessBound,
+    errors::{Failure, inherited},
+    process::{ProcessBound, lock},
     reports::{ChangeFields, LeaderFields},
 };
+
+struct Stream<S, T> {
+    source: tokio::sync::Mutex<S>,
+    ready: Mutex<Option<T>>,
+}
+
+impl<S, T> Stream<S, T> {
+    fn new(source: S) -> ProcessBound<Arc<Self>> {
+        ProcessBound::new(Arc::new(Self { source: source.into(), ready: Mutex::new(None) }))
+    }
+
+    fn is_ready(&self) -> bool {
+        lock(&self.ready).is_some()
+    }
+
+    /// Returns false at the end of the stream.
+    fn put(&self, element: Option<T>) -> bool {
+        let has_element = element.is_some();
+        *lock(&self.ready) = element;
+        has_element
+    }
+}
 
 /// The changes of names.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Watch {
-    watch: ProcessBound<Arc<Mutex<leasehold::Watch>>>,
+    stream: ProcessBound<Arc<Stream<leasehold::Watch, ChangeFields>>>,
 }
 
 impl Watch {
     pub(crate) fn new(watch: leasehold::Watch) -> Self {
-        Self { watch: ProcessBound::new(Arc::new(Mutex::new(watch))) }
+        Self { stream: Stream::new(watch) }
+    }
+
+    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::Watch, ChangeFields>>> {
+        self.stream.get().map_err(|parent| inherited("this watch", parent))
     }
 }
 
 #[pymethods]
 impl Watch {
-    /// A tuple with the next change, or `None` at the end.
-    fn next(&self, py: Python<'_>) -> PyResult<Call> {
-        let watch = self.watch.get().map_err(|parent| inherited("this watch", parent))?.clone();
+    /// Returns false when the agent or client has stopped.
+    fn fill(&self, py: Python<'_>) -> PyResult<Call> {
+        let stream = self.stream()?.clone();
         Call::start(py, async move {
-            let change = watch.lock().await.next().await;
-            Ok::<_, leasehold::Error>(change.map(|change| (ChangeFields::from(change),)))
+            let mut watch = stream.source.lock().await;
+            Ok::<_, Failure>(stream.is_ready() || stream.put(watch.next().await.map(ChangeFields::from)))
         })
     }
+
+    /// A tuple with the next change, or `None` if none is ready.
+    fn take(&self) -> PyResult<Option<(ChangeFields,)>> {
+        Ok(lock(&self.stream()?.ready).take().map(|change| (change,)))
+    }
 }
+
+/// A leader, or `None` while there is none.
+type Leadership = Option<LeaderFields>;
 
 /// The leaders of an election.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Observer {
-    observer: ProcessBound<Arc<Mutex<leasehold::Observer>>>,
+    stream: ProcessBound<Arc<Stream<leasehold::Observer, Leadership>>>,
 }
 
 impl Observer {
     pub(crate) fn new(observer: leasehold::Observer) -> Self {
-        Self { observer: ProcessBound::new(Arc::new(Mutex::new(observer))) }
+        Self { stream: Stream::new(observer) }
+    }
+
+    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::Observer, Leadership>>> {
+        self.stream.get().map_err(|parent| inherited("this observer", parent))
     }
 }
 
 #[pymethods]
 impl Observer {
-    /// A tuple with the next leader or `None`, or `None` at the end.
-    fn next(&self, py: Python<'_>) -> PyResult<Call> {
-        let observer = self.observer.get().map_err(|parent| inherited("this observer", parent))?.clone();
+    /// Returns false when the agent or client has stopped.
+    fn fill(&self, py: Python<'_>) -> PyResult<Call> {
+        let stream = self.stream()?.clone();
         Call::start(py, async move {
-            let leader = observer.lock().await.next().await;
-            Ok::<_, leasehold::Error>(leader.map(|leader| (leader.map(LeaderFields::from),)))
+            let mut observer = stream.source.lock().await;
+            let fields = |leader: Option<leasehold::Leader>| leader.map(LeaderFields::from);
+            Ok::<_, Failure>(stream.is_ready() || stream.put(observer.next().await.map(fields)))
         })
+    }
+
+    /// A tuple with the next leader or `None`, or `None` if nothing is ready.
+    fn take(&self) -> PyResult<Option<(Leadership,)>> {
+        Ok(lock(&self.stream()?.ready).take().map(|leader| (leader,)))
     }
 }

@@ -8,13 +8,15 @@
         with client.lock("orders.db", ttl=10, blocking_timeout=30) as lease:
             store.append(record, token=lease.token)
 
-Methods whose names begin with `a`, such as `aacquire`, are for asyncio. All times are in seconds.
-The logger is `leasehold`.
+Methods whose names begin with `a`, such as `aacquire`, are for asyncio. The others work with threads and with gevent.
+All times are in seconds; arguments can also be a `timedelta`. The logger is `leasehold`.
 """
 
+from . import _native
 from ._cluster import Agent, Client, Cluster, Election, Tls, aconnect, connect
 from ._errors import (
     AlreadyRan,
+    Cancelled,
     Error,
     LeaseLost,
     NotAcquired,
@@ -25,13 +27,17 @@ from ._errors import (
     UnknownEffect,
 )
 from ._fence import Fence
-from ._lock import Lease, Lock, Lost
-from ._reports import Change, Holder, Leader, Member
+from ._lease import Lease, Lost
+from ._lock import Lock
+from ._reports import Change, Holder, Leader, Member, NameReport, Waiter
 from ._watch import Observer, Watch
+
+__version__: str = _native.VERSION
 
 __all__ = [
     "Agent",
     "AlreadyRan",
+    "Cancelled",
     "Change",
     "Client",
     "Cluster",
@@ -45,6 +51,7 @@ __all__ = [
     "Lock",
     "Lost",
     "Member",
+    "NameReport",
     "NotAcquired",
     "NothingHappened",
     "Observer",
@@ -53,6 +60,7 @@ __all__ = [
     "Tls",
     "Unavailable",
     "UnknownEffect",
+    "Waiter",
     "Watch",
     "aconnect",
     "connect",

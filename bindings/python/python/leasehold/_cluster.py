@@ -10,11 +10,24 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from ._events import result
+from ._arguments import (
+    LONGEST_TIMEOUT,
+    Duration,
+    address_list,
+    expanded_path,
+    name_list,
+    seconds,
+    timeout_seconds,
+)
+from ._coroutines import begins_even_if_cancelled
+from ._events import result, wait
 from ._events import start as start_events
-from ._lock import Lock, forget_lost_leases
+from ._greenlets import refuse_eventlet
+from ._lease import forget_lost_leases
+from ._lock import Lock
+from ._names import warn_of_look_alike
 from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
-from ._reports import Holder, Leader, Member
+from ._reports import Holder, Leader, Member, NameReport
 from ._watch import Observer, Watch
 
 if TYPE_CHECKING:
@@ -36,11 +49,18 @@ class Tls:
     """Its private key."""
 
     def _fields(self) -> tuple[Any, Any, Any]:
-        return self.ca, self.certificate, self.key
+        ca, certificate, key = (_pem(field) for field in (self.ca, self.certificate, self.key))
+        if not type(ca) is type(certificate) is type(key):
+            raise TypeError("Tls has both paths and contents; give three paths, or three contents as bytes")
+        return ca, certificate, key
 
 
-def _addresses(addresses: str | Iterable[str]) -> list[str]:
-    return [part.strip() for part in addresses.split(",")] if isinstance(addresses, str) else list(addresses)
+def _pem(field: str | os.PathLike[str] | bytes) -> str | bytes:
+    """A path as `str`, or contents as `bytes`."""
+    if isinstance(field, str) and "-----BEGIN " in field:
+        # As a path, a private key would appear in the error.
+        return field.encode()
+    return expanded_path(field) if isinstance(field, str | os.PathLike) else bytes(field)
 
 
 class Cluster:
@@ -60,21 +80,21 @@ class Cluster:
         self,
         name: str,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         blocking: bool = True,
-        blocking_timeout: float | None = None,
+        blocking_timeout: Duration | None = None,
         metadata: str | bytes = b"",
         shared: bool = False,
         permits: int | None = None,
-        lock_delay: float = 0.0,
+        lock_delay: Duration = 0.0,
         renew: bool = True,
-        once_per: float | None = None,
+        once_per: Duration | None = None,
         retry_failed: bool = False,
     ) -> Lock:
-        """A lock on the name. `with`, `async with` and `acquire` get a lease on it.
+        """A lock on the name. `with`, `async with` and `acquire` get a lease on it. It is also a decorator.
 
         - `ttl`: after how many seconds without a renewal the name is free. The default is that of the cluster: 10.
-        - `blocking`, `blocking_timeout`: whether to wait for the name, and for how many seconds.
+        - `blocking`, `blocking_timeout`: whether to wait for the name, and for how many seconds (or `math.inf`).
         - `metadata`: up to 4 KiB that others see beside the holder's name.
         - `shared`: other shared leases can exist at the same time. For the readers of a readers-writer lock.
         - `permits`: so many leases can exist at the same time: a semaphore.
@@ -84,29 +104,56 @@ class Cluster:
           others get `AlreadyRan`. The run has failed if its `with` block raises an exception.
         - `retry_failed`: with `once_per`, a failed run can be repeated in the same period.
         """
+        warn_of_look_alike(name)
         options = {
-            "ttl": ttl,
+            "ttl": seconds(ttl),
             "metadata": metadata.encode() if isinstance(metadata, str) else metadata,
             "shared": shared,
             "permits": permits,
-            "lock_delay": lock_delay,
+            "lock_delay": seconds(lock_delay),
             "renew": renew,
-            "once_per": once_per,
+            "once_per": seconds(once_per),
             "retry_failed": retry_failed,
         }
         return Lock(self._handle, name, blocking, blocking_timeout, options)
 
     def election(self, name: str) -> Election:
         """The leader election with this name."""
+        warn_of_look_alike(name)
         return Election(self, name)
 
     def holder(self, name: str) -> Holder | None:
         """The holder of the name, or `None` if it is free. The cluster confirms that the answer is up to date."""
-        return _holder(self._handle.holder(name).wait())
+        warn_of_look_alike(name)
+        return _holder(wait(self._handle.holder(name)))
 
     async def aholder(self, name: str) -> Holder | None:
         """`holder` for asyncio."""
+        warn_of_look_alike(name)
         return _holder(await result(self._handle.holder(name)))
+
+    def inspect(self, name: str) -> NameReport:
+        """The holders and waiters of the name. The cluster confirms that the answer is up to date."""
+        warn_of_look_alike(name)
+        return NameReport.from_fields(wait(self._handle.inspect(name)))
+
+    async def ainspect(self, name: str) -> NameReport:
+        """`inspect` for asyncio."""
+        warn_of_look_alike(name)
+        return NameReport.from_fields(await result(self._handle.inspect(name)))
+
+    def leases(self, prefix: str = "") -> list[tuple[str, Holder]]:
+        """The name and holder of each lease whose name starts with the prefix, in the order of names and tokens.
+
+        More than 1000 leases are read in several steps, so the list need not be the state of one moment.
+        """
+        warn_of_look_alike(prefix, is_prefix=True)
+        return _leases(wait(self._handle.leases(prefix)))
+
+    async def aleases(self, prefix: str = "") -> list[tuple[str, Holder]]:
+        """`leases` for asyncio."""
+        warn_of_look_alike(prefix, is_prefix=True)
+        return _leases(await result(self._handle.leases(prefix)))
 
     def watch(
         self, name: str, *, prefix: bool = False, since: int | None = None, current: bool = False
@@ -118,36 +165,53 @@ class Cluster:
 
         A watch may be behind the leader, also for the leases of this process.
         """
-        return Watch(self._handle, self._handle.watch(name, prefix, since, current).wait())
+        warn_of_look_alike(name, is_prefix=prefix)
+        return Watch(self._handle, wait(self._handle.watch(name, prefix, since, current)))
 
     async def awatch(
         self, name: str, *, prefix: bool = False, since: int | None = None, current: bool = False
     ) -> Watch:
         """`watch` for asyncio."""
+        warn_of_look_alike(name, is_prefix=prefix)
         return Watch(self._handle, await result(self._handle.watch(name, prefix, since, current)))
 
     def revoke(self, name: str, reason: str) -> int:
         """Revokes every lease on the name, and returns how many there were. The holders learn the reason, and stop."""
-        return self._handle.revoke(name, reason).wait()
+        warn_of_look_alike(name)
+        return wait(self._handle.revoke(name, reason))
 
     async def arevoke(self, name: str, reason: str) -> int:
         """`revoke` for asyncio."""
+        warn_of_look_alike(name)
         return await result(self._handle.revoke(name, reason))
 
     def members(self) -> list[Member]:
         """The members of the cluster, as the leader sees them."""
-        return [Member(**member) for member in self._handle.members().wait()]
+        return [Member(**member) for member in wait(self._handle.members())]
 
     async def amembers(self) -> list[Member]:
         """`members` for asyncio."""
         return [Member(**member) for member in await result(self._handle.members())]
 
+    def remove_member(self, member: str | Member) -> None:
+        """Removes a member that can't be reached now, instead of waiting until the leader does.
+
+        `member` is one of `members()`, or its agent's name, its address or its node id. Raises `Rejected` if it can
+        be reached, or if the cluster could lose its quorum without it. A member that comes back joins again.
+        """
+        wait(self._handle.remove_member(member.node if isinstance(member, Member) else member))
+
+    async def aremove_member(self, member: str | Member) -> None:
+        """`remove_member` for asyncio."""
+        await result(self._handle.remove_member(member.node if isinstance(member, Member) else member))
+
     def close(self) -> None:
         """Releases all leases of this agent or client, and stops it. `with`, and the end of the process, do the
         same."""
-        self._handle.close().wait()
+        wait(self._handle.close())
         forget_lost_leases()
 
+    @begins_even_if_cancelled
     async def aclose(self) -> None:
         """`close` for asyncio."""
         await result(self._handle.close())
@@ -174,6 +238,10 @@ def _holder(fields: dict[str, Any] | None) -> Holder | None:
     return None if fields is None else Holder.from_fields(fields)
 
 
+def _leases(leases: list[tuple[str, dict[str, Any]]]) -> list[tuple[str, Holder]]:
+    return [(name, Holder.from_fields(holder)) for name, holder in leases]
+
+
 class Client(Cluster):
     """A client of a cluster that runs elsewhere. Made by `connect` and `aconnect`."""
 
@@ -181,16 +249,19 @@ class Client(Cluster):
 def _connect(
     agents: str | Iterable[str],
     name: str | None,
-    connect_within: float,
+    connect_within: Duration,
     tls: Tls | None,
     danger_plaintext: bool,
 ) -> _native.Call[_native.Handle]:
+    refuse_eventlet()
+    warn_of_look_alike(name)
+    limit = timeout_seconds(connect_within)
     return _native.connect(
         {
-            "agents": _addresses(agents),
+            "agents": address_list(agents),
             "name": name,
             "default_name": f"{socket.gethostname()}/{os.getpid()}",
-            "connect_within": connect_within,
+            "connect_within": LONGEST_TIMEOUT if limit is None else limit,
             "tls": tls and tls._fields(),
             "danger_plaintext": danger_plaintext,
         }
@@ -201,7 +272,7 @@ def connect(
     agents: str | Iterable[str],
     *,
     name: str | None = None,
-    connect_within: float = 5.0,
+    connect_within: Duration = 5.0,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
 ) -> Client:
@@ -213,14 +284,14 @@ def connect(
     - `tls`: the certificates. Without them, every address must be on this machine.
     - `danger_plaintext`: allows other addresses without certificates. Only for fully trusted networks.
     """
-    return Client(_connect(agents, name, connect_within, tls, danger_plaintext).wait())
+    return Client(wait(_connect(agents, name, connect_within, tls, danger_plaintext)))
 
 
 async def aconnect(
     agents: str | Iterable[str],
     *,
     name: str | None = None,
-    connect_within: float = 5.0,
+    connect_within: Duration = 5.0,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
 ) -> Client:
@@ -264,45 +335,48 @@ class Agent(Cluster):
         advertise: str | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         profile: Literal["default", "fast_lan", "wan"] = "default",
-        ttl: float | None = None,
-        memory_ttl_max: float | None = None,
+        ttl: Duration | None = None,
+        memory_ttl_max: Duration | None = None,
         learner_only: bool = False,
         voters_max: int | None = None,
-        start_within: float | None = None,
+        start_within: Duration | None = None,
         tls: Tls | None = None,
-        allow_members: Iterable[str] = (),
-        allow_clients: Iterable[str] = (),
-        allow_readers: Iterable[str] = (),
+        allow_members: str | Iterable[str] = (),
+        allow_clients: str | Iterable[str] = (),
+        allow_readers: str | Iterable[str] = (),
         danger_plaintext: bool = False,
     ) -> None:
+        refuse_eventlet()
+        warn_of_look_alike(name)
+        data_dir = None if data_dir is None else expanded_path(data_dir)
         settings = {
             "name": name,
-            "listen": listen,
-            "founders": _addresses(founders),
-            "join": _addresses(join),
-            "missing_founders": _addresses(missing_founders),
-            "advertise": advertise,
+            "listen": listen.strip(),
+            "founders": address_list(founders),
+            "join": address_list(join),
+            "missing_founders": address_list(missing_founders),
+            "advertise": advertise and advertise.strip(),
             "data_dir": data_dir,
             "profile": profile,
-            "ttl": ttl,
-            "memory_ttl_max": memory_ttl_max,
+            "ttl": seconds(ttl),
+            "memory_ttl_max": seconds(memory_ttl_max),
             "learner_only": learner_only,
             "voters_max": voters_max,
-            "start_within": start_within,
+            "start_within": timeout_seconds(start_within),
             "tls": tls and tls._fields(),
-            "allow_members": list(allow_members),
-            "allow_clients": list(allow_clients),
-            "allow_readers": list(allow_readers),
+            "allow_members": name_list(allow_members),
+            "allow_clients": name_list(allow_clients),
+            "allow_readers": name_list(allow_readers),
             "danger_plaintext": danger_plaintext,
         }
-        super().__init__(_native.start_agent(settings).wait())
+        super().__init__(wait(_native.start_agent(settings)))
         close_listener_after_fork(int(listen.rpartition(":")[2]))
         if data_dir is not None:
             close_after_fork(data_dir)
 
-    def ready(self, timeout: float | None = None) -> None:
+    def ready(self, timeout: Duration | None = None) -> None:
         """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds."""
-        self._handle.ready().wait(timeout)
+        wait(self._handle.ready(), timeout_seconds(timeout))
 
     async def aready(self) -> None:
         """`ready` for asyncio."""
@@ -314,8 +388,9 @@ class Agent(Cluster):
 
     def leave(self) -> None:
         """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""
-        self._handle.leave().wait()
+        wait(self._handle.leave())
 
+    @begins_even_if_cancelled
     async def aleave(self) -> None:
         """`leave` for asyncio."""
         await result(self._handle.leave())
@@ -350,7 +425,7 @@ class Election:
         """The name of the election, and of the lease of its leader."""
         return self._name
 
-    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: float | None = None) -> Lock:
+    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock:
         """A lock whose holder is the leader. Others see the proposal, such as an address.
 
         `with election.campaign("10.0.0.7:8080") as leadership:` waits until this process leads.

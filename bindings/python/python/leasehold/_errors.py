@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 from ._reports import Holder
 
@@ -19,7 +19,7 @@ class NotAcquired(NothingHappened):
     """Another process holds the name, and it did not become free in time."""
 
     holder: Holder | None
-    """The holder, if the call did not wait for the name."""
+    """The holder, if the call did not wait for the name, or if the caller holds the name itself."""
 
     def __init__(self, message: str, holder: dict[str, Any] | None = None) -> None:
         super().__init__(message)
@@ -28,6 +28,10 @@ class NotAcquired(NothingHappened):
 
 class AlreadyRan(NotAcquired):
     """The job runs once per period (`once_per`), and has run in this period or runs now."""
+
+
+class Cancelled(NothingHappened):
+    """`Lock.cancel` has ended the wait for a lease."""
 
 
 class Unavailable(NothingHappened):
@@ -48,3 +52,21 @@ class UnknownEffect(Error):
 
 class LeaseLost(Error):
     """The lease has ended. Stop the work that it protects. The message says why it ended."""
+
+    name: str = ""
+    """The name of the lease."""
+    token: int = 0
+    """Its fencing token."""
+    reason: Literal[
+        "released",
+        "renewal_timeout",
+        "renewal_rejected",
+        "revoked",
+        "transferred",
+        "clock_went_back",
+        "cluster_lost",
+        "stopped",
+        "forked",
+        "other",
+    ] = "other"
+    """Why it ended. `stopped`: the agent or client in this process. Later releases can add reasons."""

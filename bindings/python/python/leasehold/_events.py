@@ -1,4 +1,4 @@
-"""Events of the native half: ended calls that asyncio waits for, and log messages.
+"""Events of the native half: ended calls that asyncio or gevent waits for, and log messages.
 
 The threads of the native half must never wait for the GIL, because they renew the leases. So a thread of Python's
 fetches their events.
@@ -10,78 +10,152 @@ import asyncio
 import itertools
 import logging
 import os
-import threading
+import time
+import traceback
 from collections.abc import Callable
-from typing import TypeVar
+from functools import partial
+from typing import NamedTuple, TypeVar
 
-from . import _native
+from . import _greenlets, _native
 
 _T = TypeVar("_T")
 
+_SWEEP_SECONDS = 1.0
+"""How often the thread looks for event loops that were closed while a task waited."""
+
+
+class _LoopWait(NamedTuple):
+    """An event loop's wait for a native call."""
+
+    loop: asyncio.AbstractEventLoop
+    abandon: Callable[[], object]
+    """Cleans up if the loop is closed first."""
+
+
 _log = logging.getLogger("leasehold")
 _keys = itertools.count()
-_callbacks: dict[int, Callable[[], None]] = {}
-_thread: threading.Thread | None = None
+_callbacks: dict[int, Callable[[], object]] = {}
+_loop_waits: dict[int, _LoopWait] = {}
+_is_started = False
 
 
 def start() -> None:
     """Starts the thread, unless it runs."""
-    global _thread
-    if _thread is None:
-        _thread = threading.Thread(target=_handle_events, name="leasehold-events", daemon=True)
-        _thread.start()
+    global _is_started
+    if not _is_started:
+        _greenlets.start_real_thread(_handle_events, "leasehold-events")
+        _is_started = True
 
 
 def _handle_events() -> None:
+    swept = time.monotonic()
     while True:
         ended, messages = _native.next_events()
         for key in ended:
             callback = _callbacks.pop(key, None)
             if callback is not None:
-                callback()
-        for level, text in messages:
-            _log.log(getattr(logging, level), "%s", text)
+                _call(callback)
+        if messages:
+            _call(partial(_greenlets.run_beside_program, partial(_log_all, messages)))
+        if time.monotonic() - swept >= _SWEEP_SECONDS:
+            _call(_abandon_closed_loops)
+            swept = time.monotonic()
+        callback = None  # It can refer to a task.
+
+
+def _call(function: Callable[[], object]) -> None:
+    """Every waiting task and greenlet needs this thread, so it survives an error, such as one of a log handler."""
+    try:
+        function()
+    except Exception:
+        traceback.print_exc()
+
+
+def _log_all(messages: list[tuple[str, str]]) -> None:
+    for level, text in messages:
+        _log.log(getattr(logging, level), "%s", text)
+
+
+def _abandon_closed_loops() -> None:
+    for key, waiting in _loop_waits.copy().items():
+        if waiting.loop.is_closed() and _loop_waits.pop(key, None) is not None:
+            _callbacks.pop(key, None)
+            waiting.abandon()
 
 
 def _reset_after_fork() -> None:
-    global _thread
+    global _is_started
     _callbacks.clear()
-    _thread = None
+    _loop_waits.clear()
+    _is_started = False
 
 
-os.register_at_fork(after_in_child=_reset_after_fork)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)
 
 
-def on_end(call: _native.Call[_T], callback: Callable[[], None]) -> Callable[[], None]:
-    """Calls `callback` in the running event loop when the native call has ended. Returns a function that cancels
-    both."""
+def _subscribe(call: _native.Call[_T], key: int, callback: Callable[[], object]) -> None:
+    start()
+    _callbacks[key] = callback
+    call.notify(key)
+
+
+def wait(call: _native.Call[_T], timeout: float | None = None) -> _T:
+    """Waits for the result of a native call, in a thread or a greenlet. An interruption cancels the call."""
+    key = None
+    try:
+        hub = _greenlets.waiting_hub()
+        if hub is None:
+            return call.wait(timeout)
+        key = next(_keys)
+        _greenlets.wait(hub, None if timeout is None else max(0.0, timeout), partial(_subscribe, call, key))
+        return call.wait(0)
+    except BaseException:
+        call.cancel()
+        if key is not None:
+            _callbacks.pop(key, None)
+        raise
+
+
+def on_end(
+    call: _native.Call[_T], callback: Callable[[], None], on_closed_loop: Callable[[], None] | None = None
+) -> Callable[[], None]:
+    """Calls `callback` in the running event loop when the native call has ended.
+
+    Returns a function that the caller must call in the end. It cancels the call, unless its result was taken. If the
+    loop is closed before that, another thread cancels the call, and calls `on_closed_loop`.
+    """
     loop = asyncio.get_running_loop()
+    key = next(_keys)
 
     def wake() -> None:
         try:
             loop.call_soon_threadsafe(callback)
         except RuntimeError:
-            pass  # The loop was closed.
+            call.cancel()  # The loop was closed.
 
-    key = next(_keys)
-    _callbacks[key] = wake
-    call.notify(key)
-
-    def cancel() -> None:
-        _callbacks.pop(key, None)
+    def abandon() -> None:
         call.cancel()
+        if on_closed_loop is not None:
+            on_closed_loop()
 
-    return cancel
+    def stop() -> None:
+        call.cancel()
+        _callbacks.pop(key, None)
+        _loop_waits.pop(key, None)
+
+    _loop_waits[key] = _LoopWait(loop, abandon)
+    _subscribe(call, key, wake)
+    return stop
 
 
 async def result(call: _native.Call[_T]) -> _T:
     """Waits for the result of a native call. If the asyncio task is cancelled, so is the call."""
-    start()
-    ended = asyncio.get_running_loop().create_future()
-    cancel = on_end(call, lambda: None if ended.done() else ended.set_result(None))
+    stop: Callable[[], object] = call.cancel
     try:
+        ended = asyncio.get_running_loop().create_future()
+        stop = on_end(call, lambda: None if ended.done() else ended.set_result(None))
         await ended
-    except BaseException:
-        cancel()
-        raise
-    return call.wait()
+        return call.wait()
+    finally:
+        stop()

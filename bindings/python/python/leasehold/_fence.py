@@ -7,6 +7,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from . import _native
+from ._arguments import expanded_path
+from ._events import wait
+from ._greenlets import waiting_hub
 from ._processes import close_after_fork
 
 _T = TypeVar("_T")
@@ -22,22 +25,32 @@ class Fence:
     """
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
-        self._native = _native.Fence(path)
+        path = None if path is None else expanded_path(path)
+        self._native = _native.Fence(path) if waiting_hub() is None else wait(_native.Fence.start_new(path))
         if path is not None:
             close_after_fork(os.path.realpath(path) + ".lock")
 
     def admit(self, token: int) -> None:
         """Admits the token of a write, or raises `StaleToken`. Call it directly before the write."""
-        self._native.admit(token)
+        if waiting_hub() is None:
+            self._native.admit(token)
+        else:
+            wait(self._native.start_admit(token)).end()
 
     def admit_then(self, token: int, write: Callable[[], _T]) -> _T:
         """Admits the token and calls `write` before another token can be admitted, even in another process.
 
         `write` must not use the same fence, because it would wait for itself.
         """
-        return self._native.admit_then(token, write)
+        if waiting_hub() is None:
+            return self._native.admit_then(token, write)
+        admission = wait(self._native.start_admit(token))
+        try:
+            return write()
+        finally:
+            admission.end()
 
     @property
     def largest(self) -> int | None:
         """The largest admitted token."""
-        return self._native.largest()
+        return self._native.largest() if waiting_hub() is None else wait(self._native.start_largest())

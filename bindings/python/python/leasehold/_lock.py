@@ -1,220 +1,52 @@
-"""`Lock`, a request for a lease, and `Lease`, the lease itself."""
+"""`Lock`, a request for a lease.
+
+A signal handler or a cancellation can raise an exception anywhere in an acquire, and a traceback keeps local variables
+alive. So each way to acquire has one `try` around all of its steps, and gives up its `_Attempt` after any exception.
+Python handles no signal between the end of that `try` and the start of the caller's block.
+"""
 
 from __future__ import annotations
 
-import asyncio
-import logging
-import sys
-import threading
-from collections.abc import Generator
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from . import _events, _native
-from ._errors import Error, LeaseLost, NotAcquired, Unavailable
+from ._arguments import Duration, timeout_seconds
+from ._blocks import Block, Blocks, Exit, ExitMethod
+from ._decorator import under_lock
+from ._errors import LeaseLost, NotAcquired
+from ._lease import Lease, _held
+from ._owners import Mode, Owner
+from ._task_guard import TaskGuard
 
-_held: dict[Lease, None] = {}
-"""The leases of `Lock.acquire`, until they are released. So garbage collection never ends the protection of running
-work."""
-
-
-def forget_lost_leases() -> None:
-    """Call it after many leases were lost, which happens when an agent or client is closed."""
-    for lease in [lease for lease in _held if not lease.owned()]:
-        _held.pop(lease, None)
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
-class Lease:
-    """The right to a name. It is renewed in the background until it is released.
-
-    If no renewal succeeds for a whole ttl, the lease is lost. This process knows that by its own clock, before
-    another one can acquire the name. A lost lease never becomes valid again.
-    """
-
-    def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
-        self._handle = handle  # Closed when the process ends, if it still exists then.
-        self._native = native
-        self._is_released = False
-
-    @property
-    def name(self) -> str:
-        """The name."""
-        return self._native.name
-
-    @property
-    def token(self) -> int:
-        """The fencing token: larger than those of all earlier leases on the name. Send it with each write."""
-        return self._native.token
-
-    @property
-    def ttl(self) -> float:
-        """How long the lease lives without a renewal, in seconds."""
-        return self._native.ttl
-
-    @property
-    def remaining(self) -> float:
-        """How long the lease is still valid without another renewal, in seconds. Zero if it has ended."""
-        return self._native.remaining()
-
-    def check(self) -> None:
-        """Raises `LeaseLost` if the lease has ended. Takes about a microsecond, so call it before each write."""
-        self._native.check()
-
-    def owned(self) -> bool:
-        """Whether the lease is valid now."""
-        try:
-            self._native.check()
-        except LeaseLost:
-            return False
-        return True
-
-    @property
-    def lost(self) -> Lost:
-        """An event that is set when the lease has ended."""
-        return Lost(self._native)
-
-    def extend(self) -> None:
-        """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
-        self._native.renew().wait()
-
-    async def aextend(self) -> None:
-        """`extend` for asyncio."""
-        await _events.result(self._native.renew())
-
-    def release(self, exit_code: int = 0) -> None:
-        """Releases the lease, and waits until the name is free or the next waiter has it.
-
-        `exit_code` is the result of a job that runs once per period: 0 means success.
-
-        Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. Then the
-        name is free after the ttl at the latest. Releasing a lease again does nothing.
-        """
-        self._begin_release(exit_code).wait()
-
-    async def arelease(self, exit_code: int = 0) -> None:
-        """`release` for asyncio."""
-        await _events.result(self._begin_release(exit_code))
-
-    def transfer(self, to: str | None = None) -> None:
-        """Hands the lease over to the agent or client with this name, or to the first one that waits for the name.
-
-        No other process can acquire the name in between. Stop the work that the lease protects before you call this.
-        Raises `Unavailable` if there is no such waiter. Then this process keeps the lease.
-        """
-        self._is_released = True
-        self._end_transfer(to, self._native.transfer(to).wait())
-
-    async def atransfer(self, to: str | None = None) -> None:
-        """`transfer` for asyncio."""
-        self._is_released = True
-        self._end_transfer(to, await _events.result(self._native.transfer(to)))
-
-    def _end_transfer(self, to: str | None, succeeded: bool) -> None:
-        if succeeded:
-            _held.pop(self, None)
-            return
-        self._is_released = False
-        waiter = "no process waits" if to is None else f"{to} doesn't wait"
-        raise Unavailable(f"{waiter} for {self.name!r}, so this process keeps the lease")
-
-    def _begin_release(self, exit_code: int) -> _native.Call[None]:
-        self._is_released = True
-        _held.pop(self, None)
-        return self._native.release(exit_code)
-
-    def __repr__(self) -> str:
-        return f"<leasehold.Lease {self.name!r} token={self.token} owned={self.owned()}>"
+def _end_block(
+    block: Block | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+) -> None:
+    if block is not None:
+        block.lease._end_block(kind, release)
 
 
-class Lost:
-    """An event that is set when a lease has ended: it was lost or released. `await` waits for it in asyncio."""
-
-    def __init__(self, native: _native.Lease) -> None:
-        self._native = native
-
-    def is_set(self) -> bool:
-        """Whether the lease has ended."""
-        return self.reason is not None
-
-    @property
-    def reason(self) -> LeaseLost | None:
-        """Why the lease has ended, or `None`."""
-        try:
-            self._native.check()
-        except LeaseLost as lost:
-            return lost
-        return None
-
-    def wait(self, timeout: float | None = None) -> bool:
-        """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended."""
-        try:
-            self._native.lost().wait(timeout)
-        except (LeaseLost, TimeoutError):
-            pass
-        return self.is_set()
-
-    def __await__(self) -> Generator[Any, None, None]:
-        return self._wait().__await__()
-
-    async def _wait(self) -> None:
-        if not self.is_set():
-            await _events.result(self._native.lost())
+def _aend_block(
+    block: Block | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+) -> Coroutine[Any, Any, None]:
+    return _nothing() if block is None else block.lease._aend_block(block.guard, kind, release)
 
 
-class _TaskGuard:
-    """Cancels the current asyncio task when a lease is lost, as `asyncio.timeout` does after some time."""
-
-    def __init__(self, lease: Lease) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._lease = lease
-        self._task = task
-        self._cancelling = _cancelling(task)
-        self._has_cancelled = False
-        self._has_ended = False
-        self._stop = _events.on_end(lease._native.lost(), self._cancel_task)
-
-    def _cancel_task(self) -> None:
-        if not self._has_ended and not self._lease._is_released:
-            self._has_cancelled = True
-            self._task.cancel()
-
-    def end(self) -> bool:
-        """Returns whether this guard, and nothing else, has cancelled the task."""
-        self._has_ended = True
-        self._stop()
-        if self._has_cancelled and sys.version_info >= (3, 11):
-            self._task.uncancel()
-        return self._has_cancelled and _cancelling(self._task) <= self._cancelling
-
-
-def _cancelling(task: asyncio.Task[Any]) -> int:
-    """How many requests to cancel the task are pending. Python 3.10 doesn't count them."""
-    return task.cancelling() if sys.version_info >= (3, 11) else 0
-
-
-class _Block(NamedTuple):
-    """A `with` block that has not ended."""
-
-    lease: Lease
-    guard: _TaskGuard | None
-    outer: _Block | None
-
-
-def _current_task() -> object:
-    """The asyncio task, or the thread, that runs this code."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:  # No event loop runs in this thread.
-        task = None
-    return task or threading.current_thread()
+async def _nothing() -> None:
+    """The end of a block whose lease is released later."""
 
 
 class Lock:
     """A request for a lease on a name, which can be used any number of times. Made by `Client.lock` and `Agent.lock`.
 
-    Use it with `with` or `async with`, or call `acquire`. Each of them gets a lease of its own. So the threads and
-    asyncio tasks of a process can share a lock, and take turns.
+    Use it with `with` or `async with`, as a decorator, or call `acquire`. Each of them gets a lease of its own. So the
+    threads, greenlets and asyncio tasks of a process can share a lock, and take turns. A lock is not reentrant: a
+    holder that asks for it again waits for itself, and gets a warning.
     """
 
     def __init__(
@@ -222,7 +54,7 @@ class Lock:
         handle: _native.Handle,
         name: str,
         blocking: bool,
-        blocking_timeout: float | None,
+        blocking_timeout: Duration | None,
         options: dict[str, Any],
     ) -> None:
         self._handle = handle
@@ -230,110 +62,174 @@ class Lock:
         self._blocking = blocking
         self._blocking_timeout = blocking_timeout
         self._options = options
-        # The innermost `with` block of each thread and asyncio task.
-        self._blocks: dict[object, _Block] = {}
+        self._mode = Mode(options["shared"], options["permits"])
+        self._blocks = Blocks()
+        self._waiting: set[_native.Call[_native.Lease]] = set()
 
     @property
     def name(self) -> str:
         """The name."""
         return self._name
 
-    def acquire(self, blocking: bool | None = None, blocking_timeout: float | None = None) -> Lease | None:
+    def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> Lease | None:
         """Acquires a lease, and waits for its turn: first come, first served.
 
         Returns `None` if the name did not become free within `blocking_timeout` seconds, or if `blocking` is false
-        and the name is not free now. The arguments replace those of the lock.
+        and the name is not free now. The arguments replace those of the lock; `math.inf` is no limit.
 
-        The lease is held until you call its `release`, or close the agent or client.
+        The lease is held until you call its `release`, leave `with lease:`, or close the agent or client.
         """
+        attempt = _Attempt(self)
         try:
-            lease = Lease(self._handle, self._request(blocking, blocking_timeout).wait())
-        except NotAcquired:
-            return None
-        # Python handles no signal between a store and the return, so Ctrl-C leaves no lease behind.
-        _held[lease] = None
-        return lease
+            attempt.granted = _events.wait(attempt.start(blocking, blocking_timeout, blocks_thread=True))
+            return attempt.hold()
+        except BaseException as error:
+            attempt.give_up()
+            if isinstance(error, NotAcquired):
+                return None
+            raise
 
     async def aacquire(
-        self, blocking: bool | None = None, blocking_timeout: float | None = None
+        self, blocking: bool | None = None, blocking_timeout: Duration | None = None
     ) -> Lease | None:
         """`acquire` for asyncio. If the task is cancelled, it leaves the queue."""
+        attempt = _Attempt(self)
         try:
-            lease = Lease(self._handle, await _events.result(self._request(blocking, blocking_timeout)))
-        except NotAcquired:
-            return None
-        _held[lease] = None
-        return lease
+            attempt.granted = await _events.result(attempt.start(blocking, blocking_timeout))
+            return attempt.hold()
+        except BaseException as error:
+            attempt.give_up()
+            if isinstance(error, NotAcquired):
+                return None
+            raise
 
-    def _request(
-        self, blocking: bool | None = None, blocking_timeout: float | None = None
-    ) -> _native.Call[_native.Lease]:
-        if blocking is None:
-            blocking = self._blocking
-        if blocking_timeout is None:
-            blocking_timeout = self._blocking_timeout
-        # Without waiting, the answer of the cluster has a timeout of its own.
-        timeout = blocking_timeout if blocking else None
-        return self._handle.acquire(self._name, blocking, timeout, self._options)
+    def cancel(self) -> int:
+        """Ends every wait for this lock object that is under way, and returns how many there were.
+
+        Any thread can call it. The waiting calls leave the queue and raise `Cancelled`. Leases that are held, and later
+        calls, are not affected.
+        """
+        return sum(call.cancel() for call in self._waiting.copy())
 
     def locked(self) -> bool:
         """Whether any process holds the name. Asks the cluster."""
-        return self._handle.holder(self._name).wait() is not None
+        return _events.wait(self._handle.holder(self._name)) is not None
 
     async def alocked(self) -> bool:
         """`locked` for asyncio."""
         return await _events.result(self._handle.holder(self._name)) is not None
 
+    def __call__(self, function: _Function) -> _Function:
+        """Decorates a function, an `async def` or a generator function: each call runs in a block of this lock."""
+        return cast(_Function, under_lock(self, function))
+
     def __enter__(self) -> Lease:
         """Acquires a lease. Raises `NotAcquired` if the name did not become free in time."""
-        task = _current_task()
-        block = _Block(Lease(self._handle, self._request().wait()), None, self._blocks.get(task))
-        # See `acquire`.
-        self._blocks[task] = block
-        return block.lease
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
-        lease, _ = self._leave()
+        exit_, attempt = Exit.looked_up_for(self), _Attempt(self)
         try:
-            lease.release(0 if kind is None else 1)
-        except LeaseLost:
-            if kind is None:
-                raise
-        except Error as unconfirmed:
-            _log_unconfirmed(unconfirmed)
+            attempt.granted = _events.wait(attempt.start(blocks_thread=True))
+            return attempt.enter(exit_, is_guarded=False)
+        except BaseException:
+            attempt.give_up()
+            raise
 
     async def __aenter__(self) -> Lease:
         """Acquires a lease, as `with` does. When the lease is lost, the block is cancelled, and raises `LeaseLost`."""
-        task = _current_task()
-        lease = Lease(self._handle, await _events.result(self._request()))
-        self._blocks[task] = _Block(lease, _TaskGuard(lease), self._blocks.get(task))
+        exit_, attempt = Exit.looked_up_for(self), _Attempt(self)
+        try:
+            attempt.granted = await _events.result(attempt.start())
+            return attempt.enter(exit_, is_guarded=True)
+        except BaseException:
+            attempt.give_up()
+            raise
+
+    if TYPE_CHECKING:
+
+        def __exit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            traceback: TracebackType | None,
+        ) -> None:
+            """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
+
+        async def __aexit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            traceback: TracebackType | None,
+        ) -> None:
+            """`__exit__` for asyncio."""
+
+    else:
+        __exit__ = ExitMethod(_end_block)
+        __aexit__ = ExitMethod(_aend_block)
+
+
+class _Attempt:
+    """One acquire, with everything that it has to undo if it fails or is interrupted."""
+
+    def __init__(self, lock: Lock) -> None:
+        self._lock = lock
+        self._owner = Owner.current()
+        self._call: _native.Call[_native.Lease] | None = None
+        self.granted: _native.Lease | None = None
+        self._lease: Lease | None = None
+        self._block: Block | None = None
+
+    def start(
+        self,
+        blocking: bool | None = None,
+        blocking_timeout: Duration | None = None,
+        blocks_thread: bool = False,
+    ) -> _native.Call[_native.Lease]:
+        lock = self._lock
+        if blocking is None:
+            blocking = lock._blocking
+        if blocking_timeout is None:
+            blocking_timeout = lock._blocking_timeout
+        # Without waiting, the answer of the cluster has a timeout of its own.
+        timeout = timeout_seconds(blocking_timeout) if blocking else None
+        if timeout is not None and timeout < 0:
+            raise ValueError(
+                f"blocking_timeout is {timeout} seconds; give 0 not to wait, or math.inf for no limit"
+            )
+        own = self._owner.leases_in_the_way(lock._name, lock._mode, blocks_thread=blocks_thread and blocking)
+        self._call = lock._handle.acquire(lock._name, blocking, timeout, lock._options, own)
+        lock._waiting.add(self._call)
+        return self._call
+
+    def _accept(self, has_block: bool) -> Lease:
+        assert self._call is not None and self.granted is not None
+        self._lock._waiting.discard(self._call)
+        self._lease = Lease(self._lock._handle, self.granted)
+        self._owner.record(self._lease, self._lock._mode, has_block=has_block)
+        return self._lease
+
+    def hold(self) -> Lease:
+        """Keeps the lease until it is released."""
+        lease = self._accept(has_block=False)
+        _held[lease] = None
         return lease
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
-        lease, guard = self._leave()
-        was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
-        try:
-            await lease.arelease(0 if kind is None else 1)
-        except LeaseLost:
-            if kind is None or was_cancelled_by_guard:
-                raise
-        except Error as unconfirmed:
-            _log_unconfirmed(unconfirmed)
+    def enter(self, exit_: Exit | None, is_guarded: bool) -> Lease:
+        """Keeps the lease until its block ends."""
+        lease = self._accept(has_block=True)
+        guard = TaskGuard(lease._native) if is_guarded else None
+        self._block = Block(lease, guard, self._owner, is_paired=exit_ is not None)
+        self._lock._blocks.add(self._block, exit_)
+        return lease
 
-    def _leave(self) -> tuple[Lease, _TaskGuard | None]:
-        task = _current_task()
-        block = self._blocks.pop(task)
-        if block.outer is not None:
-            self._blocks[task] = block.outer
-        return block.lease, block.guard
-
-
-def _log_unconfirmed(error: Error) -> None:
-    """The work in the block has ended under a valid lease, so an unconfirmed release is no failure of that work."""
-    logging.getLogger("leasehold").warning("%s", error)
+    def give_up(self) -> None:
+        if self.granted is not None:
+            with suppress(LeaseLost):  # After a fork.
+                self.granted.release(1)
+        if self._call is not None:
+            self._call.cancel()
+            self._lock._waiting.discard(self._call)
+        if self._lease is not None:
+            _held.pop(self._lease, None)
+        if self._block is not None:
+            self._lock._blocks.remove(self._block)
+            if self._block.guard is not None:
+                self._block.guard.end()

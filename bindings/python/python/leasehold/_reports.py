@@ -39,6 +39,44 @@ class Holder:
 
 
 @dataclass(frozen=True)
+class Waiter:
+    """An agent or client that waits for a name."""
+
+    agent: str
+    """The name of the agent or client."""
+    position: int
+    """Its position in the queue; 1 is next."""
+    ttl: float
+    """How long it stays in the queue without a renewal, in seconds."""
+    shared: bool
+    """Whether it waits for a shared lease."""
+    permits: int | None
+    """The total number of permits, if it waits for one of them."""
+
+
+@dataclass(frozen=True)
+class NameReport:
+    """The holders and waiters of a name."""
+
+    name: str
+    """The name."""
+    holders: list[Holder]
+    """The holders, the oldest first. At most 1000 are listed."""
+    holder_count: int
+    """The number of holders."""
+    waiters: list[Waiter]
+    """The waiters, the next one first. At most 1000 are listed."""
+    waiter_count: int
+    """The number of waiters."""
+
+    @classmethod
+    def from_fields(cls, fields: dict[str, Any]) -> NameReport:
+        holders = [Holder.from_fields(holder) for holder in fields["holders"]]
+        waiters = [Waiter(**waiter) for waiter in fields["waiters"]]
+        return cls(**{**fields, "holders": holders, "waiters": waiters})
+
+
+@dataclass(frozen=True)
 class Leader:
     """The leader of an election."""
 

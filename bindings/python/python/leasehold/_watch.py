@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from . import _native
-from ._events import result
+from ._errors import Cancelled
+from ._events import result, wait
 from ._reports import Change, Leader
 
 if TYPE_CHECKING:
@@ -16,7 +18,7 @@ _T = TypeVar("_T")
 
 
 class _Stream(Generic[_T]):
-    """An iterator and an asynchronous iterator. It ends when the agent or client is closed."""
+    """An iterator and an asynchronous iterator. It ends when it, or the agent or client, is closed."""
 
     _from_fields: Callable[[Any], _T]
     """Converts the fields of an element."""
@@ -24,6 +26,8 @@ class _Stream(Generic[_T]):
     def __init__(self, handle: _native.Handle, native: _native.Watch | _native.Observer) -> None:
         self._handle = handle
         self._native = native
+        self._is_closed = False
+        self._calls: set[_native.Call[bool]] = set()
 
     def __iter__(self) -> Self:
         return self
@@ -32,22 +36,71 @@ class _Stream(Generic[_T]):
         return self
 
     def __next__(self) -> _T:
-        element = self._native.next().wait()
-        if element is None:
-            raise StopIteration
+        while (element := self._take()) is None:
+            call = self._fill()
+            try:
+                if not wait(call):
+                    raise StopIteration
+            except Cancelled:
+                raise StopIteration from None
+            finally:
+                self._calls.discard(call)
         return self._from_fields(element[0])
 
     async def __anext__(self) -> _T:
-        element = await result(self._native.next())
-        if element is None:
-            raise StopAsyncIteration
+        while (element := self._take()) is None:
+            call = self._fill()
+            try:
+                if not await result(call):
+                    raise StopAsyncIteration
+            except Cancelled:
+                raise StopAsyncIteration from None
+            finally:
+                self._calls.discard(call)
         return self._from_fields(element[0])
+
+    def _take(self) -> tuple[Any] | None:
+        return None if self._is_closed else self._native.take()
+
+    def _fill(self) -> _native.Call[bool]:
+        call = self._native.fill()
+        self._calls.add(call)
+        # Checked after the call was added, so that `close` in another thread can't miss it.
+        if self._is_closed:
+            call.cancel()
+        return call
+
+    def close(self) -> None:
+        """Ends the iteration, also for threads and tasks that wait in it. `with` and `async with` do the same."""
+        self._is_closed = True
+        for call in self._calls.copy():
+            call.cancel()
+
+    async def aclose(self) -> None:
+        """`close` for `contextlib.aclosing`."""
+        self.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
 
 
 class Watch(_Stream[Change]):
     """The changes of a name, in order and without gaps. Made by `watch` and `awatch`.
 
-    It is an iterator and an asynchronous iterator. It ends when the agent or client is closed.
+    It is an iterator and an asynchronous iterator. It ends when it, or the agent or client, is closed.
     """
 
     _from_fields = Change.from_fields
@@ -56,7 +109,7 @@ class Watch(_Stream[Change]):
 class Observer(_Stream["Leader | None"]):
     """The leader of an election, then each new one; `None` while there is none. Made by `Election.observe`.
 
-    It is an iterator and an asynchronous iterator. It ends when the agent or client is closed.
+    It is an iterator and an asynchronous iterator. It ends when it, or the agent or client, is closed.
     """
 
     @staticmethod

@@ -1,0 +1,57 @@
+"""Durations, lists and paths, as people write them."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Iterable
+from datetime import timedelta
+
+Duration = float | timedelta
+"""A number of seconds, or a `timedelta`."""
+
+LONGEST_TIMEOUT = 10 * 365 * 86400.0
+"""A longer timeout, such as `math.inf`, `timedelta.max` or `threading.TIMEOUT_MAX`, means no limit."""
+
+
+def seconds(duration: Duration | None) -> float | None:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def timeout_seconds(timeout: Duration | None) -> float | None:
+    """`None` means no limit."""
+    limit = seconds(timeout)
+    return None if limit is None or limit > LONGEST_TIMEOUT else limit
+
+
+def address_list(addresses: str | Iterable[str]) -> list[str]:
+    """Commas and white space separate addresses, also inside of a list's elements."""
+    texts = [addresses] if isinstance(addresses, str) else addresses
+    # A file from a Windows editor begins with a byte order mark.
+    return [address for text in texts for address in re.findall(r"[^,\s\ufeff]+", text)]
+
+
+def name_list(names: str | Iterable[str]) -> list[str]:
+    """Commas separate the names in a string. Spaces around a name don't belong to it."""
+    if isinstance(names, str):
+        names = names.split(",") if names else []
+    stripped = [name.strip() for name in names]
+    # An empty list allows every certificate. So a list of empty names stays as it is, and allows none.
+    return [name for name in stripped if name] or stripped
+
+
+def expanded_path(path: str | os.PathLike[str]) -> str:
+    """The path, with the home directory instead of a leading `~`."""
+    written = os.fsdecode(path)
+    expanded = os.path.expanduser(written)
+    if expanded != written and os.path.lexists(written):
+        # An empty data directory or fence in the home directory would forget votes and tokens.
+        logging.getLogger("leasehold").warning(
+            "%r exists in the working directory, so it is used instead of %r; write its whole path, "
+            "or move it while no process uses it",
+            written,
+            expanded,
+        )
+        return written
+    return expanded

@@ -1,0 +1,92 @@
+"""gevent. Its greenlets share a thread, so a greenlet that waits must switch to the others instead of blocking.
+
+This package never imports gevent first: it only looks whether the program uses it.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import Rejected
+
+_main_hub: Any = None
+"""The hub of the main thread, if gevent has patched `threading`."""
+
+
+def _reset_after_fork() -> None:
+    global _main_hub
+    _main_hub = None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)
+
+
+def refuse_eventlet() -> None:
+    """Under eventlet, a waiting call would stop all green threads, also the one that it waits for."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        raise Rejected("eventlet has patched this process, and is not supported; use gevent or threads")
+
+
+def _has_patched_threads() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    # Another thread may be importing the module.
+    return hasattr(monkey, "get_original") and bool(monkey and monkey.is_module_patched("threading"))
+
+
+def start_real_thread(function: Callable[[], None], name: str) -> None:
+    """Starts a daemon thread of the operating system, even if gevent has replaced threads with greenlets."""
+    if _has_patched_threads():
+        sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")(function, ())
+    else:
+        threading.Thread(target=function, name=name, daemon=True).start()
+
+
+def current_greenlet() -> object | None:
+    """The greenlet that runs this code. `None` for the one that a thread begins with."""
+    getcurrent = getattr(sys.modules.get("greenlet"), "getcurrent", None)
+    current = None if getcurrent is None else getcurrent()
+    return None if current is None or current.parent is None else current
+
+
+def waiting_hub() -> Any:
+    """The hub that the caller must switch to when it waits. `None` if the caller has to block its thread."""
+    find_hub = getattr(sys.modules.get("gevent._hub_local"), "get_hub_if_exists", None)
+    if find_hub is None or sys.is_finalizing():
+        return None
+    # A thread without a hub has no other greenlets and no timeouts. The hub itself can't switch: it runs callbacks,
+    # signal handlers and finalizers.
+    hub = find_hub()
+    return None if hub is None or hub.dead or hub is current_greenlet() else hub
+
+
+def wait(hub: Any, timeout: float | None, subscribe: Callable[[Callable[[], None]], None]) -> bool:
+    """Runs other greenlets until a thread calls the function that `subscribe` gets. Returns false after the timeout."""
+    global _main_hub
+    from gevent.event import Event
+
+    loop, woken = hub.loop, Event()
+    if loop.default and _has_patched_threads():
+        _main_hub = hub
+    # Without an active watcher, the hub would conclude that nothing can wake this greenlet, and raise `LoopExit`.
+    with loop.async_() as keeps_hub_running:
+        keeps_hub_running.start(lambda: None)
+        try:
+            subscribe(lambda: loop.run_callback_threadsafe(woken.set))
+            return bool(woken.wait(timeout))
+        finally:
+            keeps_hub_running.stop()
+
+
+def run_beside_program(function: Callable[[], None]) -> None:
+    """Calls the function here, or in a greenlet of the main thread: patched sockets work only in their own thread."""
+    loop = None if _main_hub is None else _main_hub.loop
+    if loop is None:
+        function()
+    else:
+        loop.run_callback_threadsafe(sys.modules["gevent"].spawn, function)

@@ -1,0 +1,265 @@
+"""`Lease`, the right to a name, and the end of a block that has one."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Generator
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from . import _events, _native
+from ._arguments import Duration, timeout_seconds
+from ._coroutines import begins_even_if_cancelled
+from ._errors import Error, LeaseLost, Unavailable
+from ._names import warn_of_look_alike
+from ._task_guard import TaskGuard
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_held: dict[Lease, None] = {}
+"""The leases of `Lock.acquire`, until they are released. So garbage collection never ends the protection of running
+work."""
+
+
+def forget_lost_leases() -> None:
+    """Call it after many leases were lost, which happens when an agent or client is closed."""
+    for lease in [lease for lease in _held.copy() if not lease.owned()]:
+        _held.pop(lease, None)
+
+
+class Lease:
+    """The right to a name. It is renewed in the background until it is released.
+
+    If no renewal succeeds for a whole ttl, the lease is lost. This process knows that by its own clock, before
+    another one can acquire the name. A lost lease never becomes valid again.
+
+    `with lease:` and `async with lease:` release it at the end of the block, as those of a `Lock` do.
+    """
+
+    def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
+        self._handle = handle  # Closed when the process ends, if it still exists then.
+        self._native = native
+        self._guards: list[TaskGuard] = []
+
+    @property
+    def name(self) -> str:
+        """The name."""
+        return self._native.name
+
+    @property
+    def token(self) -> int:
+        """The fencing token: larger than those of all earlier leases on the name. Send it with each write."""
+        return self._native.token
+
+    @property
+    def ttl(self) -> float:
+        """How long the lease lives without a renewal, in seconds."""
+        return self._native.ttl
+
+    @property
+    def remaining(self) -> float:
+        """How long the lease is still valid without another renewal, in seconds. Zero if it has ended."""
+        return self._native.remaining()
+
+    def check(self) -> None:
+        """Raises `LeaseLost` if the lease has ended. Takes about a microsecond, so call it before each write."""
+        self._native.check()
+
+    def owned(self) -> bool:
+        """Whether the lease is valid now."""
+        try:
+            self._native.check()
+        except LeaseLost:
+            return False
+        return True
+
+    @property
+    def lost(self) -> Lost:
+        """An event that is set when the lease has ended."""
+        return Lost(self._native)
+
+    def extend(self) -> None:
+        """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
+        _events.wait(self._native.renew())
+
+    async def aextend(self) -> None:
+        """`extend` for asyncio."""
+        await _events.result(self._native.renew())
+
+    def release(self, exit_code: int = 0) -> None:
+        """Releases the lease, and waits until the name is free or the next waiter has it.
+
+        `exit_code` is the result of a job that runs once per period: 0 means success.
+
+        Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. Then the
+        name is free after the ttl at the latest. Releasing a lease again does nothing.
+
+        If the call is interrupted or cancelled, the release finishes in the background.
+        """
+        _events.wait(self._begin_release(exit_code))
+
+    @begins_even_if_cancelled
+    async def arelease(self, exit_code: int = 0) -> None:
+        """`release` for asyncio."""
+        await _events.result(self._begin_release(exit_code))
+
+    def transfer(self, to: str | None = None) -> None:
+        """Hands the lease over to the agent or client with this name, or to the first one that waits for the name.
+
+        No other process can acquire the name in between. Stop the work that the lease protects before you call this.
+        Raises `Unavailable` if there is no such waiter. Then this process keeps the lease.
+
+        If the call is interrupted or cancelled, the lease ends: it is transferred, or else released.
+        """
+        warn_of_look_alike(to)
+        call = self._native.transfer(to)
+        try:
+            succeeded = _events.wait(call)
+        except BaseException:
+            self._begin_release(1)
+            raise
+        self._end_transfer(to, succeeded)
+
+    @begins_even_if_cancelled
+    async def atransfer(self, to: str | None = None) -> None:
+        """`transfer` for asyncio."""
+        warn_of_look_alike(to)
+        call = self._native.transfer(to)
+        try:
+            succeeded = await _events.result(call)
+        except BaseException:
+            self._begin_release(1)
+            raise
+        self._end_transfer(to, succeeded)
+
+    def _end_transfer(self, to: str | None, succeeded: bool) -> None:
+        if succeeded:
+            _held.pop(self, None)
+            return
+        waiter = "no process waits" if to is None else f"{to} doesn't wait"
+        raise Unavailable(f"{waiter} for {self.name!r}, so this process keeps the lease")
+
+    def _begin_release(self, exit_code: int) -> _native.Call[None]:
+        call = self._native.release(exit_code)
+        _held.pop(self, None)
+        return call
+
+    @_native.ReleasingMethod.enter
+    def __enter__(self) -> Self:
+        """Raises `LeaseLost` if the lease has ended."""
+        self._check_at_entry()
+        return self
+
+    @_native.ReleasingMethod.exit
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+        *,
+        release: _native.Call[None] | None = None,
+    ) -> None:
+        """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
+        self._end_block(kind, release)
+
+    async def __aenter__(self) -> Self:
+        """As `with`. When the lease is lost, the block is cancelled, and raises `LeaseLost`."""
+        try:
+            self._check_at_entry()
+            self._guards.append(TaskGuard(self._native))
+        except BaseException:
+            self._begin_release(1)
+            raise
+        return self
+
+    @_native.ReleasingMethod.exit
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+        *,
+        release: _native.Call[None] | None = None,
+    ) -> None:
+        """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
+        await self._aend_block(self._guards.pop() if self._guards else None, kind, release)
+
+    def _check_at_entry(self) -> None:
+        try:
+            self._native.check()
+        except LeaseLost:
+            _held.pop(self, None)
+            raise
+
+    def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:
+        """`kind` is the type of the block's exception, and `release` the release if it has begun."""
+        _held.pop(self, None)
+        try:
+            _events.wait(release or self._native.release(0 if kind is None else 1))
+        except LeaseLost:
+            if kind is None:
+                raise
+        except Error as unconfirmed:
+            _log_unconfirmed(unconfirmed)
+
+    @begins_even_if_cancelled
+    async def _aend_block(
+        self, guard: TaskGuard | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+    ) -> None:
+        _held.pop(self, None)
+        was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
+        try:
+            release = release or self._native.release(0 if kind is None else 1)
+            # A coroutine that is closed from outside, as by the garbage collector, can't wait any more.
+            if kind is not GeneratorExit or (guard is not None and guard.is_in_its_task()):
+                await _events.result(release)
+        except LeaseLost:
+            if kind is None or was_cancelled_by_guard:
+                raise
+        except Error as unconfirmed:
+            _log_unconfirmed(unconfirmed)
+
+    def __repr__(self) -> str:
+        return f"<leasehold.Lease {self.name!r} token={self.token} owned={self.owned()}>"
+
+
+def _log_unconfirmed(error: Error) -> None:
+    """The work in the block has ended under a valid lease, so an unconfirmed release is no failure of that work."""
+    logging.getLogger("leasehold").warning("%s", error)
+
+
+class Lost:
+    """An event that is set when a lease has ended: it was lost or released. `await` waits for it in asyncio."""
+
+    def __init__(self, native: _native.Lease) -> None:
+        self._native = native
+
+    def is_set(self) -> bool:
+        """Whether the lease has ended."""
+        return self.reason is not None
+
+    @property
+    def reason(self) -> LeaseLost | None:
+        """Why the lease has ended, or `None`."""
+        try:
+            self._native.check()
+        except LeaseLost as lost:
+            return lost
+        return None
+
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended."""
+        try:
+            _events.wait(self._native.lost(), timeout_seconds(timeout))
+        except (LeaseLost, TimeoutError):
+            pass
+        return self.is_set()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._wait().__await__()
+
+    async def _wait(self) -> None:
+        if not self.is_set():
+            await _events.result(self._native.lost())

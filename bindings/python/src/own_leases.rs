@@ -1,0 +1,86 @@
+//! [`OwnLeases`]: tells a caller that it waits for a lease which it holds itself.
+//!
+//! Python knows which leases a thread or task holds (`leasehold/_owners.py`). Only the cluster knows whether the request
+//! has to wait, and whether these leases are its own: a process can use the same name in two clusters.
+
+use std::{
+    future::{Future as _, poll_fn},
+    pin::pin,
+    sync::Arc,
+};
+
+use leasehold::{AcquireError, ClusterHandle, HolderInfo, Lease, LeaseRequest};
+use pyo3::prelude::*;
+use tokio::sync::{Notify, OnceCell};
+
+use crate::errors::Failure;
+
+const ADVICE: &str =
+    "locks are not reentrant: release that lease first, or pass it to the code that needs it";
+
+/// The leases of the caller that can keep its request waiting.
+#[derive(FromPyObject)]
+pub(crate) struct OwnLeases(
+    /// Their owner, such as "thread 'MainThread'".
+    String,
+    /// Their tokens.
+    Vec<u64>,
+);
+
+impl OwnLeases {
+    /// Sends the request. If it waits for one of these leases, logs a warning, and names the cause in the error.
+    pub(crate) async fn acquire(
+        &self,
+        cluster: &ClusterHandle,
+        name: &str,
+        request: LeaseRequest,
+        wait: bool,
+    ) -> Result<Lease, Failure> {
+        let own_holder = OnceCell::new();
+        let find_own_holder = || own_holder.get_or_init(|| self.find_and_warn(cluster, name));
+        let result = if wait {
+            let queued = Arc::new(Notify::new());
+            let notify = queued.clone();
+            let mut acquire = pin!(request.on_wait(move |_| notify.notify_one()).acquire());
+            let mut warn = pin!(async {
+                queued.notified().await;
+                find_own_holder().await;
+                std::future::pending::<()>().await;
+            });
+            poll_fn(|context| {
+                let _never_ready = warn.as_mut().poll(context);
+                acquire.as_mut().poll(context)
+            })
+            .await
+        } else {
+            request.try_acquire().await
+        };
+        let (failure, holder) = match &result {
+            Err(error @ AcquireError::TimedOut { .. }) => {
+                (error.to_string(), find_own_holder().await.clone())
+            }
+            Err(AcquireError::Held { holder, .. }) if self.contains(holder) => {
+                (format!("{name:?} is {holder}"), Some((**holder).clone()))
+            }
+            _ => return Ok(result?),
+        };
+        let Some(holder) = holder else { return Ok(result?) };
+        let text = format!("{failure}; but {} already holds it itself; {ADVICE}", self.0);
+        Err(Failure::not_acquired(text, holder))
+    }
+
+    fn contains(&self, holder: &HolderInfo) -> bool {
+        self.1.contains(&holder.token.get())
+    }
+
+    async fn find_and_warn(&self, cluster: &ClusterHandle, name: &str) -> Option<HolderInfo> {
+        let holders = cluster.inspect(name).await.ok()?.holders;
+        let holder = holders.into_iter().find(|holder| self.contains(holder))?;
+        let (owner, token) = (&self.0, holder.token);
+        tracing::warn!(
+            target: "leasehold",
+            "{owner} waits for {name:?}, which it already holds itself (token {token}), so the wait goes on until that lease ends; {ADVICE}"
+        );
+        Some(holder)
+    }
+}

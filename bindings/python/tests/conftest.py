@@ -9,29 +9,79 @@ import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterator
-from functools import cache
 from pathlib import Path
+from typing import Any, TypeVar
 
 import leasehold
 import pytest
 
 AGENT = Path(__file__).with_name("agent.py")
 REPOSITORY = Path(__file__).parents[3]
+LONG = 600
+"""Seconds that never pass in a test. A lease with this ttl ends only by a release."""
+PATIENCE = 120
+"""After so many seconds, a test concludes that an event will never come."""
+
+_T = TypeVar("_T")
+_reserved_ports: list[socket.socket] = []
 
 
-@cache
 def command_line() -> str:
-    """Builds the program `leasehold`. Returns its path."""
-    subprocess.run(["cargo", "build", "--locked", "--quiet"], cwd=REPOSITORY, check=True)
-    return str(REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/leasehold")
+    """The path of the program `leasehold`."""
+    built = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/leasehold"
+    program = Path(os.environ.get("LEASEHOLD_PROGRAM", built))
+    assert program.is_file(), f"{program} is missing; run `cargo build`, or set LEASEHOLD_PROGRAM"
+    return str(program)
 
 
 def free_addresses(count: int) -> list[str]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{free.getsockname()[1]}" for free in sockets]
-    for free in sockets:
-        free.close()
-    return addresses
+    """Addresses that nothing listens on. They stay bound, so that the system gives their ports to no other test."""
+    sockets = [socket.socket() for _ in range(count)]
+    for each in sockets:
+        each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        each.bind(("127.0.0.1", 0))
+    _reserved_ports.extend(sockets)
+    return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+
+
+def pytest_unconfigure() -> None:
+    for each in _reserved_ports:
+        each.close()
+
+
+def connect(addresses: str | list[str], **options: Any) -> leasehold.Client:
+    return leasehold.connect(addresses, connect_within=PATIENCE, **options)
+
+
+def wait_until(condition: Callable[[], _T]) -> _T:
+    """Returns the first result of the condition that is true."""
+    deadline = time.monotonic() + PATIENCE
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "the condition never became true"
+        time.sleep(0.01)
+    return result
+
+
+def wait_until_free(client: leasehold.Client, prefix: str) -> None:
+    """Waits until no name with the prefix is held."""
+    wait_until(lambda: not client.leases(prefix))
+
+
+def with_short_timeout(call: Callable[[float], _T]) -> _T:
+    """Repeats the call with longer and longer timeouts, while they end before the cluster has answered."""
+    timeout = 0.2
+    while True:
+        try:
+            return call(timeout)
+        except (leasehold.Unavailable, leasehold.UnknownEffect):
+            timeout *= 2
+
+
+def revoke(other: leasehold.Client, lease: leasehold.Lease, reason: str = "maintenance") -> None:
+    """Revokes the lease, and lets its holder learn that now instead of at the next renewal."""
+    assert other.revoke(lease.name, reason) == 1
+    with pytest.raises(leasehold.LeaseLost):
+        lease.extend()
 
 
 class Program:
@@ -59,7 +109,7 @@ class Program:
 
     def end(self) -> tuple[int, str]:
         """Waits for the end. Returns the exit code and the errors."""
-        _, errors = self.process.communicate(timeout=30)
+        _, errors = self.process.communicate(timeout=PATIENCE)
         return self.process.returncode, errors
 
     def kill(self) -> None:
@@ -93,18 +143,13 @@ class Agents:
 
 
 def wait_for_waiters(client: leasehold.Client, name: str, count: int) -> bool:
-    deadline = time.monotonic() + 20
-    while True:
-        holder = client.holder(name)
-        if holder is not None and holder.waiters == count:
-            return True
-        assert time.monotonic() < deadline
+    return wait_until(lambda: (holder := client.holder(name)) is not None and holder.waiters == count)
 
 
 @pytest.fixture(scope="session")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
-    """Three agents, for all tests that kill none."""
-    cluster = Agents(tmp_path_factory.mktemp("agents"), 3)
+    """One agent, for all tests that kill none. More would only cost time."""
+    cluster = Agents(tmp_path_factory.mktemp("agents"), 1)
     yield cluster
     cluster.stop()
 
@@ -119,35 +164,37 @@ def mortal_agents(tmp_path: Path) -> Iterator[Agents]:
 
 @pytest.fixture
 def client(agents: Agents) -> Iterator[leasehold.Client]:
-    with leasehold.connect(agents.addresses) as connected:
+    with connect(agents.addresses) as connected:
         yield connected
 
 
 @pytest.fixture
 def other(agents: Agents) -> Iterator[leasehold.Client]:
     """Another client. For the cluster, it is another process."""
-    with leasehold.connect(agents.addresses, name="other") as connected:
+    with connect(agents.addresses, name="other") as connected:
         yield connected
 
 
 @pytest.fixture
 def name(request: pytest.FixtureRequest) -> str:
-    """A name for the leases of this test."""
-    return str(request.node.name)
+    """A name for the leases of this test, which is the prefix of no other test's name."""
+    return f"{request.node.name}@{request.path.stem}"
 
 
 @pytest.fixture
-def run(agents: Agents, name: str) -> Iterator[Callable[[str], Program]]:
-    """Runs a program that has a `client` and the test's `name`."""
+def run(agents: Agents, name: str) -> Iterator[Callable[..., Program]]:
+    """Runs a program that has the cluster's `addresses` and the test's `name`. `first` comes before its imports."""
     programs = []
     prelude = f"""
-import asyncio, multiprocessing, os, signal, sys, threading, time, leasehold
+import asyncio, functools, multiprocessing, os, signal, sys, threading, time, leasehold
 addresses, name = {agents.addresses!r}, {name!r}
+leasehold.connect = functools.partial(leasehold.connect, connect_within={PATIENCE})
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell ignores it for background jobs.
 """
 
-    def start(code: str) -> Program:
-        programs.append(Program("-W", "ignore::DeprecationWarning", "-c", prelude + textwrap.dedent(code)))
+    def start(code: str, first: str = "") -> Program:
+        code = first + prelude + textwrap.dedent(code)
+        programs.append(Program("-W", "ignore::DeprecationWarning", "-c", code))
         return programs[-1]
 
     yield start

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import leasehold
 import pytest
-from conftest import Agents
+from conftest import LONG, PATIENCE, Agents, wait_for_waiters
 from leasehold import Client
 
 
@@ -15,7 +15,7 @@ def test_hundred_tasks_take_turns(agents: Agents, name: str) -> None:
     """More than asyncio has threads."""
 
     async def work() -> None:
-        async with await leasehold.aconnect(agents.addresses) as client:
+        async with await leasehold.aconnect(agents.addresses, connect_within=PATIENCE) as client:
             lock, inside = client.lock(name), []
 
             async def enter() -> int:
@@ -37,8 +37,11 @@ def test_cancelled_task_leaves_the_queue(client: Client, other: Client, name: st
     async def work() -> None:
         changes = await other.awatch(name)
         async with client.lock(name) as lease:
+            waiting = asyncio.create_task(other.lock(name).aacquire())
+            await asyncio.to_thread(wait_for_waiters, client, name, 1)
             with pytest.raises(asyncio.TimeoutError):
-                await asyncio.wait_for(other.lock(name).aacquire(), 0.2)
+                await asyncio.wait_for(waiting, 0)
+            await asyncio.to_thread(wait_for_waiters, client, name, 0)
             assert await other.lock(name).aacquire(blocking=False) is None
             await lease.aextend()
         kinds = []
@@ -53,7 +56,7 @@ def test_cancelled_task_leaves_the_queue(client: Client, other: Client, name: st
 
 def test_cancellation_at_any_moment_leaves_no_lease(client: Client, name: str) -> None:
     async def work() -> None:
-        lock = client.lock(name)
+        lock = client.lock(name, ttl=LONG)
         for step in range(50):
             with suppress(asyncio.TimeoutError):
                 lease = await asyncio.wait_for(lock.aacquire(), step / 2_000)
@@ -63,7 +66,7 @@ def test_cancellation_at_any_moment_leaves_no_lease(client: Client, name: str) -
         async with lock:
             pass
 
-    asyncio.run(asyncio.wait_for(work(), 60))
+    asyncio.run(asyncio.wait_for(work(), PATIENCE))
 
 
 def test_event_loop_can_be_replaced(client: Client, name: str) -> None:

@@ -9,7 +9,7 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from conftest import Agents
+from conftest import PATIENCE, Agents
 from leasehold import Client
 
 APPLICATION = """
@@ -27,14 +27,15 @@ import os, leasehold
 preload_app = True
 workers = 2
 bind = "127.0.0.1:0"
+timeout = 0
 control_socket_disable = True
 graceful_timeout = 1  # A worker that has just started can miss SIGTERM.
 addresses = os.environ["ADDRESSES"]
-parent = leasehold.connect(addresses, name="parent").lock(os.environ["NAME"] + "-parent").acquire()
+parent = leasehold.connect(addresses, name="parent", connect_within=120).lock(os.environ["NAME"] + "-parent").acquire()
 
 def post_fork(server, worker):
     import app
-    app.client = leasehold.connect(addresses)
+    app.client = leasehold.connect(addresses, connect_within=120)
 """
 
 
@@ -51,7 +52,7 @@ def test_workers_share_a_lock(agents: Agents, client: Client, name: str, tmp_pat
         url = line.split("Listening at: ")[1].split()[0]
 
         def request() -> tuple[int, int]:
-            with urllib.request.urlopen(url, timeout=60) as answer:
+            with urllib.request.urlopen(url, timeout=PATIENCE) as answer:
                 worker, token = answer.read().split()
             return int(worker), int(token)
 
@@ -64,6 +65,6 @@ def test_workers_share_a_lock(agents: Agents, client: Client, name: str, tmp_pat
         assert len(workers) == 5 and tokens == sorted(set(tokens))
         assert client.lock(f"{name}-parent").locked()
         server.terminate()
-        server.communicate(timeout=30)
+        server.communicate(timeout=PATIENCE)
     assert client.lock(name).acquire(blocking=False)
     assert client.lock(f"{name}-parent").acquire(blocking=False)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import gc
 import itertools
 import threading
+import time
 from collections.abc import Callable
 
 import leasehold
 import pytest
-from conftest import Agents, Program, wait_for_waiters
+from conftest import LONG, Agents, Program, connect, free_addresses, wait_for_waiters, with_short_timeout
 from leasehold import Client
 
 
@@ -18,7 +19,7 @@ def test_one_client_holds_a_name_at_a_time(client: Client, other: Client, name: 
         lease.check()
         assert lease.owned() and 0 < lease.remaining <= lease.ttl == 10
         assert other.lock(name).acquire(blocking=False) is None
-        assert other.lock(name).acquire(blocking_timeout=0.2) is None
+        assert with_short_timeout(lambda timeout: other.lock(name).acquire(blocking_timeout=timeout)) is None
         with pytest.raises(leasehold.NotAcquired) as held, other.lock(name, blocking=False):
             pass
         assert held.value.holder is not None and held.value.holder.token == lease.token
@@ -50,12 +51,12 @@ def test_lease_without_a_reference_stays_held(client: Client, other: Client, nam
 
 
 def test_acquired_lease_is_held_until_its_release(client: Client, other: Client, name: str) -> None:
-    lock = client.lock(name, ttl=1.2, renew=False)
+    lock = client.lock(name, ttl=LONG, renew=False)
     lease = lock.acquire()
     assert lease is not None
-    before = lease.remaining
+    before = time.monotonic()
     lease.extend()
-    assert lease.remaining > before - 0.5
+    assert lease.remaining + (time.monotonic() - before) >= 0.99 * LONG - 0.001
     lease.release()
     lease.release()
     assert lease.lost.wait(timeout=0) and "released" in str(lease.lost.reason)
@@ -170,14 +171,15 @@ def test_wrong_arguments_are_rejected(client: Client, name: str) -> None:
         client.lock(name, ttl=-1).acquire()
     with pytest.raises(ValueError, match="shared or permits"):
         client.lock(name, shared=True, permits=2).acquire()
+    (silent,) = free_addresses(1)
     with pytest.raises(leasehold.Unavailable, match="no agent answered"):
-        leasehold.connect("127.0.0.1:1", connect_within=0.2)
+        leasehold.connect(silent, connect_within=0.2)
     with pytest.raises(leasehold.Rejected, match="TLS|plaintext|certificate"):
-        leasehold.connect("192.0.2.1:7101")
+        leasehold.connect(silent.replace("127.0.0.1", "0.0.0.0"))
 
 
 def test_closed_client_has_no_leases(agents: Agents, name: str) -> None:
-    client = leasehold.connect(agents.addresses)
+    client = connect(agents.addresses)
     lease = client.lock(name).acquire()
     assert lease is not None
     client.close()

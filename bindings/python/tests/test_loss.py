@@ -9,21 +9,21 @@ import threading
 
 import leasehold
 import pytest
-from conftest import Agents
+from conftest import LONG, PATIENCE, Agents, connect, revoke
 from leasehold import Client, Lease
 
 
 def test_lost_lease_is_an_exception_and_an_event(client: Client, other: Client, name: str) -> None:
-    with pytest.raises(leasehold.LeaseLost, match="maintenance"), client.lock(name, ttl=1.5) as lease:
+    with pytest.raises(leasehold.LeaseLost, match="maintenance"), client.lock(name, ttl=LONG) as lease:
         assert not lease.lost.is_set() and not lease.lost.wait(timeout=0.01)
-        assert other.revoke(name, "maintenance") == 1
-        assert lease.lost.wait(timeout=20)
+        revoke(other, lease)
+        assert lease.lost.wait(timeout=PATIENCE)
         assert not lease.owned() and lease.remaining == 0
         with pytest.raises(leasehold.LeaseLost, match="other revoked it"):
             lease.check()
     # An exception of the block is more important.
-    with pytest.raises(KeyError), client.lock(name, ttl=1.5) as lease:
-        other.revoke(name, "maintenance")
+    with pytest.raises(KeyError), client.lock(name, ttl=LONG) as lease:
+        revoke(other, lease)
         lease.lost.wait()
         raise KeyError
 
@@ -32,7 +32,7 @@ def test_thread_that_waits_for_a_loss_ends_at_the_release(client: Client, name: 
     with client.lock(name) as lease:
         waiting = threading.Thread(target=lease.lost.wait)
         waiting.start()
-    waiting.join(timeout=20)
+    waiting.join(timeout=PATIENCE)
     assert not waiting.is_alive()
 
 
@@ -40,10 +40,12 @@ def test_loss_cancels_an_asyncio_block(client: Client, other: Client, name: str)
     async def work() -> None:
         ended = False
         with pytest.raises(leasehold.LeaseLost, match="maintenance"):
-            async with client.lock(name, ttl=1.5) as lease:
+            async with client.lock(name, ttl=LONG) as lease:
                 await other.arevoke(name, "maintenance")
+                with pytest.raises(leasehold.LeaseLost):
+                    lease.extend()
                 try:
-                    await asyncio.wait_for(asyncio.Event().wait(), 20)
+                    await asyncio.wait_for(asyncio.Event().wait(), PATIENCE)
                 finally:
                     ended = not lease.owned()
         assert ended
@@ -77,17 +79,17 @@ def test_cancelled_task_stays_cancelled(client: Client, other: Client, name: str
 
 def test_lease_ends_without_the_cluster(mortal_agents: Agents, name: str) -> None:
     """All agents are killed. The holder knows by its own clock when the lease ends."""
-    client = leasehold.connect(mortal_agents.addresses)
+    client = connect(mortal_agents.addresses)
     lease = client.lock(name, ttl=1.5).acquire()
     assert isinstance(lease, Lease)
     mortal_agents.stop()
-    assert lease.lost.wait(timeout=20)
+    assert lease.lost.wait(timeout=PATIENCE)
     assert "no renewal was answered" in str(lease.lost.reason)
 
 
 def test_release_without_an_answer_has_an_unknown_effect(mortal_agents: Agents, name: str) -> None:
-    with leasehold.connect(mortal_agents.addresses) as client:
-        lease = client.lock(name, ttl=60).acquire()
+    with connect(mortal_agents.addresses) as client:
+        lease = client.lock(name, ttl=LONG).acquire()
         assert isinstance(lease, Lease)
         for program in mortal_agents.programs:
             os.kill(program.pid, signal.SIGSTOP)
@@ -100,7 +102,7 @@ def test_release_without_an_answer_has_an_unknown_effect(mortal_agents: Agents, 
 
 
 def test_lease_survives_the_death_of_an_agent(mortal_agents: Agents, name: str) -> None:
-    with leasehold.connect(mortal_agents.addresses) as client, client.lock(name) as lease:
+    with connect(mortal_agents.addresses) as client, client.lock(name, ttl=LONG) as lease:
         for number in range(3):
             mortal_agents.programs[number].kill()
             mortal_agents.restart(number)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import socket
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,7 +13,7 @@ from typing import Any
 from urllib.parse import quote
 
 import leasehold
-from conftest import Agents, command_line
+from conftest import Agents, command_line, free_addresses
 from mcp import Client, StdioServerParameters
 
 
@@ -148,8 +147,7 @@ def test_claims_end_with_the_client(agents: Agents, client: leasehold.Client) ->
 
 def test_model_learns_that_the_cluster_does_not_answer() -> None:
     async def work() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            address = f"127.0.0.1:{free.getsockname()[1]}"
+        (address,) = free_addresses(1)
         parameters = StdioServerParameters(command=command_line(), args=["mcp", "--connect", address])
         async with Client(parameters) as client:
             text = await AiAgent(client).fail("claim", name="x", purpose="x")
@@ -166,15 +164,16 @@ def test_killed_server_loses_its_claims(agents: Agents, client: leasehold.Client
         ("initialize", {"protocolVersion": "2025-03-26", "capabilities": {}, "clientInfo": client_info}),
         ("tools/call", {"name": "claim", "arguments": {"name": "killed", "purpose": "x"}}),
     ]
+    changes = client.watch("killed")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdin and server.stdout
         for number, (method, params) in enumerate(requests):
             request = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
             print(json.dumps(request), file=server.stdin, flush=True)
             assert json.loads(server.stdout.readline())["id"] == number
-        assert client.lock("killed").locked()
         server.kill()
-        with client.lock("killed", blocking_timeout=30):
+        assert any(change.reason == "expired" for change in changes)
+        with client.lock("killed"):
             pass
 
 
@@ -201,7 +200,7 @@ def test_ten_clients_never_claim_a_file_twice_while_agents_are_killed(
     async def edit(name: str, killing: asyncio.Task[None]) -> None:
         # With a long ttl, a busy machine loses no claim.
         async with start(mortal_agents, name, "--ttl", "60s") as agent:
-            while not killing.done():
+            while not killing.done() or min(edits.values()) == 0:
                 file = random.choice(files)
                 wait = random.choice([{"tool": "claim"}, {"tool": "wait", "seconds": 5}])
                 claimed, _ = await agent.call(**wait, name=file, purpose="count")

@@ -7,13 +7,14 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
-from conftest import command_line, free_addresses
+from conftest import PATIENCE, command_line, free_addresses
 from playwright.sync_api import Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium")
-TIMEOUT_MS = 30_000
+TIMEOUT_MS = PATIENCE * 1_000
 
 
 @contextmanager
@@ -31,15 +32,15 @@ def brightness(page: Page, css_property: str) -> float:
     return sum(int(part) for part in re.findall(r"\d+", color)[:3]) / 3
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
-def test_page_shows_holders_waiters_events_and_a_dead_member() -> None:
+def test_page_shows_holders_waiters_events_and_a_dead_member(tmp_path: Path) -> None:
+    assert CHROMIUM, "the program `chromium` is missing; install it"
     addresses, pages = free_addresses(3), free_addresses(3)
     founders = ",".join(addresses)
     with ExitStack() as stack:
         agents = [
             stack.enter_context(
                 program("agent", "--name", f"agent-{i}", "--listen", addresses[i], "--http", pages[i],
-                        "--founder", founders, "--memory-ttl-max", "2s", "--ttl", "2s")
+                        "--founder", founders, "--data-dir", f"{tmp_path}/{i}", "--memory-ttl-max", "1s", "--ttl", "50s")
             )
             for i in range(3)
         ]  # fmt: skip
@@ -64,7 +65,7 @@ def test_page_shows_holders_waiters_events_and_a_dead_member() -> None:
             expect(page.get_by_text("eve didn't get orders")).to_be_visible()
         page.goto(f"http://{pages[0]}/")
 
-        expect(page.get_by_role("row", name=re.compile(r"^orders ada .* in [0-2] s \(ttl 2 s\) .* 1$"))).to_be_visible()
+        expect(page.get_by_role("row", name=re.compile(r"^orders ada .* in \d+ s \(ttl 50 s\) .* 1$"))).to_be_visible()
         lane = page.locator("#timeline .lane", has_text="orders")
         expect(lane.get_by_text("ada")).to_be_visible()
         expect(lane.locator(".waiting")).to_have_attribute("title", "bob waits")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from conftest import Program, wait_for_waiters
+from conftest import Program, free_addresses, wait_for_waiters
 from leasehold import Client
 
 Run = Callable[[str], Program]
@@ -120,7 +120,7 @@ def test_ctrl_c_in_a_block_releases_the_lease(client: Client, name: str, run: Ru
     program = run("""
         with leasehold.connect(addresses) as client, client.lock(name):
             print("locked", flush=True)
-            time.sleep(60)
+            while True: time.sleep(0.1)
     """)
     assert program.line() == "locked"
     program.process.send_signal(signal.SIGINT)
@@ -154,23 +154,23 @@ def test_process_that_ends_releases_its_leases(client: Client, name: str, run: R
 
 
 def test_killed_process_loses_its_lease_after_the_ttl(client: Client, name: str, run: Run) -> None:
+    changes = client.watch(name)
     program = run("""
         lease = leasehold.connect(addresses).lock(name, ttl=1.5).acquire()
         print(lease.token, flush=True)
-        time.sleep(60)
+        while True: time.sleep(0.1)
     """)
     token = int(program.line())
     program.kill()
-    assert client.lock(name).acquire(blocking=False) is None
+    ended = next(change for change in changes if change.kind == "ended" and change.token == token)
+    assert ended.reason == "expired"
     lease = client.lock(name).acquire()
     assert lease is not None and lease.token > token
 
 
 def test_forked_child_keeps_no_port_and_no_file_lock(run: Run, tmp_path: Path) -> None:
     program = run(f"""
-        import socket
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            address = "127.0.0.1:%d" % free.getsockname()[1]
+        address = {free_addresses(1)[0]!r}
         def start():
             return leasehold.Agent("a", listen=address, founders=address, data_dir={str(tmp_path / "data")!r},
                 memory_ttl_max=0.001)

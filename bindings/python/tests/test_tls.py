@@ -2,39 +2,47 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
 from pathlib import Path
 
 import leasehold
 import pytest
+from conftest import command_line, connect, free_addresses, with_short_timeout
 from leasehold import Tls
 
-PROGRAMS = sorted(Path(__file__).parents[3].glob("target/*/leasehold"))
 
-
-@pytest.mark.skipif(not PROGRAMS, reason="needs the program: run `cargo build` first")
-def test_certificates_protect_a_cluster(tmp_path: Path) -> None:
+def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for command in ("init", "issue a", "issue backup --role client"):
         subprocess.run(
-            [PROGRAMS[0], "certs", *command.split(), "--dir", tmp_path], check=True, capture_output=True
+            [command_line(), "certs", *command.split(), "--dir", tmp_path], check=True, capture_output=True
         )
     member, client = (
         Tls(tmp_path / "ca.crt", tmp_path / f"{name}.crt", tmp_path / f"{name}.key")
         for name in ("a", "backup")
     )
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    (address,) = free_addresses(1)
     settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "memory_ttl_max": 0.001}
-    with leasehold.Agent("a", **settings, tls=member, allow_clients=["backup"]) as agent:
-        with leasehold.connect(address, tls=client) as connected, connected.lock("orders.db") as lease:
+    with leasehold.Agent("a", **settings, tls=member, allow_clients="web, backup") as agent:
+        with connect(address, tls=client) as connected, connected.lock("orders.db") as lease:
             assert connected.name == "backup"
             holder = agent.holder("orders.db")
             assert holder is not None and holder.token == lease.token
         texts = Tls(*(Path(path).read_bytes() for path in (client.ca, client.certificate, client.key)))
-        with leasehold.connect(address, tls=texts) as connected:
-            assert connected.name == "backup"
-        with pytest.raises(leasehold.NothingHappened, match="TLS"):
-            leasehold.connect(address, connect_within=0.5)
+        strings = Tls(texts.ca.decode(), texts.certificate.decode(), texts.key.decode())
+        monkeypatch.setenv("HOME", str(tmp_path))
+        for tls in (texts, strings, Tls("~/ca.crt", Path("~/backup.crt"), "~/backup.key")):
+            with connect(address, tls=tls) as connected:
+                assert connected.name == "backup"
+        with pytest.raises(TypeError, match="both paths and contents"):
+            connect(address, tls=Tls(client.ca, texts.certificate, texts.key))
+
+        def refusal_without_tls(timeout: float) -> str:
+            with pytest.raises(leasehold.NothingHappened) as refused:
+                leasehold.connect(address, connect_within=timeout)
+            if "TLS" not in str(refused.value):
+                raise refused.value
+            return str(refused.value)
+
+        assert address in with_short_timeout(refusal_without_tls)
     with pytest.raises(leasehold.Rejected, match="certificate"):
         leasehold.Agent("b", **settings, tls=member)

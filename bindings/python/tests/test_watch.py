@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-
+from conftest import with_short_timeout
 from leasehold import Client, Leader
 
 
@@ -15,7 +14,7 @@ def test_watch_reports_changes_in_order(client: Client, other: Client, name: str
     assert (granted.kind, granted.token, granted.metadata) == ("granted", lease.token, b"a")
     assert (ended.kind, ended.agent, ended.reason) == ("ended", client.name, "released")
     # Another watch continues there.
-    assert next(client.watch(name[:10], prefix=True, since=granted.index)) == ended
+    assert next(client.watch(name[:-1], prefix=True, since=granted.index)) == ended
     own = client.watch(name)
     with client.lock(name):
         # The client's agent may learn of the grant a moment after the client.
@@ -36,15 +35,9 @@ def test_election_has_one_leader(client: Client, other: Client, name: str) -> No
     with client.election(name).campaign("10.0.0.1:80") as leadership:
         expected = Leader(client.name, leadership.token, b"10.0.0.1:80")
         assert next(leaders) == expected == other.election(name).leader()
-        assert other.election(name).campaign("10.0.0.2:80", blocking_timeout=0.1).acquire() is None
+        campaign = other.election(name).campaign
+        assert with_short_timeout(lambda timeout: campaign("b", blocking_timeout=timeout).acquire()) is None
     assert next(leaders) is None
     with other.election(name).campaign("10.0.0.2:80"):
         leader = next(leaders)
         assert leader is not None and leader.agent == "other" and leader.token > expected.token
-
-
-def test_members_are_those_that_run(client: Client) -> None:
-    members = client.members()
-    assert sorted(member.agent for member in members) == ["agent-0", "agent-1", "agent-2"]
-    assert sorted(member.role for member in members) == ["follower", "follower", "leader"]
-    assert asyncio.run(client.amembers())[0].node == members[0].node

@@ -1,0 +1,201 @@
+"""Each block of a shared lock object ends its own lease, whichever thread or task leaves it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
+from typing import TypeVar
+
+import leasehold
+import pytest
+from conftest import LONG, revoke, wait_until_free
+from leasehold import Client, Lease, Lock
+
+T = TypeVar("T")
+
+
+def in_another_thread(function: Callable[..., T], *args: object) -> T:
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(function, *args).result()
+
+
+def with_statement(lock: Lock) -> Generator[Lease, None, None]:
+    with lock as lease:
+        yield lease
+
+
+def exit_stack(lock: Lock) -> Generator[Lease, None, None]:
+    with ExitStack() as stack:
+        yield stack.enter_context(lock)
+
+
+async def async_with_statement(lock: Lock) -> AsyncGenerator[Lease, None]:
+    async with lock as lease:
+        yield lease
+
+
+async def async_exit_stack(lock: Lock) -> AsyncGenerator[Lease, None]:
+    async with AsyncExitStack() as stack:
+        yield await stack.enter_async_context(lock)
+
+
+Generate = Callable[[Lock], Generator[Lease, None, None]]
+
+
+@pytest.mark.parametrize("generate", [with_statement, exit_stack])
+def test_generators_end_their_own_leases(client: Client, name: str, generate: Generate) -> None:
+    lock = client.lock(name, permits=3)
+    generators = [generate(lock) for _ in range(3)]
+    leases = [next(generator) for generator in generators]
+    generators[0].close()
+    assert [lease.owned() for lease in leases] == [False, True, True]
+    in_another_thread(list, generators[1])
+    assert [lease.owned() for lease in leases] == [False, False, True]
+    del generators
+    assert client.holder(name) is None
+
+
+@pytest.mark.parametrize("generate", [async_with_statement, async_exit_stack])
+def test_asynchronous_generators_end_their_own_leases(
+    client: Client, name: str, generate: Callable[[Lock], AsyncGenerator[Lease, None]]
+) -> None:
+    async def work() -> None:
+        lock = client.lock(name, shared=True)
+        generators = [generate(lock) for _ in range(3)]
+        leases = [await anext(generator) for generator in generators]
+        await generators[0].aclose()
+        assert [lease.owned() for lease in leases] == [False, True, True]
+        await asyncio.ensure_future(generators[1].aclose())
+        assert [lease.owned() for lease in leases] == [False, False, True]
+        await generators[2].aclose()
+
+    asyncio.run(work())
+    wait_until_free(client, name)
+
+
+def test_block_with_a_lost_lease_does_not_end_the_next_one(client: Client, other: Client, name: str) -> None:
+    lock = client.lock(name, ttl=LONG)
+    first, second = with_statement(lock), with_statement(lock)
+    revoke(other, lost := next(first))
+    with pytest.raises(leasehold.LeaseLost):
+        lost.release()
+    lease = next(second)
+    with pytest.raises(leasehold.LeaseLost, match="maintenance"):
+        next(first)
+    assert lease.owned()
+    second.close()
+    assert not lease.owned()
+
+
+def test_direct_calls_end_the_innermost_block_of_their_thread(client: Client, name: str) -> None:
+    lock = client.lock(name, shared=True)
+    leases = [lock.__enter__(), lock.__enter__(), in_another_thread(lock.__enter__)]
+    for expected in ([True, False, True], [False, False, True], [False, False, False]):
+        lock.__exit__(None, None, None)
+        assert [lease.owned() for lease in leases] == expected
+    with pytest.raises(RuntimeError, match="no block to leave"):
+        lock.__exit__(None, None, None)
+
+
+def test_direct_calls_of_unknown_blocks_end_no_lease_early(client: Client, name: str) -> None:
+    lock = client.lock(name, shared=True, ttl=LONG)
+    leases = [in_another_thread(lock.__enter__) for _ in range(2)]
+    lock.__exit__(None, None, None)
+    assert all(lease.owned() for lease in leases)
+    lock.__exit__(None, None, None)
+    assert not any(lease.owned() for lease in leases)
+    wait_until_free(client, name)
+
+
+def test_block_can_be_left_and_entered_again_by_direct_calls(client: Client, name: str) -> None:
+    lock = client.lock(name)
+    with lock as first:
+        lock.__exit__(None, None, None)
+        second = lock.__enter__()
+        assert not first.owned() and second.owned()
+    assert client.holder(name) is None
+
+
+def test_block_entered_under_a_timeout_can_be_left(client: Client, name: str) -> None:
+    async def work() -> None:
+        lock = client.lock(name)
+        await asyncio.wait_for(lock.__aenter__(), LONG)
+        await asyncio.wait_for(lock.__aexit__(None, None, None), LONG)
+
+    asyncio.run(work())
+    assert client.holder(name) is None
+
+
+def test_lease_is_a_context_manager(client: Client, other: Client, name: str) -> None:
+    lock = client.lock(name, ttl=LONG)
+    lease = lock.acquire()
+    assert lease is not None
+    with lease as entered:
+        assert entered is lease and lease.owned()
+    assert not lock.locked()
+    with pytest.raises(leasehold.LeaseLost, match="released"), lease:
+        pytest.fail("the block has run without a lease")
+    with pytest.raises(leasehold.LeaseLost, match="maintenance"), lock.acquire() as lease:
+        revoke(other, lease)
+    job = client.lock(f"{name}/job", once_per=3600)
+    with pytest.raises(KeyError), ExitStack() as stack:
+        stack.enter_context(job.acquire())
+        raise KeyError
+    with pytest.raises(leasehold.AlreadyRan, match="exit code 1"), job:
+        pass
+
+
+def test_loss_cancels_the_block_of_a_lease(client: Client, other: Client, name: str) -> None:
+    async def work() -> None:
+        async with await client.lock(name, ttl=LONG).aacquire() as lease:
+            revoke(other, lease)
+            await asyncio.Event().wait()
+
+    with pytest.raises(leasehold.LeaseLost, match="maintenance"):
+        asyncio.run(work())
+
+
+def test_decorated_functions_run_under_the_lock(client: Client, name: str) -> None:
+    lock = client.lock(name, ttl=LONG)
+
+    @lock
+    def divide(dividend: int, *, by: int) -> tuple[int, bool]:
+        """Divides."""
+        return dividend // by, lock.locked()
+
+    @lock
+    async def is_locked() -> bool:
+        await asyncio.sleep(0)
+        return await lock.alocked()
+
+    @lock
+    def generate() -> Generator[object, object, None]:
+        yield (yield lock.locked())
+
+    @lock
+    async def generate_asynchronously() -> AsyncGenerator[object, object]:
+        try:
+            yield (yield await lock.alocked())
+        except KeyError:
+            yield "caught"
+
+    async def work() -> None:
+        assert await is_locked() and not await lock.alocked()
+        generator = generate_asynchronously()
+        assert await anext(generator) is True and await generator.asend("sent") == "sent"
+        assert await generator.athrow(KeyError()) == "caught" and await lock.alocked()
+        assert [value async for value in generator] == [] and not await lock.alocked()
+
+    assert (divide.__name__, divide.__doc__) == ("divide", "Divides.")
+    assert divide(6, by=2) == (3, True) and not lock.locked()
+    with pytest.raises(ZeroDivisionError):
+        divide(1, by=0)
+    generator = generate()
+    assert not lock.locked() and next(generator) is True and generator.send("sent") == "sent"
+    generator.close()
+    assert not lock.locked()
+    asyncio.run(work())
+    with pytest.raises(TypeError, match="would run without the lock"):
+        lock(lambda: asyncio.sleep(0))()

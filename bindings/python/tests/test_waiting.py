@@ -1,0 +1,152 @@
+"""Waits that are cancelled, have no limit, or are for the caller's own lease."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+
+import leasehold
+import pytest
+from conftest import LONG, free_addresses, wait_for_waiters, wait_until, with_short_timeout
+from leasehold import Client, Lock
+
+WARNING = "which it already holds itself"
+
+
+def timeout_error(client: Client, name: str, **options: object) -> leasehold.NotAcquired:
+    def enter(timeout: float) -> leasehold.NotAcquired:
+        with (
+            pytest.raises(leasehold.NotAcquired) as raised,
+            client.lock(name, blocking_timeout=timeout, **options),
+        ):
+            pass
+        return raised.value
+
+    return with_short_timeout(enter)
+
+
+def test_another_thread_cancels_the_waits_for_a_lock(client: Client, other: Client, name: str) -> None:
+    lock = client.lock(name, ttl=LONG)
+
+    def enter() -> None:
+        with lock:
+            pytest.fail("the block has run")
+
+    assert lock.cancel() == 0
+    with ThreadPoolExecutor() as pool, other.lock(name, ttl=LONG):
+        waits = [pool.submit(lock.acquire), pool.submit(enter), pool.submit(asyncio.run, lock.aacquire())]
+        wait_for_waiters(other, name, 3)
+        cancelled = []
+        wait_until(lambda: cancelled.append(lock.cancel()) or sum(cancelled) == 3)
+        assert [type(wait.exception()) for wait in waits] == [leasehold.Cancelled] * 3
+        wait_for_waiters(other, name, 0)
+    with lock as lease:
+        assert lock.cancel() == 0 and lease.owned()
+
+
+@pytest.mark.parametrize("no_limit", [math.inf, timedelta.max, threading.TIMEOUT_MAX, sys.float_info.max])
+def test_infinite_timeout_replaces_that_of_the_lock(
+    client: Client, other: Client, name: str, no_limit: float | timedelta
+) -> None:
+    with ThreadPoolExecutor() as pool:
+        with other.lock(name, ttl=LONG) as first:
+            waiting = pool.submit(client.lock(name, blocking_timeout=0).acquire, blocking_timeout=no_limit)
+            wait_for_waiters(other, name, 1)
+        assert first.lost.wait(no_limit)
+        with waiting.result() as second:
+            assert second.token > first.token
+
+
+@pytest.mark.parametrize("timeout", [-1, timedelta(seconds=-1), math.nan])
+def test_impossible_timeout_is_refused(client: Client, name: str, timeout: float | timedelta) -> None:
+    with pytest.raises(ValueError, match="seconds"):
+        client.lock(name).acquire(blocking_timeout=timeout)
+
+
+def test_thread_learns_that_it_waits_for_itself(
+    client: Client, other: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with client.lock(name, ttl=LONG) as lease:
+        for each in (client, other):
+            error = timeout_error(each, name)
+            assert "the thread 'MainThread' already holds it itself" in str(error)
+            assert error.holder is not None and error.holder.token == lease.token
+        wait_until(lambda: f"the thread 'MainThread' waits for \"{name}\", {WARNING}" in caplog.text)
+        with pytest.raises(leasehold.NotAcquired, match="holds it itself"), client.lock(name, blocking=False):
+            pass
+        with ThreadPoolExecutor() as pool:
+            assert "itself" not in str(pool.submit(timeout_error, client, name).result()).replace(name, "")
+
+
+def test_wait_for_oneself_goes_on_after_the_warning(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    lock = client.lock(name, ttl=LONG)
+    first = lock.acquire()
+    assert first is not None
+    with ThreadPoolExecutor() as pool:
+        pool.submit(lambda: wait_until(lambda: WARNING in caplog.text) and first.release())
+        with lock as second:
+            assert second.token > first.token
+    assert [record.levelname for record in caplog.records if WARNING in record.message] == ["WARNING"]
+
+
+def test_task_learns_that_it_waits_for_itself(client: Client, name: str) -> None:
+    async def error_of(lock: Lock) -> str:
+        with pytest.raises(leasehold.NotAcquired) as raised:
+            async with lock:
+                pass
+        return str(raised.value)
+
+    async def block_the_loop() -> str:
+        return str(timeout_error(client, name))
+
+    async def work(timeout: float) -> None:
+        asyncio.current_task().set_name("transfer")
+        lock = client.lock(name, blocking_timeout=timeout)
+        async with client.lock(name, ttl=LONG):
+            assert "the task 'transfer' already holds it" in await error_of(lock)
+            assert "already holds" not in await asyncio.create_task(error_of(lock))
+            # A blocking call in another task stops the holder, too.
+            assert "the thread 'MainThread' already holds it" in await asyncio.create_task(block_the_loop())
+
+    with_short_timeout(lambda timeout: asyncio.run(work(timeout)))
+    with client.lock(name, ttl=LONG):
+        around_loop = with_short_timeout(
+            lambda t: asyncio.run(error_of(client.lock(name, blocking_timeout=t)))
+        )
+        assert "already holds it" in around_loop
+
+
+def test_only_leases_in_the_way_count(client: Client, other: Client, name: str) -> None:
+    with client.lock(name, shared=True, ttl=LONG), client.lock(name, shared=True, ttl=LONG):
+        assert "already holds" in str(timeout_error(client, name))
+        writer = other.lock(name, ttl=LONG)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(writer.acquire)
+            wait_until(lambda: [waiter.agent for waiter in other.inspect(name).waiters] == ["other"])
+            try:
+                assert "already holds" in str(timeout_error(client, name, shared=True))
+            finally:
+                wait_until(writer.cancel)
+    name += "/permits"
+    permit = client.lock(name, permits=2, ttl=LONG)
+    with permit:
+        with permit:
+            assert "already holds" in str(timeout_error(client, name, permits=2))
+        with ThreadPoolExecutor() as pool, pool.submit(permit.acquire).result():
+            assert "already holds" not in str(timeout_error(client, name, permits=2))
+
+
+def test_lease_in_another_cluster_does_not_count(client: Client, name: str, tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+    elsewhere = leasehold.Agent("a", listen=address, founders=address, data_dir=tmp_path, memory_ttl_max=0.001)
+    with elsewhere, ThreadPoolExecutor() as pool:
+        with elsewhere.lock(name, ttl=LONG), pool.submit(client.lock(name, ttl=LONG).acquire).result():
+            error = timeout_error(client, name)
+            assert "already holds" not in str(error) and error.holder is None

@@ -7,8 +7,12 @@
 //! - *NTP doesn't change its speed.* chrony corrects errors by running `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`
 //!   up to 8.3 % faster or slower. The clocks of two agents may differ by only 1 %.
 //!
-//! No clock of Linux has both. So [`SystemClock`] adds the suspended time to `CLOCK_MONOTONIC_RAW`. macOS has
-//! `CLOCK_MONOTONIC`, whose speed NTP changes by less than 1 %. On other systems, the clock is `Instant`: don't
+//! No clock of Linux has both. So [`SystemClock`] adds the suspended time to `CLOCK_MONOTONIC_RAW`.
+//!
+//! On macOS, `CLOCK_MONOTONIC_RAW` has both: it is `mach_continuous_time`. The other clocks there don't fit. `Instant`
+//! stops during a suspend, and `CLOCK_MONOTONIC` is the wall clock minus the time of the boot, which can step back.
+//!
+//! On Windows, `Instant` has both: it is `QueryPerformanceCounter`. On other systems, the clock is `Instant`, too: don't
 //! suspend a machine there while its agents hold leases, or rely on fencing tokens.
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -34,7 +38,7 @@ pub trait Clock: Send + Sync + 'static {
 }
 
 /// The clock of the machine: `CLOCK_MONOTONIC_RAW` plus the time of suspends on Linux and Android,
-/// `CLOCK_MONOTONIC` on macOS, `Instant` on other systems.
+/// `CLOCK_MONOTONIC_RAW` on macOS, `Instant` on other systems.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
@@ -82,10 +86,14 @@ impl SuspendedTime {
 
 #[cfg(target_vendor = "apple")]
 fn system_now() -> Moment {
-    from_timespec(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
+    use nix::{libc::CLOCK_MONOTONIC_RAW, time::ClockId};
+    // Every supported version of the system has this clock. A failure would look like a step back, which ends all leases.
+    ClockId::from_raw(CLOCK_MONOTONIC_RAW)
+        .now()
+        .map_or(Moment::ZERO, |now| Moment::ZERO + Duration::from(now))
 }
 
-#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+#[cfg(any(target_os = "linux", target_os = "android"))]
 fn from_timespec(t: rustix::time::Timespec) -> Moment {
     let seconds = u64::try_from(t.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(t.tv_nsec).unwrap_or(0);

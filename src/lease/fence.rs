@@ -30,7 +30,7 @@
 
 use std::{
     cell::Cell,
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::Mutex,
@@ -38,7 +38,7 @@ use std::{
 
 use fs2::FileExt;
 
-use crate::{runtime::lock, types::Token};
+use crate::{runtime::lock, storage::platform, types::Token};
 
 /// The first bytes of the file. The last one is the version of the format.
 const MAGIC: [u8; 8] = *b"LHFENCE\x01";
@@ -298,10 +298,7 @@ impl FenceFile {
         }
         let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
         let lock_path = with_suffix(&path, ".lock");
-        let lock_file = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
+        let lock_file = platform::lock_file_options()
             .open(&lock_path)
             .map_err(io_error(&lock_path, "open the lock file"))?;
         let file = Self {
@@ -353,7 +350,7 @@ impl FenceFile {
         new.write_all(&stored.to_bytes()).map_err(io_error(&new_path, "write"))?;
         new.sync_all().map_err(io_error(&new_path, "sync"))?;
         drop(new);
-        fs::rename(&new_path, &self.path).map_err(io_error(&self.path, "replace"))?;
+        platform::rename(&new_path, &self.path).map_err(io_error(&self.path, "replace"))?;
         self.make_durable(stored)
     }
 
@@ -366,20 +363,10 @@ impl FenceFile {
         Ok(())
     }
 
-    #[cfg(unix)]
     fn sync_folder(&self) -> Result<(), FenceError> {
         #[cfg(test)]
         self.syncs.set(self.syncs.get() + 1);
-        File::open(&self.folder)
-            .and_then(|folder| folder.sync_all())
-            .map_err(io_error(&self.folder, "sync the folder"))
-    }
-
-    /// Other systems can't sync a folder. NTFS has a journal for renames.
-    #[cfg(not(unix))]
-    fn sync_folder(&self) -> Result<(), FenceError> {
-        let _ = &self.folder;
-        Ok(())
+        platform::sync_dir(&self.folder).map_err(io_error(&self.folder, "sync the folder"))
     }
 }
 

@@ -61,7 +61,8 @@ pub(super) fn commit(data_dir: &Path, before_step: BeforeStep<'_>) -> Result<(),
     before_step("sync the new content").map_err(failed(&staging))?;
     durable_files::sync_tree(&staging)?;
     before_step("rename the new content").map_err(failed(&staging))?;
-    fs::rename(&staging, &committed).map_err(StorageError::io("rename to \"replacement\"", &staging))?;
+    durable_files::rename(&staging, &committed)
+        .map_err(StorageError::io("rename to \"replacement\"", &staging))?;
     before_step("sync the directory").map_err(failed(&committed))?;
     durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))
 }
@@ -90,7 +91,7 @@ pub(super) fn finish(data_dir: &Path, before_step: BeforeStep<'_>) -> Result<Opt
 
     let mut move_part = |from: PathBuf, to: PathBuf| {
         before_step("rename").map_err(StorageError::io("rename", &from))?;
-        fs::rename(&from, &to).map_err(StorageError::io("rename", &from))?;
+        durable_files::rename(&from, &to).map_err(StorageError::io("rename", &from))?;
         // The next rename must not become durable before this one.
         for dir in [to.parent(), from.parent()].into_iter().flatten() {
             durable_files::sync_dir(dir).map_err(StorageError::io("sync", dir))?;

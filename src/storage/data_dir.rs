@@ -72,10 +72,7 @@ impl DataDir {
             return Err(StorageError::NotADataDir { path: path.to_owned(), found: found.join(", ") });
         }
         let lock_path = path.join(LOCK);
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
+        let lock = super::platform::lock_file_options()
             .open(&lock_path)
             .map_err(StorageError::io("open", &lock_path))?;
         // If this process starts a program while it closes the directory, the new process has the lock for a moment, too.
@@ -237,7 +234,8 @@ impl DataDir {
             durable_files::create_dir(&temporary)?;
             create(&temporary)?;
             durable_files::sync_tree(&temporary)?;
-            fs::rename(&temporary, &log_dir).map_err(StorageError::io("rename to \"log\"", &temporary))?;
+            durable_files::rename(&temporary, &log_dir)
+                .map_err(StorageError::io("rename to \"log\"", &temporary))?;
         }
         durable_files::create_dir(&self.snapshots_dir())?;
         durable_files::sync_dir(&self.path).map_err(StorageError::io("sync", &self.path))?;

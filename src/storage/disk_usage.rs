@@ -14,8 +14,8 @@ pub(crate) struct DiskUsage {
 impl DiskUsage {
     /// Measures a data directory. Blocks.
     pub(crate) fn of(dir: &Path) -> io::Result<Self> {
-        let disk = rustix::fs::statvfs(dir)?;
-        Ok(Self { used: size_of(dir), free: disk.f_bavail.saturating_mul(disk.f_frsize) })
+        let free = fs2::available_space(dir)?;
+        Ok(Self { used: size_of(dir), free })
     }
 }
 

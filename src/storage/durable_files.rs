@@ -14,13 +14,8 @@ use std::{
 
 use fs2::FileExt as _;
 
-use super::error::StorageError;
-
-/// Makes the names in a directory durable: files created, renamed and removed.
-pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
-    // Windows has no such call; its file system journals names by itself.
-    if cfg!(windows) { Ok(()) } else { File::open(dir)?.sync_all() }
-}
+pub(super) use super::platform::{rename, sync_dir};
+use super::{error::StorageError, platform::sync_file};
 
 /// Writes the file `name` in `dir`, by way of the file `temporary_name`. `write` writes its content.
 ///
@@ -35,7 +30,8 @@ pub(crate) fn replace_file(
     let mut file = File::create(&temporary_path)?;
     write(&mut file)?;
     file.sync_all()?;
-    fs::rename(&temporary_path, dir.join(name))?;
+    drop(file);
+    rename(&temporary_path, &dir.join(name))?;
     sync_dir(dir)
 }
 
@@ -61,7 +57,7 @@ pub(super) fn sync_tree(root: &Path) -> Result<(), StorageError> {
         if item.file_type().map_err(failed(&path))?.is_dir() {
             sync_tree(&path)?;
         } else {
-            File::open(&path).and_then(|file| file.sync_all()).map_err(failed(&path))?;
+            sync_file(&path).map_err(failed(&path))?;
         }
     }
     sync_dir(root).map_err(failed(root))

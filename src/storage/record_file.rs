@@ -32,10 +32,11 @@ impl RecordFile {
             read(record);
             rest = next;
         }
-        let file = File::options().create(true).append(true).open(&path)?;
         if !rest.is_empty() {
-            file.set_len((bytes.len() - rest.len()) as u64)?;
+            // Windows doesn't shorten a file through a handle that appends.
+            File::options().write(true).open(&path)?.set_len((bytes.len() - rest.len()) as u64)?;
         }
+        let file = File::options().create(true).append(true).open(&path)?;
         Ok(Self { path, file })
     }
 
@@ -47,9 +48,11 @@ impl RecordFile {
     pub(crate) fn replace(&mut self, records: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, encode_records(records))?;
-        fs::rename(&temporary, &self.path)?;
+        // Closes the old file, because Windows may refuse to replace an open one.
+        self.file = File::options().append(true).open(&temporary)?;
+        let renamed = fs::rename(&temporary, &self.path);
         self.file = File::options().append(true).open(&self.path)?;
-        Ok(())
+        renamed
     }
 }
 
@@ -93,7 +96,7 @@ mod tests {
         file.append(["one", "two", "three"].map(Vec::from)).unwrap();
         // The process was killed during the last write.
         let length = fs::metadata(&path).unwrap().len();
-        file.file.set_len(length - 1).unwrap();
+        File::options().write(true).open(&path).unwrap().set_len(length - 1).unwrap();
         let (mut file, found) = records(&path);
         assert_eq!(found, ["one", "two"]);
         file.append(["four"].map(Vec::from)).unwrap();

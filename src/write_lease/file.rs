@@ -31,7 +31,7 @@ use crate::{
         self,
         clock::{Clock as _, SystemClock},
     },
-    storage::{replace_file, try_lock},
+    storage::{platform, replace_file, try_lock},
     types::Token,
 };
 
@@ -92,7 +92,7 @@ impl Drop for LockedFile {
 impl Paths {
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.lock)?;
+        let file = platform::lock_file_options().read(true).open(&self.lock)?;
         if !try_lock(&file)? {
             return Ok(None);
         }
@@ -141,7 +141,7 @@ fn is_same_file(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-/// Windows doesn't delete the name of an open file.
+/// On Windows, an open lock file can't be deleted or renamed.
 #[cfg(not(unix))]
 fn is_same_file(_: &fs::Metadata, _: &fs::Metadata) -> bool {
     true

@@ -1,4 +1,4 @@
-use std::{process::Command, thread};
+use std::{fs, process::Command, thread};
 
 use super::*;
 

@@ -40,7 +40,8 @@ use crate::{
 pub struct Quotas {
     /// All incoming connections. Default 1,024. Each other member needs three.
     ///
-    /// Hazard: the process must be allowed to open as many files, in addition to its others.
+    /// Clients get three quarters of them, and never the last quarter of the files that the process may open (at least 32,
+    /// at most 8,192). [Short-lived](crate::ClientBuilder::short_lived) clients get a few more.
     pub connections: usize,
     /// The connections of one peer. Default 128.
     pub connections_per_peer: usize,

@@ -39,6 +39,7 @@ pub(crate) mod fuzz;
 pub(crate) mod handshake;
 mod in_process;
 pub(crate) mod local_handshake;
+pub(crate) mod open_files;
 pub(crate) mod request_future;
 pub(crate) mod security;
 mod tcp;
@@ -123,6 +124,10 @@ pub(crate) enum ConnectionClass {
 impl ConnectionClass {
     /// All classes. The index of each is its number on the wire.
     pub(crate) const ALL: [Self; 3] = [Self::Control, Self::Request, Self::Bulk];
+
+    /// The class that a short-lived client names in its hello. No client sends snapshots, so the class is free for this.
+    /// An agent without spare connections treats such a client like any other.
+    const OF_SHORT_LIVED_CLIENT: Self = Self::Bulk;
 
     const fn number(self) -> u8 {
         match self {

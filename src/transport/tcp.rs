@@ -76,6 +76,8 @@ pub(crate) struct TcpSettings {
     pub(crate) backoff_max: Duration,
     /// Limits for the agents and clients that connect.
     pub(crate) quotas: Quotas,
+    /// This side is a client that makes a few requests and ends, and may use an agent's spare connections. Default: no.
+    pub(crate) is_short_lived: bool,
     /// Default: plaintext.
     pub(crate) security: Security,
     /// Default: that of the operating system.
@@ -94,6 +96,7 @@ impl Default for TcpSettings {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
             quotas: Quotas::default(),
+            is_short_lived: false,
             security: Security::default(),
             resolver: Arc::new(SystemResolver),
         }

@@ -8,6 +8,10 @@
 //! | work, by the cost of a request | yes | no | the request waits, in the order of arrival |
 //! | bytes of responses that were not read | yes | yes | the response is an error |
 //!
+//! Handshakes and connections are also limited by the open files that the process has left (`open_files.rs`). Beyond the
+//! limits for connections, a short-lived client gets one of a few spare connections, for a limited time. So an operator can
+//! look at an agent that is full.
+//!
 //! A peer is a member, or all clients with the same name. Members are trusted: only the limits of each connection apply
 //! to their requests. So a client that floods an agent delays itself, and no other client.
 
@@ -21,9 +25,13 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::super::Caller;
+use super::super::{
+    Caller, ConnectionClass,
+    open_files::{self, Room},
+};
 use crate::{
     config::Quotas,
+    runtime,
     types::{AgentName, Moment, Role},
 };
 
@@ -31,6 +39,9 @@ use crate::{
 const RESPONSE_UNIT_BYTES: usize = 1_024;
 /// The work that the clients with one name can cause at once. A change, or a query for one name, costs one unit.
 const WORK_UNITS: u32 = 64;
+
+/// A spare connection is closed after this time, so that no client keeps it.
+const SPARE_CONNECTION_TIME: Duration = Duration::from_secs(10);
 
 /// At most this many refusals are logged in each interval. See [`ConnectionLimiter::count_refusal`].
 const REFUSALS_LOGGED_MAX: u32 = 8;
@@ -59,8 +70,16 @@ struct LimiterState {
     refusals_not_logged: u64,
     /// The refusals that were logged a short time ago, by host and reason.
     logged_refusals: BTreeMap<(IpAddr, String), Moment>,
+    /// Without the spare ones.
     connections: usize,
+    spare_connections: usize,
     peers: BTreeMap<PeerKey, PeerState>,
+}
+
+impl LimiterState {
+    fn count_of(&mut self, is_spare: bool) -> &mut usize {
+        if is_spare { &mut self.spare_connections } else { &mut self.connections }
+    }
 }
 
 type PeerKey = (Role, AgentName);
@@ -114,11 +133,16 @@ impl ConnectionLimiter {
     ///
     /// If all handshakes are in use, the new one evicts the oldest one of the host that has most, unless that host
     /// would then have fewer than this one. So a flood from some hosts doesn't keep others out.
-    pub(super) fn admit_handshake(self: &Arc<Self>, host: IpAddr) -> Option<HandshakeSlot> {
+    pub(super) fn admit_handshake(self: &Arc<Self>, host: IpAddr, room: Room) -> Option<HandshakeSlot> {
         let host = network_of(host);
         let mut state = self.lock();
         let of_host = state.handshakes.get(&host).map_or(0, BTreeMap::len);
-        if of_host >= self.quotas.handshakes_per_host {
+        let of_host_max = match room {
+            Room::Plenty | Room::Reserve => self.quotas.handshakes_per_host,
+            Room::LastReserve => 1,
+            Room::Exhausted => 0,
+        };
+        if of_host >= of_host_max {
             return None;
         }
         let of_all: usize = state.handshakes.values().map(BTreeMap::len).sum();
@@ -165,29 +189,21 @@ impl ConnectionLimiter {
     ///
     /// # Errors
     /// The quota that is used up, and what to do.
-    pub(super) fn admit_connection(self: &Arc<Self>, caller: &Caller) -> Result<ConnectionSlot, String> {
-        let Quotas { connections, connections_per_peer, .. } = self.quotas;
+    pub(super) fn admit_connection(
+        self: &Arc<Self>,
+        caller: &Caller,
+        room: Room,
+    ) -> Result<ConnectionSlot, String> {
         let is_member = caller.role == Role::Member;
-        // A quarter is reserved for members, so that clients can't disconnect them from each other.
-        let connections_max = if is_member { connections } else { connections - connections / 4 };
+        let is_short_lived = !is_member && caller.class == ConnectionClass::OF_SHORT_LIVED_CLIENT;
         let key = peer_key(caller);
         let mut state = self.lock();
-        if state.connections >= connections_max {
-            return Err(format!(
-                "this agent has {} connections; the quota `connections` is {connections}, and a quarter of it is reserved \
-                 for members; connect to another agent",
-                state.connections
-            ));
-        }
-        let of_peer = state.peers.get(&key).map_or(0, |peer| peer.connections);
-        if of_peer >= connections_per_peer {
-            return Err(format!(
-                "{} has {of_peer} connections to this agent, which is the quota `connections_per_peer`; close some, or \
-                 share one between several tasks",
-                caller.agent
-            ));
-        }
-        state.connections += 1;
+        let is_spare = match self.check_connection(&state, caller, room) {
+            Ok(()) => false,
+            Err(_) if is_short_lived && state.spare_connections < open_files::spare_connections_max() => true,
+            Err(refusal) => return Err(refusal),
+        };
+        *state.count_of(is_spare) += 1;
         let peer = state.peers.entry(key.clone()).or_insert_with(|| PeerState {
             connections: 0,
             quotas: ClientQuotas::new(self.quotas.requests_per_peer, self.quotas.response_bytes_per_peer),
@@ -195,7 +211,34 @@ impl ConnectionLimiter {
         });
         peer.connections += 1;
         let client_quotas = (!is_member).then(|| peer.quotas.clone());
-        Ok(ConnectionSlot { limiter: self.clone(), key, client_quotas })
+        Ok(ConnectionSlot { limiter: self.clone(), key, client_quotas, is_spare })
+    }
+
+    /// Checks that there is room for an ordinary connection of this caller.
+    fn check_connection(&self, state: &LimiterState, caller: &Caller, room: Room) -> Result<(), String> {
+        let Quotas { connections, connections_per_peer, .. } = self.quotas;
+        let is_member = caller.role == Role::Member;
+        // A quarter is reserved for members, so that clients can't disconnect them from each other.
+        let connections_max = if is_member { connections } else { connections - connections / 4 };
+        if state.connections >= connections_max {
+            return Err(format!(
+                "this agent has {} connections; the quota `connections` is {connections}, and a quarter of it is reserved \
+                 for members; connect to another agent",
+                state.connections
+            ));
+        }
+        let of_peer = state.peers.get(&peer_key(caller)).map_or(0, |peer| peer.connections);
+        if of_peer >= connections_per_peer {
+            return Err(format!(
+                "{} has {of_peer} connections to this agent, which is the quota `connections_per_peer`; close some, or \
+                 share one between several tasks",
+                caller.agent
+            ));
+        }
+        if !is_member && room != Room::Plenty {
+            return Err(open_files::describe_shortage());
+        }
+        Ok(())
     }
 
     /// Waits until the agent may work on a request of this caller with this cost. The work counts until the returned
@@ -251,9 +294,19 @@ pub(super) struct ConnectionSlot {
     key: PeerKey,
     /// `None` for a member, whose requests have no quotas.
     client_quotas: Option<ClientQuotas>,
+    is_spare: bool,
 }
 
 impl ConnectionSlot {
+    /// Waits until the time of a spare connection is over, and returns the reason. Never returns for another connection.
+    pub(super) async fn time_is_over(&self) -> String {
+        if !self.is_spare {
+            return std::future::pending().await;
+        }
+        runtime::sleep(SPARE_CONNECTION_TIME).await;
+        format!("it was a spare connection, which lasts {SPARE_CONNECTION_TIME:?}")
+    }
+
     /// The largest frame that a client may send, in bytes. `None` for a member.
     pub(super) fn frame_bytes_max(&self) -> Option<usize> {
         self.client_quotas.as_ref().map(|_| self.limiter.quotas.request_bytes)
@@ -289,7 +342,7 @@ pub(super) struct QuotaExceeded;
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.limiter.lock();
-        state.connections -= 1;
+        *state.count_of(self.is_spare) -= 1;
         if let Some(peer) = state.peers.get_mut(&self.key) {
             peer.connections -= 1;
             if peer.connections == 0 {
@@ -303,7 +356,7 @@ impl Drop for ConnectionSlot {
 mod tests {
     use futures_util::FutureExt as _;
 
-    use super::{super::super::ConnectionClass, *};
+    use super::*;
     use crate::types::Rights;
 
     fn caller(role: Role, name: &str) -> Caller {
@@ -335,12 +388,13 @@ mod tests {
     fn one_host_cannot_use_all_handshakes() {
         let limiter = ConnectionLimiter::new(quotas());
         let [one, two] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
-        let handshakes: Vec<_> = (0..2).map(|_| limiter.admit_handshake(one).unwrap()).collect();
-        assert!(limiter.admit_handshake(one).is_none());
-        let other = limiter.admit_handshake(two).unwrap();
-        assert!(limiter.admit_handshake(two).is_none(), "all are in use");
+        let handshakes: Vec<_> =
+            (0..2).map(|_| limiter.admit_handshake(one, Room::Plenty).unwrap()).collect();
+        assert!(limiter.admit_handshake(one, Room::Plenty).is_none());
+        let other = limiter.admit_handshake(two, Room::Plenty).unwrap();
+        assert!(limiter.admit_handshake(two, Room::Plenty).is_none(), "all are in use");
         drop(handshakes);
-        assert!(limiter.admit_handshake(two).is_some());
+        assert!(limiter.admit_handshake(two, Room::Plenty).is_some());
         drop(other);
         assert!(limiter.lock().handshakes.is_empty());
     }
@@ -350,13 +404,16 @@ mod tests {
         let is_evicted = |handshake: &HandshakeSlot| handshake.evicted().now_or_never().is_some();
         let limiter = ConnectionLimiter::new(Quotas { handshakes: 4, handshakes_per_host: 3, ..quotas() });
         let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        let flood: Vec<_> = (0..3).map(|_| limiter.admit_handshake(one).unwrap()).collect();
-        let other = limiter.admit_handshake(two).unwrap();
-        let member = limiter.admit_handshake(three).unwrap();
+        let flood: Vec<_> = (0..3).map(|_| limiter.admit_handshake(one, Room::Plenty).unwrap()).collect();
+        let other = limiter.admit_handshake(two, Room::Plenty).unwrap();
+        let member = limiter.admit_handshake(three, Room::Plenty).unwrap();
         assert_eq!(flood.iter().map(is_evicted).collect::<Vec<_>>(), [true, false, false]);
         assert!(!is_evicted(&other) && !is_evicted(&member));
         // Now the flooding host has two of four. It would have fewer than the next host after another eviction.
-        assert!(limiter.admit_handshake(two).is_none() && limiter.admit_handshake(one).is_none());
+        assert!(
+            limiter.admit_handshake(two, Room::Plenty).is_none()
+                && limiter.admit_handshake(one, Room::Plenty).is_none()
+        );
         drop((flood, other, member));
         assert!(limiter.lock().handshakes.is_empty());
     }
@@ -391,14 +448,16 @@ mod tests {
     fn connections_are_limited_per_peer_and_some_are_reserved_for_members() {
         let limiter = ConnectionLimiter::new(quotas());
         let flooder = caller(Role::Client, "flooder");
-        let slots: Vec<_> = (0..2).map(|_| limiter.admit_connection(&flooder).unwrap()).collect();
-        let refused = limiter.admit_connection(&flooder).map(drop).unwrap_err();
+        let slots: Vec<_> =
+            (0..2).map(|_| limiter.admit_connection(&flooder, Room::Plenty).unwrap()).collect();
+        let refused = limiter.admit_connection(&flooder, Room::Plenty).map(drop).unwrap_err();
         assert!(refused.contains("connections_per_peer") && refused.contains("flooder"), "{refused}");
-        let other = limiter.admit_connection(&caller(Role::Client, "other")).unwrap();
-        let refused = limiter.admit_connection(&caller(Role::Client, "third")).map(drop).unwrap_err();
+        let other = limiter.admit_connection(&caller(Role::Client, "other"), Room::Plenty).unwrap();
+        let refused =
+            limiter.admit_connection(&caller(Role::Client, "third"), Room::Plenty).map(drop).unwrap_err();
         assert!(refused.contains("`connections` is 4"), "{refused}");
-        let member = limiter.admit_connection(&caller(Role::Member, "member")).unwrap();
-        assert!(limiter.admit_connection(&caller(Role::Member, "another")).is_err());
+        let member = limiter.admit_connection(&caller(Role::Member, "member"), Room::Plenty).unwrap();
+        assert!(limiter.admit_connection(&caller(Role::Member, "another"), Room::Plenty).is_err());
         drop((slots, other, member));
         let state = limiter.lock();
         assert!(state.connections == 0 && state.peers.is_empty());
@@ -408,17 +467,17 @@ mod tests {
     fn request_quota_covers_all_connections_of_a_client_and_not_members() {
         let limiter = ConnectionLimiter::new(quotas());
         let flooder = caller(Role::Client, "flooder");
-        let [one, two] = [0, 1].map(|_| limiter.admit_connection(&flooder).unwrap());
+        let [one, two] = [0, 1].map(|_| limiter.admit_connection(&flooder, Room::Plenty).unwrap());
         let first = one.admit_request(1).unwrap();
         let _second = two.admit_request(1).unwrap();
         assert!(one.admit_request(1).is_err() && two.admit_request(1).is_err());
-        let other = limiter.admit_connection(&caller(Role::Client, "other")).unwrap();
+        let other = limiter.admit_connection(&caller(Role::Client, "other"), Room::Plenty).unwrap();
         let _third = other.admit_request(1).unwrap();
         assert!(other.admit_request(1).is_err(), "the quota of all clients is used up");
         drop(first);
         assert!(other.admit_request(1).is_ok());
         drop(other);
-        let member = limiter.admit_connection(&caller(Role::Member, "member")).unwrap();
+        let member = limiter.admit_connection(&caller(Role::Member, "member"), Room::Plenty).unwrap();
         assert!((0..100).all(|_| matches!(member.admit_request(1), Ok(None))));
         assert!(member.frame_bytes_max().is_none());
     }
@@ -428,8 +487,8 @@ mod tests {
         let quotas =
             Quotas { response_bytes: 16 << 20, response_bytes_per_peer: 12 << 20, ..Quotas::default() };
         let limiter = ConnectionLimiter::new(quotas);
-        let [one, two] =
-            ["one", "two"].map(|name| limiter.admit_connection(&caller(Role::Client, name)).unwrap());
+        let [one, two] = ["one", "two"]
+            .map(|name| limiter.admit_connection(&caller(Role::Client, name), Room::Plenty).unwrap());
         let _unread = one.admit_response(8 << 20).unwrap();
         assert!(one.admit_response(8 << 20).is_err());
         assert!(two.admit_response(8 << 20).is_err(), "the rest of the quota of all clients is smaller");
@@ -444,7 +503,8 @@ mod tests {
         let limiter = ConnectionLimiter::new(quotas());
         let [one, other, member] = [(Role::Client, "one"), (Role::Client, "other"), (Role::Member, "member")]
             .map(|(role, name)| caller(role, name));
-        let _slots = [&one, &other, &member].map(|caller| limiter.admit_connection(caller).unwrap());
+        let _slots =
+            [&one, &other, &member].map(|caller| limiter.admit_connection(caller, Room::Plenty).unwrap());
         let first = limiter.admit_work(&one, PAGE_UNITS).now_or_never().unwrap();
         let _second = limiter.admit_work(&one, PAGE_UNITS).now_or_never().unwrap();
         assert!(limiter.admit_work(&one, 1).now_or_never().is_none());
@@ -461,7 +521,40 @@ mod tests {
     fn most_expensive_request_is_admitted() {
         let limiter = ConnectionLimiter::new(quotas());
         let client = caller(Role::Client, "client");
-        let _slot = limiter.admit_connection(&client).unwrap();
+        let _slot = limiter.admit_connection(&client, Room::Plenty).unwrap();
         assert!(limiter.admit_work(&client, u32::MAX).now_or_never().unwrap().is_some());
+    }
+
+    #[test]
+    fn last_open_files_are_for_members_and_for_one_handshake_of_each_host() {
+        let limiter = ConnectionLimiter::new(quotas());
+        let [one, two] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
+        assert!(limiter.admit_handshake(one, Room::Exhausted).is_none());
+        let _first = limiter.admit_handshake(one, Room::Reserve).unwrap();
+        assert!(limiter.admit_handshake(one, Room::LastReserve).is_none());
+        assert!(limiter.admit_handshake(two, Room::LastReserve).is_some());
+        let refused =
+            limiter.admit_connection(&caller(Role::Client, "late"), Room::Reserve).map(drop).unwrap_err();
+        assert!(refused.contains("open files"), "{refused}");
+        assert!(limiter.admit_connection(&caller(Role::Member, "member"), Room::LastReserve).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn spare_connections_are_few_and_short_and_take_nothing_from_members() {
+        let limiter = ConnectionLimiter::new(quotas());
+        let admit = |caller: &Caller| limiter.admit_connection(caller, Room::Plenty);
+        let clients = ["one", "two", "three"].map(|name| admit(&caller(Role::Client, name)).unwrap());
+        let operator =
+            Caller { class: ConnectionClass::OF_SHORT_LIVED_CLIENT, ..caller(Role::Client, "one") };
+        let spare: Vec<_> =
+            (0..open_files::spare_connections_max()).map(|_| admit(&operator).unwrap()).collect();
+        assert!(admit(&operator).is_err());
+        assert!(admit(&caller(Role::Member, "member")).is_ok());
+        let ends = async |slot: &ConnectionSlot| {
+            runtime::timeout(SPARE_CONNECTION_TIME * 2, slot.time_is_over()).await.is_ok()
+        };
+        assert!(ends(&spare[0]).await && !ends(&clients[0]).await);
+        drop(spare);
+        assert!(admit(&operator).is_ok() && admit(&caller(Role::Client, "four")).is_err());
     }
 }

@@ -31,6 +31,7 @@ use super::{
         frame_codec::{Frame, FrameKind},
         framed::{self, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
         handshake::{self, HandshakeRejection},
+        open_files::{self, Room},
         request_future::{RequestOutcome, request_future, start_request},
     },
     TcpContext,
@@ -60,8 +61,13 @@ pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handl
             match listener.accept().await {
                 Ok((stream, remote)) => {
                     is_failing = false;
-                    let Some(slot) = shared.limiter.admit_handshake(remote.ip()) else {
-                        tracing::debug!(%remote, "closed a connection: too many handshakes are in progress");
+                    let room = Room::of(&stream);
+                    let Some(slot) = shared.limiter.admit_handshake(remote.ip(), room) else {
+                        if matches!(room, Room::LastReserve | Room::Exhausted) {
+                            log_refusal(&shared, remote, &open_files::describe_shortage());
+                        } else {
+                            tracing::debug!(%remote, "closed a connection: too many handshakes are in progress");
+                        }
                         continue;
                     };
                     let shared_by_task = Arc::clone(&shared);
@@ -134,8 +140,9 @@ async fn serve_connection(
     };
     let permissions = &shared.settings.security.permissions;
     let refused = certificate.until_refused(permissions, &connection.caller.rights);
-    let reason = match select2(refused, connection.run(reader)).await {
-        Either::First(reason) | Either::Second(reason) => reason,
+    let reason = match select2(select2(refused, connection.slot.time_is_over()), connection.run(reader)).await
+    {
+        Either::First(Either::First(reason) | Either::Second(reason)) | Either::Second(reason) => reason,
     };
     tracing::debug!(%remote, peer = %connection.caller.agent, reason, "a connection ended");
 }
@@ -159,6 +166,7 @@ async fn accept_handshake(
     remote: SocketAddr,
     handler: &dyn Handler,
 ) -> Result<(Caller, ConnectionSlot, Stream, PeerCertificate), String> {
+    let room = Room::of(&stream);
     set_nodelay(&stream).map_err(|error| error.to_string())?;
     let (mut stream, certificate) = stream::accept(&shared.settings.security, stream).await?;
     let (header, body) =
@@ -177,7 +185,7 @@ async fn accept_handshake(
             })?;
             let slot = shared
                 .limiter
-                .admit_connection(&caller)
+                .admit_connection(&caller, room)
                 .map_err(|text| HandshakeRejection { code: RejectionCode::TooManyConnections, text })?;
             Ok((caller, slot))
         });

@@ -20,6 +20,7 @@ use crate::{
 /// | --- | --- | --- |
 /// | [`agents`](Self::agents) | required | the addresses of one or more agents |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
+/// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
@@ -31,6 +32,7 @@ pub struct ClientBuilder {
     clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
     security: Security,
+    is_short_lived: bool,
 }
 
 impl ClientBuilder {
@@ -42,6 +44,7 @@ impl ClientBuilder {
             clock: Arc::new(SystemClock),
             network: None,
             security: Security::default(),
+            is_short_lived: false,
         }
     }
 
@@ -55,6 +58,14 @@ impl ClientBuilder {
     /// The timeout of [`connect`](Self::connect). After it, connecting fails with [`ConnectError::Unreachable`].
     pub fn connect_within(mut self, span: Duration) -> Self {
         self.connect_within = span;
+        self
+    }
+
+    /// For an operator's tool that makes a few requests and ends. If other clients have used up an agent's
+    /// [connections](crate::Quotas::connections), this client gets one of a few spare ones. The agent closes a spare
+    /// connection after 10 s, so don't hold leases or watch with such a client.
+    pub fn short_lived(mut self) -> Self {
+        self.is_short_lived = true;
         self
     }
 
@@ -129,8 +140,8 @@ impl ClientBuilder {
             let name = self.validate(tls_faults)?;
             // Without the certificate of a client, the agents accept it only as a reader.
             let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
-            let Self { addresses, network, security, clock, connect_within, .. } = self;
-            let connector = Connector { addresses, name, role, network, security };
+            let Self { addresses, network, security, clock, connect_within, is_short_lived, .. } = self;
+            let connector = Connector { addresses, name, role, network, security, is_short_lived };
             let (current, connection) = connector.connect(clock.as_ref(), connect_within).await?;
             let tasks = Tasks::new();
             let requester = FailoverClient::new(connector, current, connection, clock, tasks.clone());

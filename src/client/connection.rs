@@ -61,6 +61,7 @@ pub(super) struct Connector {
     pub(super) role: Role,
     pub(super) network: Option<Network>,
     pub(super) security: Security,
+    pub(super) is_short_lived: bool,
 }
 
 impl Connector {
@@ -76,7 +77,8 @@ impl Connector {
         let transport: Arc<dyn Transport> = match &self.network {
             Some(network) => network(self.name.as_str(), identity_changes),
             None => {
-                let settings = TcpSettings { security: self.security.clone(), ..TcpSettings::default() };
+                let (security, is_short_lived) = (self.security.clone(), self.is_short_lived);
+                let settings = TcpSettings { security, is_short_lived, ..TcpSettings::default() };
                 Arc::new(TcpTransport::caller(identity_changes, settings))
             }
         };

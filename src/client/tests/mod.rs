@@ -97,6 +97,7 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         role: Role::Client,
         network: None,
         security: Security::default(),
+        is_short_lived: false,
     };
     let connection = ClusterConnection {
         cluster: ClusterId::from_bits(1),

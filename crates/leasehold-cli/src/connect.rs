@@ -11,11 +11,11 @@ use crate::{
 };
 
 /// How long a query looks for an agent that answers.
-const QUERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const QUERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client for a query, which doesn't wait for long.
 pub(crate) async fn connect(args: &ConnectArgs, name: Option<&str>) -> Result<Client, CliError> {
-    Ok(client_builder(args, name)?.connect_within(QUERY_CONNECT_TIMEOUT).connect().await?)
+    Ok(client_builder(args, name)?.short_lived().connect_within(QUERY_CONNECT_TIMEOUT).connect().await?)
 }
 
 /// A client with this name. Without a name, the client uses the name in its certificate, or `host/pid` if there is no

@@ -22,6 +22,7 @@ mod duration;
 mod error;
 mod help;
 mod http;
+mod open_files;
 mod outages;
 mod output;
 mod permissions;

@@ -26,6 +26,7 @@ const OPENRAFT_LOG_LEVEL: &str = "openraft=error";
 /// Runs the agent until a signal ends it, or until it stops by itself.
 pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
     log_to_stderr(args.log_format);
+    crate::open_files::raise_limit();
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;
     // Also after `nohup`, which ignores the signal.
     let mut hangups = Signals::listen_always([Signal::HUP])?;

@@ -30,7 +30,8 @@ type StatusResult = Result<(StatusReport, Option<DateTime<Utc>>), ReadError>;
 /// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy.
 pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
-    let client = client_builder(&args.connect, None)?.connect_within(CONNECT_TIMEOUT).connect().await?;
+    let client =
+        client_builder(&args.connect, None)?.short_lived().connect_within(CONNECT_TIMEOUT).connect().await?;
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
     let remaining =

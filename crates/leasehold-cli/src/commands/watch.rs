@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::{
     args::WatchArgs,
-    connect::connect,
+    connect::{QUERY_CONNECT_TIMEOUT, client_builder},
     error::{CliError, print_error},
     outages::report_outages,
     output,
@@ -22,7 +22,10 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
         Name::new(name).map_err(CliError::usage)?;
     }
     let start = async {
-        let client = connect(&args.query.connect, None).await?;
+        let client = client_builder(&args.query.connect, None)?
+            .connect_within(QUERY_CONNECT_TIMEOUT)
+            .connect()
+            .await?;
         let watch = match &args.name {
             Some(name) => client.watch(name).await?,
             None => client.watch_prefix(args.prefix.as_deref().unwrap_or_default()).await?,

@@ -137,6 +137,11 @@ impl Watch {
 
 #[cfg(feature = "http")]
 impl Watch {
+    /// The index after which a new watch reports changes. `None` if it reports the current leases first.
+    pub(crate) fn start_index(&self) -> Option<u64> {
+        self.after
+    }
+
     /// The index of the next change, if it has been received already. All changes of one log entry are received together.
     pub(crate) fn next_index(&self) -> Option<u64> {
         self.ready.front().map(|change| change.index)

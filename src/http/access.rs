@@ -14,7 +14,7 @@
 //! - A request that changes something needs the token, which no other page has, or a certificate.
 //! - A request from a page of another origin is refused. Otherwise a page could use the certificate of the browser.
 //! - Without either of them, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
-//!   name of the page.
+//!   name of the page. HTTP/2 has no `Host`: there, the authority of the request's URI counts.
 //!
 //! The token or the certificate also decides which leases a request may use: [`HttpCaller::check`].
 
@@ -23,7 +23,7 @@ use std::{net::IpAddr, sync::Arc};
 use axum::{
     extract::{Request, State},
     http::{
-        HeaderMap, Method,
+        HeaderMap, Method, Uri,
         header::{AUTHORIZATION, HOST, ORIGIN},
         uri::Authority,
     },
@@ -68,10 +68,12 @@ impl HttpCaller {
 /// Refuses a request that breaks the rules. Gives the others their [`HttpCaller`].
 pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let (method, headers) = (request.method().clone(), request.headers().clone());
+    let host = host_of(&headers, request.uri()).to_owned();
     // Only this library's listener adds it.
     let certified = request.extensions().get::<Arc<PeerIdentity>>().cloned();
-    let check =
-        |permissions: &Permissions| shared.access.check(&method, &headers, certified.as_deref(), permissions);
+    let check = |permissions: &Permissions| {
+        shared.access.check(&method, &host, &headers, certified.as_deref(), permissions)
+    };
     let permissions = &shared.agent.security().permissions;
     let caller = match check(&permissions.get()) {
         Ok(caller) => caller,
@@ -91,11 +93,11 @@ impl AccessRules {
     fn check(
         &self,
         method: &Method,
+        host: &str,
         headers: &HeaderMap,
         certified: Option<&PeerIdentity>,
         permissions: &Permissions,
     ) -> Result<HttpCaller, Problem> {
-        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         if let Some(origin) = headers.get(ORIGIN)
             && !is_same_origin(origin.as_bytes(), host)
         {
@@ -155,6 +157,14 @@ impl AccessRules {
     }
 }
 
+/// The host and port that the request was sent to. Empty if it names none.
+fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
+    match headers.get(HOST) {
+        Some(host) => host.to_str().unwrap_or_default(),
+        None => uri.authority().map_or("", Authority::as_str),
+    }
+}
+
 /// Whether the origin is a page that was loaded from this host.
 fn is_same_origin(origin: &[u8], host: &str) -> bool {
     let page_host = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
@@ -180,7 +190,8 @@ mod tests {
     /// The status for a request with these headers; 200 if it is accepted.
     fn status(rules: &AccessRules, method: Method, headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
-        let caller = rules.check(&method, &headers, None, &Permissions::default());
+        let caller =
+            rules.check(&method, host_of(&headers, &Uri::default()), &headers, None, &Permissions::default());
         caller.map_or_else(|refusal| refusal.into_response().status(), |_| StatusCode::OK).as_u16()
     }
 
@@ -219,7 +230,7 @@ mod tests {
         let headers = |token: &str| HeaderMap::from_iter([(AUTHORIZATION, token.parse().unwrap())]);
         let check = |method, headers: &HeaderMap, role: Option<Role>, name: &AgentName| {
             let certified = role.map(|role| PeerIdentity { role, name: name.clone() });
-            rules.check(&method, headers, certified.as_ref(), &permissions)
+            rules.check(&method, "", headers, certified.as_ref(), &permissions)
         };
         let watch = |prefix: &str| rpc::Request::Leases { prefix: prefix.to_owned(), after: None, limit: 1 };
         let none = HeaderMap::new();

@@ -77,11 +77,14 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Result<Respons
         _ => 0,
     };
     shared.queues.lock().unwrap_or_else(PoisonError::into_inner).report(&shared.agent, status.applied);
+    let measuring = shared.measuring_disk.acquire().await;
+    let disk_usage = shared.agent.disk_usage().await;
+    drop(measuring);
     metrics::record_status(
         &status,
         silent_members,
         shared.agent.shortest_remaining(),
-        shared.agent.disk_usage().await,
+        disk_usage,
         shared.agent.security().certificate_expires(),
     );
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], render()).into_response())

@@ -42,7 +42,13 @@ use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 
-use super::{Problem, Shared, access::HttpCaller, json};
+use super::{
+    Problem, Shared,
+    access::HttpCaller,
+    json,
+    listener::SpareConnection,
+    whole_number::{self, WholeNumber},
+};
 use crate::{
     expiry::holder::RENEWALS_PER_TTL,
     lease::Requester,
@@ -70,26 +76,26 @@ struct AcquireBody {
     lease_id: String,
     /// The caller's name, which others see as the holder.
     agent: String,
-    ttl_ms: Option<u64>,
+    ttl_ms: Option<WholeNumber>,
     #[serde(default)]
-    wait_ms: u64,
+    wait_ms: WholeNumber,
     #[serde(default)]
     metadata: String,
     #[serde(default)]
     mode: ModeName,
-    permits: Option<u32>,
+    permits: Option<WholeNumber>,
     #[serde(default)]
-    lock_delay_ms: u64,
+    lock_delay_ms: WholeNumber,
     /// For a job that runs once per period.
     #[serde(default)]
-    once_per_ms: u64,
+    once_per_ms: WholeNumber,
     #[serde(default)]
     retry_failed: bool,
     /// The time since the job's tick.
     #[serde(default)]
     late_ms: u64,
     /// A log index that was applied before the caller chose the lease id.
-    seen: Option<u64>,
+    seen: Option<WholeNumber>,
 }
 
 #[derive(Deserialize, Default)]
@@ -112,7 +118,7 @@ struct RenewBody {
 struct ReleaseBody {
     lease_id: String,
     /// The result of a job that runs once per period.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "whole_number::signed")]
     exit_code: i32,
 }
 
@@ -137,19 +143,20 @@ enum RenewedLease {
 pub(super) async fn acquire(
     State(shared): State<Arc<Shared>>,
     Extension(caller): Extension<HttpCaller>,
+    spare: Option<Extension<SpareConnection>>,
     body: Body,
 ) -> Result<Response, Problem> {
     let arrived = shared.agent.clock().now();
     let body: AcquireBody = read_json(body).await?;
     let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let timing = node.timing();
-    let ttl = body.ttl_ms.map_or(timing.ttl, Duration::from_millis);
+    let ttl = body.ttl_ms.map_or(timing.ttl, |ttl| Duration::from_millis(ttl.0));
     timing.check_ttl(ttl).map_err(Problem::invalid)?;
-    let wait = Duration::from_millis(body.wait_ms).min(REQUEST_TIMEOUT_MAX);
+    let wait = Duration::from_millis(body.wait_ms.0).min(REQUEST_TIMEOUT_MAX);
     let id = parse_lease_id(&body.lease_id)?;
     let name = Name::new(&body.name).map_err(Problem::invalid)?;
     let seen = match body.seen {
-        Some(seen) => seen,
+        Some(seen) => seen.0,
         None => node.applied_index(LEADER_TIMEOUT).await?,
     };
     let call = Call::acquire(Acquire {
@@ -163,26 +170,26 @@ pub(super) async fn acquire(
         mode: match (body.mode, body.permits) {
             (ModeName::Exclusive, None) => Mode::Exclusive,
             (ModeName::Shared, None) => Mode::Shared,
-            (ModeName::Permits, Some(of)) => Mode::Permits { of },
+            (ModeName::Permits, Some(of)) => Mode::Permits { of: u32::try_from(of.0).unwrap_or(u32::MAX) },
             _ => {
                 return Err(Problem::invalid(
                     "the mode `permits`, and no other, needs the number of `permits`",
                 ));
             }
         },
-        lock_delay_ms: body.lock_delay_ms,
-        period_ms: body.once_per_ms,
+        lock_delay_ms: body.lock_delay_ms.0,
+        period_ms: body.once_per_ms.0,
         retry_failed: body.retry_failed,
         late_ms: body.late_ms,
     });
-    if body.retry_failed && body.once_per_ms == 0 {
+    if body.retry_failed && body.once_per_ms.0 == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
     }
     caller.check(call.request())?;
     shared.request_lease(&*node, &name, &call).await?;
     // Without a slot, the answer has the position in the queue, and the caller asks again later. So connections remain for
     // renewals.
-    let slot = (!wait.is_zero()).then(|| shared.watches.clone().try_acquire_owned().ok()).flatten();
+    let slot = (!wait.is_zero()).then(|| shared.admit_long_request(spare.is_some()).ok()).flatten();
     let wait = if slot.is_some() { wait } else { Duration::ZERO };
     loop {
         let renewed = shared.renew_lease(&*node, id).await.map_err(Problem::after_an_effect)?;

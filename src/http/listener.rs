@@ -1,4 +1,7 @@
 //! [`HttpListener`]: a port for the HTTP interface, with limits for connections and for the header of a request.
+//!
+//! If the process has no open files left for clients, a few spare connections still get one short request each. So probes,
+//! operators and renewals get through.
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -19,7 +22,10 @@ use super::{
 };
 use crate::{
     runtime::{self, Either, Tasks, select2},
-    transport::{Security, accept_http},
+    transport::{
+        Security, accept_http,
+        open_files::{self, Room},
+    },
     types::{
         Rights, Role,
         limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_READ_TIMEOUT},
@@ -31,6 +37,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a connection is idle at least before another one takes its place.
 const IDLE_MIN: Duration = Duration::from_millis(200);
+
+/// Marks the requests of a spare connection, which must not wait for events.
+#[derive(Clone)]
+pub(super) struct SpareConnection;
 
 /// Why the HTTP interface can't listen.
 #[derive(Debug, thiserror::Error)]
@@ -108,15 +118,24 @@ impl HttpListener {
     /// Answers requests until the future is dropped. That closes all connections.
     pub async fn run(self) -> Infallible {
         let connections = Connections::new(HTTP_CONNECTIONS_MAX, IDLE_MIN);
+        let spare_connections = Connections::new(open_files::spare_connections_max(), IDLE_MIN);
         let tasks = StopOnDrop(Tasks::new());
         loop {
             match self.listener.accept().await {
                 Ok((stream, remote)) => {
-                    let connection = connections.admit().await;
+                    let is_spare = match Room::of(&stream) {
+                        Room::Plenty => false,
+                        Room::Reserve | Room::LastReserve => true,
+                        Room::Exhausted => {
+                            tracing::debug!(%remote, reason = open_files::describe_shortage(), "closed a connection for HTTP");
+                            continue;
+                        }
+                    };
+                    let connection = if is_spare { &spare_connections } else { &connections }.admit().await;
                     let (router, security) = (self.router.clone(), self.security.clone());
                     tasks.0.spawn(async move {
                         let connection = Arc::new(connection);
-                        let serving = serve(&security, stream, router, connection.clone());
+                        let serving = serve(&security, stream, router, connection.clone(), is_spare);
                         if let Either::Second(Err(reason)) = select2(connection.evicted(), serving).await {
                             tracing::debug!(%remote, reason, "a connection for HTTP has ended");
                         }
@@ -146,6 +165,7 @@ async fn serve(
     stream: TcpStream,
     mut router: Router,
     connection: Arc<Connection>,
+    is_spare: bool,
 ) -> Result<(), String> {
     let accepted = runtime::timeout(HTTP_READ_TIMEOUT, accept_http(security, stream)).await;
     let (stream, certificate) = accepted.map_err(|_| "the TLS handshake took too long")??;
@@ -153,6 +173,9 @@ async fn serve(
     if let Some(identity) = certificate.identity() {
         rights = identity.rights(&security.permissions.get())?;
         router = router.layer(Extension(Arc::new(identity.clone())));
+    }
+    if is_spare {
+        router = router.layer(Extension(SpareConnection));
     }
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |request| {
@@ -175,6 +198,7 @@ async fn serve(
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
+        .keep_alive(!is_spare)
         // Also closes a connection that is idle for this time.
         .header_read_timeout(HTTP_READ_TIMEOUT)
         .max_buf_size(HTTP_HEADER_BYTES_MAX)

@@ -49,6 +49,7 @@ mod problem;
 mod queries;
 mod queues;
 mod watch;
+mod whole_number;
 
 use std::{
     fmt,
@@ -110,6 +111,8 @@ struct Shared {
     work: Semaphore,
     watches: Arc<Semaphore>,
     queues: Mutex<QueueHistory>,
+    /// To measure the data directory takes open files, so one request does it at a time.
+    measuring_disk: Semaphore,
 }
 
 impl HttpApi {
@@ -161,6 +164,7 @@ impl HttpApi {
     /// The routes, to [nest](Router::nest) or [merge](Router::merge) into the router of your server.
     ///
     /// Your server limits the number of connections, and the time and size of a request's header. The routes limit the rest.
+    /// They work with HTTP/1 and HTTP/2.
     pub fn router(self) -> Router {
         let shared = Arc::new(Shared {
             agent: self.agent,
@@ -170,6 +174,7 @@ impl HttpApi {
             work: Semaphore::new(HTTP_WORK_UNITS as usize),
             watches: Arc::new(Semaphore::new(HTTP_WATCHES_MAX)),
             queues: Mutex::default(),
+            measuring_disk: Semaphore::new(1),
         });
         let checked = add_routes(Router::new(), checked_routes())
             .route_layer(middleware::from_fn_with_state(shared.clone(), access::check));

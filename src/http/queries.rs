@@ -10,16 +10,17 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 
-use super::{Problem, Shared, access::HttpCaller, json};
+use super::{Problem, Shared, access::HttpCaller, json, whole_number};
 use crate::{
     rpc::{Call, ClusterHistory, Filter, Request},
     runtime::clock,
     state_machine::HolderInfo,
+    transport::open_files::{self, Room},
     types::{
         Name, Token,
-        limits::{HTTP_ANSWER_BYTES, HTTP_WORK_UNITS, PAGE_MAX},
+        limits::{HTTP_ANSWER_BYTES, HTTP_WATCHES_MAX, HTTP_WORK_UNITS, PAGE_MAX, TTL_MAX},
     },
 };
 
@@ -30,6 +31,22 @@ impl Shared {
     /// Waits until the agent may work on a request with this cost. Cancel-safe.
     pub(super) async fn admit_work(&self, units: u32) -> Result<SemaphorePermit<'_>, Problem> {
         self.work.acquire_many(units).await.map_err(Problem::unavailable)
+    }
+
+    /// Admits a request that keeps its connection for long: a watch, or an acquire that waits.
+    pub(super) fn admit_long_request(
+        &self,
+        is_spare_connection: bool,
+    ) -> Result<OwnedSemaphorePermit, Problem> {
+        // The application's own server has no spare connections, but its files are those of the agent, too.
+        if is_spare_connection || Room::now() != Room::Plenty {
+            return Err(Problem::too_many(open_files::describe_shortage()));
+        }
+        self.watches.clone().try_acquire_owned().map_err(|_| {
+            Problem::too_many(format!(
+                "this agent has {HTTP_WATCHES_MAX} watches over HTTP, which is the limit; close one, or ask another agent"
+            ))
+        })
     }
 }
 
@@ -48,8 +65,12 @@ pub(super) fn count_fitting<'a>(holders: impl IntoIterator<Item = &'a HolderInfo
     totals.take_while(|total| *total <= HTTP_ANSWER_BYTES).count()
 }
 
-pub(super) async fn openapi() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"))
+/// The OpenAPI document, with the shortest ttl of this cluster.
+pub(super) async fn openapi(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    let ttl_range = |min: u64| format!(r#""minimum": {min}, "maximum": {}"#, json::milliseconds(TTL_MAX));
+    let ttl_min = json::milliseconds(shared.agent.timing().ttl_min());
+    let document = include_str!("openapi.json").replace(&ttl_range(1), &ttl_range(ttl_min));
+    ([(header::CONTENT_TYPE, "application/json")], document)
 }
 
 pub(super) async fn status(State(shared): State<Arc<Shared>>) -> Json<Value> {
@@ -89,7 +110,8 @@ pub(super) struct LeasesQuery {
     prefix: String,
     /// The `next` of the page before.
     after: Option<String>,
-    limit: Option<usize>,
+    #[serde(default, deserialize_with = "whole_number::in_query")]
+    limit: Option<u64>,
 }
 
 /// A page of the leases.
@@ -109,8 +131,7 @@ pub(super) async fn leases(
     }
     let work = shared.admit_work(LIST_COST).await?;
     let after = after.as_ref().map(|(name, token)| (name, *token));
-    let (mut leases, more) =
-        shared.agent.leases(&query.prefix, after, query.limit.unwrap_or(PAGE_MAX)).await?;
+    let (mut leases, more) = shared.agent.leases(&query.prefix, after, page_size(query.limit)).await?;
     let fitting = count_fitting(leases.iter().map(|(_, holder)| holder));
     let has_more = more || fitting < leases.len();
     leases.truncate(fitting);
@@ -136,8 +157,10 @@ pub(super) struct HistoryQuery {
     name: Option<String>,
     #[serde(default)]
     prefix: String,
+    #[serde(default, deserialize_with = "whole_number::in_query")]
     within_ms: Option<u64>,
-    limit: Option<usize>,
+    #[serde(default, deserialize_with = "whole_number::in_query")]
+    limit: Option<u64>,
 }
 
 /// The latest events that the members know, in order. Works without a majority, too.
@@ -154,13 +177,17 @@ pub(super) async fn history(
     caller.check(call.request())?;
     let _work = shared.admit_work(LIST_COST).await?;
     let ClusterHistory { mut events, more, silent } = shared.agent.history(&call).await?;
-    let left_out = events.len().saturating_sub(query.limit.unwrap_or(PAGE_MAX).min(PAGE_MAX));
+    let left_out = events.len().saturating_sub(page_size(query.limit));
     events.drain(..left_out);
     Ok(Json(json!({
         "events": events.iter().map(json::past_event).collect::<Value>(),
         "complete": !more && left_out == 0,
         "silent": silent.into_iter().map(|(member, _)| member.agent).collect::<Value>(),
     })))
+}
+
+fn page_size(limit: Option<u64>) -> usize {
+    limit.and_then(|limit| usize::try_from(limit).ok()).map_or(PAGE_MAX, |limit| limit.min(PAGE_MAX))
 }
 
 /// The filter of a query with either a name or a prefix.
@@ -175,5 +202,5 @@ pub(super) fn name_or_prefix(name: Option<&str>, prefix: &str) -> Result<Filter,
 /// The position of a lease in a list: `TOKEN:NAME`.
 fn parse_position(text: &str) -> Option<(Name, Token)> {
     let (token, name) = text.split_once(':')?;
-    Some((Name::new(name).ok()?, Token::new(token.parse().ok()?)))
+    Some((Name::new(name).ok()?, Token::new(whole_number::parse(token)?)))
 }

@@ -11,26 +11,29 @@ use axum::{
         sse::{Event, KeepAlive},
     },
 };
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
 use super::{
     Problem, Shared,
     access::HttpCaller,
     json,
+    listener::SpareConnection,
     queries::{count_fitting, name_or_prefix},
+    whole_number,
 };
 use crate::{
     lease::Watch,
     rpc::{ChangeKind, Request},
     runtime::{Either, select2},
-    types::limits::HTTP_WATCHES_MAX,
 };
 
 /// Proxies close a connection that is silent for a minute or so.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The header with which a browser continues after the last event that it has received.
 const LAST_EVENT_ID: &str = "last-event-id";
+/// By default, nginx passes an answer on only when its buffer is full.
+const NO_BUFFERING: (&str, &str) = ("x-accel-buffering", "no");
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,6 +41,7 @@ pub(super) struct WatchQuery {
     name: Option<String>,
     #[serde(default)]
     prefix: String,
+    #[serde(default, deserialize_with = "whole_number::in_query")]
     since: Option<u64>,
     /// Whether to report the current leases first.
     #[serde(default)]
@@ -47,6 +51,7 @@ pub(super) struct WatchQuery {
 pub(super) async fn watch(
     State(shared): State<Arc<Shared>>,
     Extension(caller): Extension<HttpCaller>,
+    spare: Option<Extension<SpareConnection>>,
     headers: HeaderMap,
     query: Result<Query<WatchQuery>, QueryRejection>,
 ) -> Result<impl IntoResponse, Problem> {
@@ -56,21 +61,20 @@ pub(super) async fn watch(
     }
     let filter = name_or_prefix(query.name.as_deref(), &query.prefix)?;
     caller.check(&Request::Watch { filter, after: None, timeout_ms: 0 })?;
-    let slot = shared.watches.clone().try_acquire_owned().map_err(|_| {
-        Problem::too_many(format!(
-            "this agent has {HTTP_WATCHES_MAX} watches over HTTP, which is the limit; close one, or ask another agent"
-        ))
-    })?;
+    let slot = shared.admit_long_request(spare.is_some())?;
     let watch = match &query.name {
         Some(name) => shared.agent.watch(name).await?,
         None => shared.agent.watch_prefix(&query.prefix).await?,
     };
-    let last_event_id = headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok()?.parse().ok());
+    let last_event_id = headers.get(LAST_EVENT_ID).and_then(|id| whole_number::parse(id.to_str().ok()?));
     let watch = match last_event_id.or(query.since) {
         Some(index) => watch.since(index),
         None if query.current => watch.with_current_leases(),
         None => watch,
     };
+    // An id without data is no event, but the caller continues after it if the connection is lost before the first one.
+    // The current leases have an id of their own: an earlier one would make the caller continue without them.
+    let start = watch.start_index().map(|index| Ok(Event::default().id(index.to_string())));
     let permissions = shared.agent.security().permissions.clone();
     let present = permissions.get();
     // The caller watches again, and may no longer be permitted to.
@@ -81,7 +85,8 @@ pub(super) async fn watch(
             Either::Second(()) => None,
         }
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
+    let events = Sse::new(stream::iter(start).chain(events));
+    Ok(([NO_BUFFERING], events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))))
 }
 
 /// The next change. `None` when the agent has stopped.
@@ -92,8 +97,8 @@ async fn next_event(watch: &mut Watch) -> Option<Event> {
         *complete &= fitting == leases.len();
         leases.truncate(fitting);
     }
-    let event = Event::default().data(json::change(&change).to_string());
     // One log entry can cause several changes. A watcher continues after an entry, so only its last change has the id.
     let is_last = watch.next_index() != Some(change.index);
-    Some(if is_last { event.id(change.index.to_string()) } else { event })
+    let event = if is_last { Event::default().id(change.index.to_string()) } else { Event::default() };
+    Some(event.data(json::change(&change).to_string()))
 }

@@ -11,6 +11,7 @@ mod election;
 mod failures;
 pub(crate) mod fixture;
 mod http;
+mod http_servers;
 mod lease_modes;
 mod leases;
 mod load;

@@ -1,0 +1,71 @@
+"""A watch behind nginx, which has no other setting than `proxy_pass`."""
+
+from __future__ import annotations
+
+import json
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
+
+import pytest
+from conftest import TIMEOUT_S, Agent, free_address, program, tool
+
+
+@pytest.fixture
+def nginx(agent: Agent, tmp_path: Path) -> Iterator[str]:
+    address = free_address()
+    # The default folders need root.
+    folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+    (tmp_path / "nginx.conf").write_text(
+        "daemon off; master_process off; pid nginx.pid; events {}"
+        f"http {{ access_log off; {folders} server {{ listen {address}; location / {{ proxy_pass http://{agent.http}; }} }} }}"
+    )
+    with program(tool("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr") as process:
+        while True:
+            assert process.poll() is None, "nginx has ended"
+            with socket.socket() as probe:
+                if probe.connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0:
+                    break
+            time.sleep(0.01)
+        yield address
+
+
+@contextmanager
+def watch(address: str, headers: dict[str, str]) -> Iterator[HTTPResponse]:
+    with closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
+        connection.request("GET", "/v1/watch?prefix=orders", headers=headers)
+        with connection.getresponse() as answer:
+            assert answer.status == 200
+            yield answer
+
+
+def next_block(stream: HTTPResponse) -> dict[str, str]:
+    """The fields up to the next empty line. Comments keep the connection open, and don't count."""
+    fields: dict[str, str] = {}
+    deadline = time.monotonic() + TIMEOUT_S
+    while (line := stream.readline().decode()) != "\n" or not fields:
+        assert line and time.monotonic() < deadline, "no event has arrived"
+        name, _, value = line.rstrip("\n").partition(": ")
+        if not line.startswith((":", "\n")):
+            fields[name] = value
+    return fields
+
+
+def test_event_arrives_while_the_watch_is_open(agent: Agent, nginx: str) -> None:
+    with watch(nginx, {}) as stream:
+        assert next_block(stream).keys() == {"id"}
+        agent.acquire("orders/eu")
+        assert json.loads(next_block(stream)["data"])["name"] == "orders/eu"
+
+
+def test_watch_that_is_cut_before_its_first_event_misses_nothing(agent: Agent, nginx: str) -> None:
+    with watch(nginx, {}) as stream:
+        start = next_block(stream)
+    agent.acquire("orders/eu")
+    with watch(nginx, {"Last-Event-ID": start["id"]}) as stream:
+        assert next_block(stream) == start
+        event = json.loads(next_block(stream)["data"])
+    assert (event["event"], event["name"]) == ("granted", "orders/eu")

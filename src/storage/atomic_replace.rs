@@ -1,10 +1,11 @@
-//! Replaces the whole content of a data directory atomically: for disaster recovery, and for an agent that comes back
-//! as a new member, because its directory is an old copy.
+//! Replaces the whole content of a data directory atomically: for disaster recovery, for a migration, and for an agent
+//! that comes back as a new member, because its directory is an old copy.
 //!
 //! ```text
 //! replacement.new/        new content that is being prepared; the next opening removes it
 //! replacement/            new content that is complete and durable: identity, log, snapshots; it counts from now on
-//! before-generation-1/    the old content, kept for the operator; `before-member-…` if a new member begins
+//! before-generation-1/    the old content, kept for the operator; `before-member-…` if a new member begins, or the
+//!                         name that the new content has in its file `old-content`
 //! ```
 //!
 //! The new content is prepared beside the old one and synced. One rename, from `replacement.new` to `replacement`,
@@ -33,6 +34,8 @@ use crate::types::ClusterId;
 
 const STAGING: &str = "replacement.new";
 const COMMITTED: &str = "replacement";
+/// An optional file of the new content, with the name of the directory for the old content.
+const OLD_CONTENT_NAME: &str = "old-content";
 
 /// Called before each step that changes the disk, with the name of the step. An error interrupts the replacement there.
 /// Tests use this for every step.
@@ -51,6 +54,39 @@ pub(super) fn is_committed(data_dir: &Path) -> Result<bool, StorageError> {
 /// Removes new content that was not committed.
 pub(super) fn remove_staging_dir(data_dir: &Path) -> Result<(), StorageError> {
     durable_files::remove_dir_if_exists(&staging_dir(data_dir))
+}
+
+/// Removes new content, whether it was committed or not. No part of the old content may have been moved yet.
+pub(super) fn discard(data_dir: &Path) -> Result<(), StorageError> {
+    remove_staging_dir(data_dir)?;
+    let committed = data_dir.join(COMMITTED);
+    if !durable_files::exists(&committed)? {
+        return Ok(());
+    }
+    // A rename first, so that a part of it never counts as committed.
+    fs::rename(&committed, staging_dir(data_dir)).map_err(StorageError::io("rename", &committed))?;
+    durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
+    remove_staging_dir(data_dir)
+}
+
+/// Chooses the directory for the old content. The name is a part of the new content, because another process may finish
+/// the replacement.
+pub(super) fn name_old_content(data_dir: &Path, name: &str) -> Result<(), StorageError> {
+    let path = staging_dir(data_dir).join(OLD_CONTENT_NAME);
+    fs::write(&path, name).map_err(StorageError::io("write", &path))
+}
+
+/// The name that [`name_old_content`] has chosen, if it was called.
+fn chosen_name(committed: &Path) -> Result<Option<String>, StorageError> {
+    let path = committed.join(OLD_CONTENT_NAME);
+    if !durable_files::exists(&path)? {
+        return Ok(None);
+    }
+    let name = fs::read_to_string(&path).map_err(StorageError::io("read", &path))?;
+    if Path::new(&name).file_name() != Some(name.as_ref()) {
+        return Err(StorageError::corrupted(&path, format!("{name:?} is not the name of a directory")));
+    }
+    Ok(Some(name))
 }
 
 /// Commits the new content. The caller holds the directory's lock, and nothing in the directory is open.
@@ -73,21 +109,36 @@ pub(super) fn finish(data_dir: &Path, before_step: BeforeStep<'_>) -> Result<Opt
     let committed = data_dir.join(COMMITTED);
     let new_identity = committed.join(IDENTITY);
     if !durable_files::exists(&new_identity)? {
-        // Removing the empty directory is the last step, which may have been interrupted.
+        // Removing the directory is the last step, which may have been interrupted.
         if durable_files::exists(&committed)? {
-            fs::remove_dir(&committed).map_err(StorageError::io("remove the leftover", &committed))?;
+            remove_emptied(&committed)?;
         }
         return Ok(None);
     }
-    // The commit may have been just before a power loss. Make the rename durable before relying on it.
-    durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
     let bytes = fs::read(&new_identity).map_err(StorageError::io("read", &new_identity))?;
     let IdentityFile { identity, log_created, .. } = IdentityFile::decode(&new_identity, &bytes)?;
-    let old_content = data_dir.join(match identity.cluster_id.map(ClusterId::generation) {
+    let default_name = || match identity.cluster_id.map(ClusterId::generation) {
         Some(generation) => format!("before-generation-{generation}"),
         None => format!("before-member-{}", identity.node_id),
-    });
-    durable_files::create_dir(&old_content)?;
+    };
+    let old_content = data_dir.join(chosen_name(&committed)?.unwrap_or_else(default_name));
+    move_into_place(data_dir, &committed, &old_content, log_created, before_step)?;
+    tracing::warn!(path = ?data_dir, ?old_content, "the content of the data directory was replaced");
+    Ok(Some(old_content))
+}
+
+/// Moves the parts of the data directory to `old_content`, and those of `committed` in their places. Continues where an
+/// earlier call was interrupted. `log_created` says whether the new content has a log.
+pub(crate) fn move_into_place(
+    data_dir: &Path,
+    committed: &Path,
+    old_content: &Path,
+    log_created: bool,
+    before_step: BeforeStep<'_>,
+) -> Result<(), StorageError> {
+    // The commit may have been just before a power loss. Make the rename durable before relying on it.
+    durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
+    durable_files::create_dir(old_content)?;
 
     let mut move_part = |from: PathBuf, to: PathBuf| {
         before_step("rename").map_err(StorageError::io("rename", &from))?;
@@ -113,8 +164,12 @@ pub(super) fn finish(data_dir: &Path, before_step: BeforeStep<'_>) -> Result<Opt
             move_part(data_dir.join(part), old_content.join(part))?;
         }
     }
-    move_part(new_identity, data_dir.join(IDENTITY))?;
-    fs::remove_dir(&committed).map_err(StorageError::io("remove the leftover", &committed))?;
-    tracing::warn!(path = ?data_dir, ?old_content, "the content of the data directory was replaced");
-    Ok(Some(old_content))
+    move_part(committed.join(IDENTITY), data_dir.join(IDENTITY))?;
+    remove_emptied(committed)
+}
+
+/// Removes the directory of the new content, after all parts were moved out of it.
+fn remove_emptied(committed: &Path) -> Result<(), StorageError> {
+    durable_files::remove_file_if_exists(&committed.join(OLD_CONTENT_NAME))?;
+    fs::remove_dir(committed).map_err(StorageError::io("remove the leftover", committed))
 }

@@ -13,7 +13,7 @@ pub(super) fn append_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 /// Returns the bytes before the checksum, or why they are damaged.
-pub(super) fn verify_checksum(bytes: &[u8]) -> Result<&[u8], String> {
+pub(crate) fn verify_checksum(bytes: &[u8]) -> Result<&[u8], String> {
     match bytes.split_last_chunk::<CHECKSUM_BYTES>() {
         None => Err(format!("it has only {} bytes", bytes.len())),
         Some((content, checksum)) if crc32fast::hash(content) != u32::from_le_bytes(*checksum) => {

@@ -8,7 +8,7 @@
 //! history         past events, for display; not synced (record_file.rs)
 //! ```
 //!
-//! Disaster recovery replaces all of it except the lock in one atomic step (atomic_replace.rs).
+//! Disaster recovery and migration replace all of it except the lock in one atomic step (atomic_replace.rs).
 //!
 //! A member that starts under its old id without its vote or its log is dangerous: it can help to elect a second
 //! leader, or lose an entry that a majority was counted to have. So an agent never starts empty under an old id:
@@ -28,6 +28,7 @@ use super::{
     atomic_replace::{self, BeforeStep},
     durable_files,
     error::StorageError,
+    format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
 };
 use crate::types::{AgentName, NodeId};
@@ -62,13 +63,28 @@ impl DataDir {
     /// Locks the directory, and creates it if it doesn't exist. Blocks on the disk.
     ///
     /// # Errors
-    /// [`StorageError::NotADataDir`], [`StorageError::Locked`] and [`StorageError::Io`].
+    /// As [`lock`](Self::lock), and [`StorageError::FormatVersion`] if the directory must be migrated.
     pub(crate) fn open(path: &Path) -> Result<Self, StorageError> {
+        let directory = Self::lock(path)?;
+        // Before a replacement is finished: `format_3.rs` says why.
+        if has_format_3(path)? {
+            return Err(StorageError::format_version(&path.join(IDENTITY), FORMAT_3));
+        }
+        directory.finish_replacement()?;
+        Ok(directory)
+    }
+
+    /// Only the first step of [`open`](Self::open): the directory may have any format, and an unfinished replacement.
+    ///
+    /// # Errors
+    /// [`StorageError::NotADataDir`], [`StorageError::Locked`] and [`StorageError::Io`].
+    pub(crate) fn lock(path: &Path) -> Result<Self, StorageError> {
         durable_files::create_dir(path)?;
         // Checked before anything is written, so that a directory of another program stays as it is.
         let found = unexpected_files(path)?;
         let has_identity = durable_files::exists(&path.join(IDENTITY))?;
-        if !has_identity && !found.is_empty() && !atomic_replace::is_committed(path)? {
+        if !has_identity && !found.is_empty() && !atomic_replace::is_committed(path)? && !has_format_3(path)?
+        {
             return Err(StorageError::NotADataDir { path: path.to_owned(), found: found.join(", ") });
         }
         let lock_path = path.join(LOCK);
@@ -79,10 +95,13 @@ impl DataDir {
         if !durable_files::lock_within(&lock, 200).map_err(StorageError::io("lock", &lock_path))? {
             return Err(StorageError::Locked { path: path.to_owned() });
         }
-        atomic_replace::finish(path, &mut |_| Ok(()))?;
-        atomic_replace::remove_staging_dir(path)?;
         let state = DataDirState { lock: Some(lock), identity_file: None, last_start: LastStart::default() };
         Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
+    }
+
+    /// Whether the directory doesn't exist, or has nothing that an agent would keep. Creates nothing.
+    pub(crate) fn is_empty(path: &Path) -> Result<bool, StorageError> {
+        Ok(!durable_files::exists(path)? || unexpected_files(path)?.is_empty())
     }
 
     /// Locks a directory that already belongs to a member. Creates nothing. Blocks on the disk.
@@ -99,6 +118,11 @@ impl DataDir {
             return Err(StorageError::missing(&identity_path, detail));
         }
         Self::open(path)
+    }
+
+    /// Checks that this program can read the identity.
+    pub(crate) fn check_identity(&self) -> Result<(), StorageError> {
+        read_identity_file(&self.path.join(IDENTITY)).map(drop)
     }
 
     /// Reads the identity of a member that has a log. Creates nothing.
@@ -254,6 +278,25 @@ impl DataDir {
     /// Removes new content that was not put in place.
     pub(crate) fn remove_staging_dir(&self) -> Result<(), StorageError> {
         atomic_replace::remove_staging_dir(&self.path)
+    }
+
+    /// Finishes a replacement that was committed and then interrupted, and removes one that was not committed. Returns
+    /// the directory that the old content is kept in, if it has finished one.
+    pub(crate) fn finish_replacement(&self) -> Result<Option<PathBuf>, StorageError> {
+        let old_content = atomic_replace::finish(&self.path, &mut |_| Ok(()))?;
+        self.remove_staging_dir()?;
+        Ok(old_content)
+    }
+
+    /// Removes new content, even if it was committed. The old identity must still be in its place.
+    pub(crate) fn discard_replacement(&self) -> Result<(), StorageError> {
+        atomic_replace::discard(&self.path)
+    }
+
+    /// Makes the next replacement keep the old content in the directory with this name. Call it when the new content is
+    /// in [`staging_dir`](Self::staging_dir).
+    pub(crate) fn keep_old_content_as(&self, name: &str) -> Result<(), StorageError> {
+        atomic_replace::name_old_content(&self.path, name)
     }
 
     /// Replaces identity, log and snapshots by those in [`staging_dir`](Self::staging_dir), which must be closed.

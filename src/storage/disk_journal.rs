@@ -12,6 +12,7 @@ use super::{
     journal_state::LogState,
     log_and_vote_writer::{PendingCommitted, QueuedWrite, WriterMessage, WriterThread},
     log_files::{LogFiles, LogSettings},
+    log_format,
     sled_store::SledStore,
     snapshot_files::SnapshotFiles,
 };
@@ -47,10 +48,7 @@ impl DiskJournal {
         data_dir: &Arc<DataDir>,
         settings: LogSettings,
     ) -> Result<(Self, RecoveredState), StorageError> {
-        data_dir.ensure_log(|dir| {
-            SledStore::create(dir, settings.sled_segment_bytes)?;
-            LogFiles::create(dir)
-        })?;
+        ensure_log(data_dir, settings)?;
         let OpenFiles { store, log, head, snapshots, state } = OpenFiles::open(data_dir, settings)?;
         tracing::debug!(path = ?data_dir.path(), group = head.group, recovered = ?state, "the journal is open");
 
@@ -91,6 +89,13 @@ impl DiskJournal {
     }
 }
 
+fn ensure_log(data_dir: &DataDir, settings: LogSettings) -> Result<(), StorageError> {
+    data_dir.ensure_log(|dir| {
+        SledStore::create(dir, settings.sled_segment_bytes)?;
+        LogFiles::create(dir)
+    })
+}
+
 fn result_callback() -> (WriteCallback, oneshot::Receiver<io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
@@ -105,6 +110,43 @@ pub(crate) fn read_journal(data_dir: &DataDir) -> Result<RecoveredState, Storage
     let OpenFiles { store, log, state, .. } = OpenFiles::open(data_dir, LogSettings::default())?;
     store.close().and(log.close()).map_err(StorageError::io("close", &data_dir.log_dir()))?;
     Ok(state)
+}
+
+/// Creates the journal of a new directory with this content, and closes it. `snapshot` is the description and the content
+/// of the snapshot; that of `state` is not used. The directory stays locked. Blocks on the disk.
+///
+/// # Errors
+/// As [`DiskJournal::open`].
+pub(crate) fn write_journal(
+    data_dir: &DataDir,
+    state: &RecoveredState,
+    snapshot: Option<(Bytes, Bytes)>,
+) -> Result<(), StorageError> {
+    const ENTRIES_PER_GROUP: usize = 1_024;
+    let settings = LogSettings::default();
+    ensure_log(data_dir, settings)?;
+    let OpenFiles { store, mut log, mut head, mut snapshots, .. } = OpenFiles::open(data_dir, settings)?;
+    let write = || {
+        let mut changes = Vec::new();
+        if let Some((meta, content)) = snapshot {
+            let number = snapshots.write(&meta, Box::new(move |output| output.write_all(&content)))?;
+            changes.push(Change::NoteSnapshot(number));
+        }
+        changes.extend(state.vote.clone().map(Change::SaveVote));
+        changes.extend(state.purged.clone().map(|(index, log_id)| Change::Purge(index, log_id)));
+        changes.extend(state.entries.chunks(ENTRIES_PER_GROUP).map(|some| Change::Append(some.to_vec())));
+        changes.extend(state.committed.clone().map(Change::SaveCommitted));
+        for change in changes {
+            let (before, mut group) = (head.clone(), Vec::new());
+            head.apply(&change)?;
+            head.group += 1;
+            log_format::encode_change(&change, &mut group);
+            log.write_group(&before, &group)?;
+        }
+        log.write_acknowledged(head.group)
+    };
+    let written = write();
+    written.and(store.close()).and(log.close()).map_err(StorageError::io("write", &data_dir.log_dir()))
 }
 
 /// The files of a journal after recovery, and what is in them.

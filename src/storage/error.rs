@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use super::{data_dir::IDENTITY, format_3::FORMAT_3};
 use crate::{codec::newest_version, types::NodeId};
 
 /// A data directory that can't be used.
@@ -53,10 +54,8 @@ pub enum StorageError {
         /// Its former content.
         detail: String,
     },
-    /// A file has a format that this program can't read.
-    #[error(
-        "{path:?} has format version {found}, this program reads version {supported}; use the program version that wrote it, or upgrade this one"
-    )]
+    /// A file has a format that this program can't read. [`migrate`](crate::migrate) converts a directory of format 3.
+    #[error("{path:?} has format version {found}, {}", format_remedy(path, *found, *supported))]
     FormatVersion {
         /// The file.
         path: PathBuf,
@@ -91,9 +90,20 @@ pub enum StorageError {
     },
 }
 
+fn format_remedy(path: &Path, found: u8, supported: u8) -> String {
+    match path.parent().filter(|_| found == FORMAT_3 && path.ends_with(IDENTITY)) {
+        Some(dir) => format!(
+            "which this program must convert first; stop all agents of the cluster, and run `leasehold migrate --data-dir {dir:?}` for each of them (in a program, call `leasehold::migrate`)"
+        ),
+        None => format!(
+            "this program reads version {supported}; use the program version that wrote it, or upgrade this one"
+        ),
+    }
+}
+
 impl StorageError {
     /// For `map_err`: the operation failed on this path.
-    pub(super) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+    pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |source| Self::Io { path, operation, source: Arc::new(source) }
     }
@@ -103,11 +113,11 @@ impl StorageError {
         Self::FormatVersion { path: path.to_owned(), found, supported: newest_version() }
     }
 
-    pub(super) fn corrupted(path: &Path, detail: impl Into<String>) -> Self {
+    pub(crate) fn corrupted(path: &Path, detail: impl Into<String>) -> Self {
         Self::Corrupted { path: path.to_owned(), detail: detail.into() }
     }
 
-    pub(super) fn missing(path: &Path, detail: impl Into<String>) -> Self {
+    pub(crate) fn missing(path: &Path, detail: impl Into<String>) -> Self {
         Self::Missing { path: path.to_owned(), detail: detail.into() }
     }
 }

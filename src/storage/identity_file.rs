@@ -167,6 +167,11 @@ impl IdentityFile {
         append_checksum([&MAGIC[..], &codec::encode(self)].concat())
     }
 
+    /// The format version in the bytes of a file, whichever it is. `None` if they are damaged.
+    pub(super) fn format_of(bytes: &[u8]) -> Option<u8> {
+        verify_checksum(bytes).ok()?.strip_prefix(MAGIC)?.first().copied()
+    }
+
     /// Decodes the bytes of the file. `path` is for the error.
     pub(super) fn decode(path: &Path, bytes: &[u8]) -> Result<Self, StorageError> {
         let content = verify_checksum(bytes).map_err(|detail| StorageError::corrupted(path, detail))?;

@@ -23,7 +23,7 @@
 //! 4. `sled_store.rs` keeps the state at the start of the log, when old parts of it are purged.
 //! 5. `snapshot_files.rs` and `identity_file.rs` write whole files: sync, rename, sync the directory.
 //! 6. `data_dir.rs` lets one process at a time use the directory, and never starts empty under an old id.
-//! 7. `atomic_replace.rs` replaces everything at once, for disaster recovery and for a new member.
+//! 7. `atomic_replace.rs` replaces everything at once, for disaster recovery, a migration and a new member.
 //!
 //! The log is read only once, on opening ([`RecoveredState`]). The caller keeps it in memory. Snapshots are read and
 //! written piece by piece, because they can be as large as the rest of the process.
@@ -37,6 +37,7 @@ mod disk_usage;
 mod durable_files;
 mod error;
 mod first_failure;
+pub(crate) mod format_3;
 #[cfg(feature = "test-support")]
 #[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
@@ -75,13 +76,16 @@ pub(crate) use self::identity_file::{FileId, IdentityFile};
 #[cfg(any(test, feature = "chaos", feature = "test-support"))]
 pub(crate) use self::journal_state::JournalState;
 pub(crate) use self::{
+    atomic_replace::move_into_place,
+    checksum::verify_checksum,
     data_dir::DataDir,
-    disk_journal::{DiskJournal, read_journal},
+    disk_journal::{DiskJournal, read_journal, write_journal},
     durable_files::{replace_file, try_lock},
     first_failure::FirstFailure,
     identity_file::{IdentityStore, LastStart, StoredIdentity},
     no_journal::NoJournal,
     record_file::RecordFile,
+    sled_store::{TreeContent, read_trees},
     stored_snapshot::StoredSnapshot,
 };
 #[cfg(any(test, feature = "test-support"))]

@@ -21,7 +21,7 @@ use std::{
 };
 
 use super::{durable_files, error::StorageError, head_record::HeadRecord};
-use crate::codec::CodecError;
+use crate::{codec::CodecError, types::limits::SLED_SEGMENT_BYTES};
 
 const HEAD_KEY: &[u8] = b"head";
 const DB: &str = "db";
@@ -58,12 +58,7 @@ impl SledStore {
     /// [`close`](Self::close) it, also after an error: sled panics if it is dropped and can't sync.
     pub(super) fn open(dir: &Path, segment_bytes: usize) -> Result<Self, StorageError> {
         let db_path = dir.join(DB);
-        // sled would create missing files.
-        for path in [&db_path, &dir.join(CONF)] {
-            if !durable_files::exists(path)? {
-                return Err(StorageError::missing(path, "it is a part of this member's log"));
-            }
-        }
+        check_files_exist(dir)?;
         remove_leftovers(dir)?;
         wait_until_closed(&db_path)?;
         let mut db_file = File::options()
@@ -110,6 +105,57 @@ impl SledStore {
         wait_until_closed(&db_path).map_err(io::Error::other)?;
         dropped
     }
+}
+
+/// The keys and values of a tree, in the order of the keys.
+pub(crate) type TreeContent = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Reads these trees of the database in `dir`, and changes nothing there. sled writes to every database that it opens, so
+/// it gets a copy in the new directory `copy`. The caller removes that directory.
+pub(crate) fn read_trees<const N: usize>(
+    dir: &Path,
+    copy: &Path,
+    names: [&str; N],
+) -> Result<[TreeContent; N], StorageError> {
+    check_files_exist(dir)?;
+    let copy_files = || {
+        fs::create_dir(copy)?;
+        let snapshots = sled_snapshots(dir)?;
+        let snapshots = snapshots.iter().map(String::as_str).filter(|name| !name.ends_with(UNFINISHED));
+        snapshots.chain([DB, CONF]).try_for_each(|name| {
+            durable_files::copy_content(&dir.join(name), &mut File::create(copy.join(name))?)
+        })
+    };
+    copy_files().map_err(StorageError::io("copy the log in", dir))?;
+    let db_path = dir.join(DB);
+    let db = catch_panic(|| config(copy, SLED_SEGMENT_BYTES).open()).map_err(open_error(&db_path))?;
+    let trees = catch_panic(|| {
+        let mut trees = names.map(|_| TreeContent::new());
+        for (name, content) in names.iter().zip(&mut trees) {
+            for pair in &db.open_tree(name)? {
+                content.push(pair.map(|(key, value)| (key.to_vec(), value.to_vec()))?);
+            }
+        }
+        Ok(trees)
+    });
+    let closed = catch_panic(|| {
+        drop(db);
+        Ok(())
+    });
+    let trees = trees.map_err(open_error(&db_path))?;
+    closed.map_err(StorageError::io("close the copy of the log in", dir))?;
+    wait_until_closed(&copy.join(DB))?;
+    Ok(trees)
+}
+
+/// sled would create missing files.
+fn check_files_exist(dir: &Path) -> Result<(), StorageError> {
+    for path in [dir.join(DB), dir.join(CONF)] {
+        if !durable_files::exists(&path)? {
+            return Err(StorageError::missing(&path, "it is a part of this member's log"));
+        }
+    }
+    Ok(())
 }
 
 fn config(dir: &Path, segment_bytes: usize) -> sled::Config {

@@ -61,6 +61,7 @@ pub mod metrics;
 #[cfg(not(feature = "metrics"))]
 #[path = "metrics/disabled.rs"]
 mod metrics;
+mod migration;
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "a part of the tests")]
 #[cfg(all(test, extended_tests))]
 #[path = "tests/model/mod.rs"]
@@ -109,6 +110,7 @@ pub use crate::{
     lease::{
         FenceError, Leader, Leadership, LeaseRequest, Observer, Released, TransferError, Transferred, Watch,
     },
+    migration::{Migration, migrate},
     rpc::{
         Change, ChangeKind, LeaveReason, MemberReport, MemberRole, MemberStatus, PastEvent, PastEventKind,
         StatusReport,
@@ -167,6 +169,7 @@ pub mod operations {
         configuration: "configuration.md",
         deployment: "deployment.md",
         membership: "membership.md",
+        migrate_format_3: "migrate-format-3.md",
         monitoring: "monitoring.md",
         performance: "performance.md",
         quotas: "quotas.md",

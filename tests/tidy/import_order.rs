@@ -28,6 +28,7 @@ const FOLDER_ORDER: &[&str] = &[
     "write_lease",
     "http",
     "chaos",
+    "migration",
     "interface",
     "lib",
 ];

@@ -29,7 +29,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { CREATE = 1, WRITE, TRUNCATE, SYNC, RENAME, UNLINK, MKDIR, SYNC_FAILED };
+enum { CREATE = 1, WRITE, TRUNCATE, SYNC, RENAME, UNLINK, MKDIR, SYNC_FAILED, MOVE };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static char root[PATH_MAX];
@@ -232,12 +232,13 @@ int rename(const char *from, const char *to) {
     if (!begin()) return -1;
     const char *old_name, *new_name;
     uint64_t inode = inode_of(AT_FDCWD, from), parent = parent_of(AT_FDCWD, from, &old_name);
-    if (parent != parent_of(AT_FDCWD, to, &new_name)) give_up("a rename between directories");
+    /* The model of the disk refuses a rename between directories. */
+    int op = parent == parent_of(AT_FDCWD, to, &new_name) ? RENAME : MOVE;
     int r = syscall(SYS_renameat, AT_FDCWD, from, AT_FDCWD, to);
     if (!r) {
         char both[2 * NAME_MAX + 2];
         int n = snprintf(both, sizeof both, "%s/%s", old_name, new_name);
-        record(RENAME, inode, parent, both, n);
+        record(op, inode, parent, both, n);
         if (cut_after && !strcmp(new_name, cut_after)) cut();
     }
     pthread_mutex_unlock(&mutex);

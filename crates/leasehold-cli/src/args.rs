@@ -73,6 +73,9 @@ pub(crate) enum Command {
     /// Recover a cluster that has permanently lost its majority
     #[command(after_help = help::DISASTER_RECOVERY)]
     DisasterRecovery(commands::disaster_recovery::DisasterRecoveryArgs),
+    /// Convert a stopped agent's data directory of format 3
+    #[command(after_help = commands::migrate::HELP)]
+    Migrate(commands::migrate::MigrateArgs),
     /// Simulate clusters under faults, and check all guarantees
     #[cfg(feature = "chaos")]
     #[command(after_help = help::CHAOS)]

@@ -12,6 +12,7 @@ mod manual;
 mod mcp;
 mod members;
 mod memory_budget;
+pub(crate) mod migrate;
 mod query;
 mod revoke;
 pub(crate) mod run;
@@ -40,6 +41,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Leave(args) => members::leave(args).await?,
         Command::MemoryBudget(args) => memory_budget::memory_budget(args).await?,
         Command::DisasterRecovery(args) => disaster_recovery::disaster_recovery(args).await?,
+        Command::Migrate(args) => migrate::migrate(&args)?,
         #[cfg(feature = "chaos")]
         Command::Chaos(args) => chaos::chaos(&args)?,
         Command::Certs(args) => certs::certs(args)?,

@@ -26,6 +26,7 @@ mod http;
 mod manual;
 #[cfg(target_os = "linux")]
 mod memory_budget;
+mod migrate;
 mod missing_founder;
 mod moved_names;
 #[path = "../common/namespaces.rs"]

@@ -33,9 +33,7 @@ pub enum StoreError {
         detail: String,
     },
     /// *Unknown effect*: the system failed, or didn't answer in time. A lease that was granted expires within its ttl.
-    #[error(
-        "could not {action} {lease}: {detail}; check that the system is running and reachable, and that the folder, table or database exists"
-    )]
+    #[error("could not {action} {lease}: {detail}; check that the system is running and reachable")]
     Failed {
         /// The write lease.
         lease: String,
@@ -43,6 +41,20 @@ pub enum StoreError {
         action: &'static str,
         /// The cause.
         detail: String,
+    },
+    /// The request can't succeed until somebody corrects a setting: a password is wrong, a table or a permission is
+    /// missing, or the system isn't set up to keep a lease. *No effect*, unless `has_unknown_effect` is set.
+    #[error("could not {action} {lease}, and trying again won't help: {detail}")]
+    #[non_exhaustive]
+    Refused {
+        /// The write lease.
+        lease: String,
+        /// The request.
+        action: &'static str,
+        /// The cause, and what to do.
+        detail: String,
+        /// Whether the call may have had an effect, for example because an earlier attempt got no answer.
+        has_unknown_effect: bool,
     },
 }
 
@@ -56,6 +68,6 @@ impl StoreError {
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Failed { .. })
+        matches!(self, Self::Failed { .. } | Self::Refused { has_unknown_effect: true, .. })
     }
 }

@@ -7,16 +7,19 @@
 //! - A heartbeat renews the etcd lease, and then reads the key. Before etcd 3.5.13, a stalled leader that is already
 //!   deposed may confirm a renewal (etcd issue 15247). The read is linearizable, so it finds no key if the lease was
 //!   revoked. But if the new leader revokes it a moment later, the holder learns of it only at the next heartbeat.
+//! - A connection goes to one member, and is kept while it works. A new one goes to the member that first answers a
+//!   linearizable read. A member that is dead, silent or cut off from the others can't answer it.
 
 use async_trait::async_trait;
 use etcd_client::{
     Client, Compare, CompareOp, Error as EtcdError, KeyValue, LeaseGrantOptions, PutOptions, Txn, TxnOp,
     TxnOpResponse,
 };
+use futures_util::future::select_ok;
 
 use super::{
     idle_connection::IdleConnection,
-    store::{BoxError, Store, StoreLease, StoreRequest},
+    store::{BoxError, Refusal, Store, StoreLease, StoreRequest, refusal},
 };
 use crate::{
     error::StoreError,
@@ -27,6 +30,11 @@ use crate::{
 /// gRPC's codes for errors that say what happened to a lease.
 const NOT_FOUND: i32 = 5;
 const FAILED_PRECONDITION: i32 = 9;
+/// gRPC's codes for requests that etcd will refuse again.
+const INVALID_ARGUMENT: i32 = 3;
+const PERMISSION_DENIED: i32 = 7;
+const UNIMPLEMENTED: i32 = 12;
+const UNAUTHENTICATED: i32 = 16;
 
 impl StoreLease {
     /// The write lease on this name in an etcd cluster. The endpoints are separated by commas, such as
@@ -34,6 +42,9 @@ impl StoreLease {
     ///
     /// The key is `leasehold/<name>`. The connection has no TLS and no password. etcd rounds the ttl up to whole
     /// seconds, and has a minimum that follows from its election timeout.
+    ///
+    /// List all members: the lease uses one that works. The tokens are revisions, so restore a snapshot only with
+    /// `--bump-revision`.
     ///
     /// # Errors
     /// [`StoreError::Configuration`] if there is no endpoint, or one with TLS.
@@ -61,9 +72,59 @@ struct EtcdStore {
 }
 
 impl EtcdStore {
-    async fn client(&self, request: &StoreRequest) -> Result<Client, BoxError> {
-        Ok(self.idle.take_or_connect(request.ttl, Client::connect(&self.endpoints, None)).await?)
+    async fn client(&self, request: &StoreRequest) -> Result<Client, EtcdError> {
+        self.idle.take_or_connect(request.ttl, self.connect(request)).await
     }
+
+    /// The client of the member that answers first. A client with all endpoints would send each request to a random one.
+    async fn connect(&self, request: &StoreRequest) -> Result<Client, EtcdError> {
+        let mut clients = Vec::new();
+        for endpoint in &self.endpoints {
+            // This only checks the address. The first request connects.
+            clients.push(Client::connect([endpoint], None).await?);
+        }
+        if let [only] = clients.as_slice() {
+            return Ok(only.clone());
+        }
+        let reads = clients.into_iter().map(|mut client| {
+            Box::pin(async move {
+                let answer = client.get(key(request), None).await;
+                match answer {
+                    // A member that refuses has answered, too. The request itself will report it.
+                    Err(error) if !is_refused_by_etcd(&error) => Err(error),
+                    _ => Ok(client),
+                }
+            })
+        });
+        Ok(select_ok(reads).await?.0)
+    }
+}
+
+fn is_refused_by_etcd(error: &EtcdError) -> bool {
+    let EtcdError::GRpcStatus(status) = error else { return false };
+    [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&i32::from(status.code()))
+}
+
+/// Turns an error that stays into a refusal.
+fn classify(error: EtcdError) -> BoxError {
+    let advice = match &error {
+        _ if is_refused_by_etcd(&error) => {
+            "this client has no password; if etcd needs one, use a cluster without authentication"
+        }
+        EtcdError::InvalidArgs(_) | EtcdError::InvalidUri(_) => {
+            "write each endpoint like http://127.0.0.1:2379"
+        }
+        EtcdError::GRpcStatus(status) if i32::from(status.code()) == UNIMPLEMENTED => {
+            "check that the endpoints are the client URLs of etcd"
+        }
+        EtcdError::GRpcStatus(status) if status.message().contains("database space exceeded") => {
+            let detail = format!("{error}; compact and defragment etcd, then run `etcdctl alarm disarm`");
+            // The write that fills the database is applied all the same.
+            return Box::new(Refusal { detail, has_unknown_effect: true });
+        }
+        _ => return error.into(),
+    };
+    refusal(format!("{error}; {advice}"))
 }
 
 fn key(request: &StoreRequest) -> String {
@@ -88,6 +149,20 @@ fn has_code<T>(result: &Result<T, EtcdError>, code: i32) -> bool {
 #[async_trait]
 impl Store for EtcdStore {
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
+        self.create_key(request).await.map_err(classify)
+    }
+
+    async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError> {
+        self.keep_alive(request, token).await.map_err(classify)
+    }
+
+    async fn release(&self, request: &StoreRequest, _: Token) -> Result<(), BoxError> {
+        self.revoke(request).await.map_err(classify)
+    }
+}
+
+impl EtcdStore {
+    async fn create_key(&self, request: &StoreRequest) -> Result<Option<Token>, EtcdError> {
         let mut client = self.client(request).await?;
         let key = key(request);
         // Most refused requests end here, without a new etcd lease.
@@ -97,7 +172,7 @@ impl Store for EtcdStore {
             return Ok(token);
         }
         let lease = etcd_lease(request.id);
-        let ttl_seconds = i64::try_from(request.ttl.as_millis().div_ceil(1000))?;
+        let ttl_seconds = i64::try_from(request.ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let granted = client.lease_grant(ttl_seconds, Some(LeaseGrantOptions::new().with_id(lease))).await;
         // This code says that the lease exists: from the first attempt, whose answer was lost.
         if !has_code(&granted, FAILED_PRECONDITION) {
@@ -120,7 +195,7 @@ impl Store for EtcdStore {
         Ok(token)
     }
 
-    async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError> {
+    async fn keep_alive(&self, request: &StoreRequest, token: Token) -> Result<bool, EtcdError> {
         let mut client = self.client(request).await?;
         match client.lease_keep_alive(etcd_lease(request.id)).await {
             // The lease doesn't exist.
@@ -132,7 +207,7 @@ impl Store for EtcdStore {
         Ok(answer.kvs().first().and_then(|found| token_if_held(request, found)) == Some(token))
     }
 
-    async fn release(&self, request: &StoreRequest, _: Token) -> Result<(), BoxError> {
+    async fn revoke(&self, request: &StoreRequest) -> Result<(), EtcdError> {
         let mut client = self.client(request).await?;
         // Revoking the lease deletes its key.
         let revoked = client.lease_revoke(etcd_lease(request.id)).await;

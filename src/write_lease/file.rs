@@ -22,7 +22,8 @@ use async_trait::async_trait;
 
 use super::{
     local_expiry::LocalExpiry,
-    store::{BoxError, Store, StoreLease, StoreRequest, next_token},
+    small_file,
+    store::{BoxError, Store, StoreLease, StoreRequest, next_token, refusal},
 };
 use crate::{
     error::StoreError,
@@ -35,12 +36,15 @@ use crate::{
     types::Token,
 };
 
+/// The largest token file. A token has at most 20 digits.
+const TOKEN_FILE_BYTES_MAX: usize = 1024;
+
 impl StoreLease {
     /// The write lease of the processes that use this file. It needs no server.
     ///
     /// The file is created when it doesn't exist, in a directory that must exist. The fencing token is in a file beside
-    /// it, whose name ends in `.token`. Don't delete either of them. The directory must be on a local disk: a network
-    /// file system may grant a lock twice.
+    /// it, whose name ends in `.token`, and which has at most 1 KiB. Don't delete either of them. The directory must be
+    /// on a local disk: a network file system may grant a lock twice.
     ///
     /// A process that is killed frees the lease at once. A paused process keeps it until it goes on.
     ///
@@ -111,8 +115,8 @@ impl Paths {
 
     fn last_token(&self) -> io::Result<Option<Token>> {
         let path = self.dir.join(&self.token_name);
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
+        let text = match small_file::read(&path, TOKEN_FILE_BYTES_MAX) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -122,6 +126,25 @@ impl Paths {
                 let detail = format!("{path:?} contains no fencing token; restore it, or delete it");
                 Err(io::Error::new(io::ErrorKind::InvalidData, detail))
             }
+        }
+    }
+
+    /// Turns an error that stays into a refusal.
+    fn classify(&self, error: io::Error) -> BoxError {
+        use io::ErrorKind::{
+            InvalidData, IsADirectory, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem,
+        };
+        match error.kind() {
+            InvalidData => refusal(error.to_string()),
+            // Windows also denies access while another program, such as a virus scanner, has the file open.
+            PermissionDenied if cfg!(windows) => error.into(),
+            IsADirectory | NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem => {
+                refusal(format!(
+                    "{error}; the lease must be a file in a directory that exists and is writable: {:?}",
+                    self.dir
+                ))
+            }
+            _ => error.into(),
         }
     }
 
@@ -154,7 +177,8 @@ impl Store for FileStore {
         let deadline = SystemClock.now() + request.ttl;
         let paths = self.paths.clone();
         // If this future is dropped, the result is dropped too, and the file is unlocked.
-        let Some((file, token)) = runtime::spawn_blocking(move || paths.try_acquire()).await?? else {
+        let acquired = runtime::spawn_blocking(move || paths.try_acquire()).await?;
+        let Some((file, token)) = acquired.map_err(|error| self.paths.classify(error))? else {
             return Ok(None);
         };
         self.held.insert(request.id, deadline, file);

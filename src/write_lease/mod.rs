@@ -4,6 +4,8 @@
 //! fields either: its lease id is enough to renew the lease, to release it and to find the fencing token.
 
 pub(crate) mod access;
+#[cfg(any(feature = "dynamodb", feature = "zookeeper"))]
+mod background_load;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(feature = "dynamodb")]
@@ -17,11 +19,10 @@ mod local;
 mod local_expiry;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(all(feature = "postgres", feature = "tls"))]
-mod postgres_tls;
 mod raft;
 #[cfg(feature = "redis")]
 mod redis;
+mod small_file;
 mod store;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;

@@ -6,61 +6,107 @@
 //! A Redis server that restarts may have lost the last writes, or all. So it grants no lease in the first ttl after its
 //! start: by then, a lease that it has forgotten has expired. This doesn't help if a replica takes over, because the
 //! replica has run for longer, and Redis doesn't wait for replicas. Only fencing protects a resource in that case.
+//!
+//! A server that evicts keys may drop a lease at any time. So the scripts neither grant nor renew a lease on such a server.
+//! They check it each time, because the setting can change while the server runs.
+//!
+//! In a Redis Cluster, a node redirects a request to the node that has its keys. While the keys of a name move between two
+//! nodes, neither node runs a script for which it has only some of the keys. So a lease that moves is never overlooked.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex};
 
 use async_trait::async_trait;
 use redis::{
-    AsyncConnectionConfig, Client, FromRedisValue, RedisResult, Script, ScriptInvocation,
-    aio::MultiplexedConnection,
+    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, FromRedisValue, RedisError, RedisResult,
+    Script, ScriptInvocation, ServerErrorKind, aio::MultiplexedConnection,
 };
 
 use super::{
     idle_connection::IdleConnection,
-    store::{BoxError, Store, StoreLease, StoreRequest},
+    store::{BoxError, Store, StoreLease, StoreRequest, describe, is_tls_refusal, refusal},
 };
 use crate::{
     error::StoreError,
     lease::Result,
+    runtime::lock,
     types::{Token, floor_ms},
 };
+
+/// The rules of an ACL that allow all that a lease needs.
+const ACL: &str = "~leasehold:* +evalsha +script|load +get +set +del +pexpire +time +info +select +asking";
+/// How many redirections one attempt follows.
+const REDIRECTIONS_MAX: usize = 5;
+/// How many nodes of a cluster are remembered, in addition to the configured one.
+const NODES_MAX: usize = 16;
+
+/// The functions of all scripts. Their arguments are the holder, the ttl, and 1 if the server may evict keys.
+///
+/// `call` adds the command to an error, because Redis doesn't name a command that the ACL denies to a script. A server
+/// without a memory limit evicts nothing, whatever its policy is.
+const FUNCTIONS: &str = r"
+    local function call(command, ...)
+        local answer = redis.pcall(command, ...)
+        if type(answer) == 'table' and answer.err then error(answer.err .. ' (command ' .. command .. ')', 0) end
+        return answer
+    end
+    local function refuse_eviction()
+        if ARGV[3] == '1' then return end
+        local memory = call('INFO', 'memory')
+        local policy = string.match(memory, '\nmaxmemory_policy:(%S+)') or 'unknown'
+        if policy ~= 'noeviction' and string.match(memory, '\nmaxmemory:(%d+)') ~= '0' then
+            error('EVICTION its maxmemory-policy is ' .. policy, 0)
+        end
+    end";
+
+/// A script with this body, which can use [`FUNCTIONS`].
+fn script(body: &str) -> Script {
+    Script::new(&format!(
+        "{FUNCTIONS}
+        local has_succeeded, answer = pcall(function() {body} end)
+        if has_succeeded then return answer end
+        return redis.error_reply(answer)"
+    ))
+}
 
 /// Returns the token. An empty text if another id holds the lease.
 ///
 /// The token is at least the number of microseconds since 1970, for a server that has lost the last one. Numbers in Lua
 /// are exact up to 2^53, which is enough until the year 2255.
 static ACQUIRE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
+    script(
         r"
+        refuse_eviction()
         local id, ttl = ARGV[1], tonumber(ARGV[2])
-        local holder = redis.call('GET', KEYS[1])
+        local holder = call('GET', KEYS[1])
         if holder then
             if string.sub(holder, 1, #id) == id then return string.sub(holder, #id + 2) end
             return ''
         end
-        local uptime = tonumber(string.match(redis.call('INFO', 'server'), 'uptime_in_seconds:(%d+)'))
+        local uptime = tonumber(string.match(call('INFO', 'server'), 'uptime_in_seconds:(%d+)'))
         if (uptime - 1) * 1000 < ttl then
-            return redis.error_reply('STARTING the server has started less than a ttl ago, and may have lost a lease')
+            error('STARTING the server has started less than a ttl ago, and may have lost a lease', 0)
         end
-        local time = redis.call('TIME')
-        local last = tonumber(redis.call('GET', KEYS[2]) or 0)
+        local time = call('TIME')
+        local last = tonumber(call('GET', KEYS[2]) or 0)
+        if not last then error('WRONGTYPE the key of the token contains no number', 0) end
         local token = string.format('%.0f', math.max(last + 1, time[1] * 1000000 + time[2]))
-        redis.call('SET', KEYS[2], token)
-        redis.call('SET', KEYS[1], id .. '-' .. token, 'NX', 'PX', ttl)
+        call('SET', KEYS[2], token)
+        call('SET', KEYS[1], id .. '-' .. token, 'NX', 'PX', ttl)
         return token
         ",
     )
 });
 
 static RENEW: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('PEXPIRE', KEYS[1], ARGV[2]) or 0",
+    script(
+        "if call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+        refuse_eviction()
+        return call('PEXPIRE', KEYS[1], ARGV[2])",
     )
 });
 
-static RELEASE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new("return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0")
-});
+static RELEASE: LazyLock<Script> =
+    LazyLock::new(|| script("return call('GET', KEYS[1]) == ARGV[1] and call('DEL', KEYS[1]) or 0"));
 
 impl StoreLease {
     /// The write lease on this name in a Redis or Valkey server, such as `redis://127.0.0.1/`. Needs the cargo feature `redis`.
@@ -68,7 +114,11 @@ impl StoreLease {
     /// `rediss://` uses TLS 1.3, and needs the cargo feature `tls`, too. The certificate of the server is verified with the
     /// authorities of the system, or those in the file `SSL_CERT_FILE`.
     ///
-    /// The keys are `leasehold:{name}` and `leasehold:{name}:token`. Don't delete them while a writer may be active.
+    /// The keys are `leasehold:{name}` and `leasehold:{name}:token`. Don't delete them while a writer may be active. For a
+    /// Redis Cluster, give the address of any node.
+    ///
+    /// A server that may evict keys is [refused](StoreError::Refused): it must have `maxmemory-policy noeviction`, or no
+    /// `maxmemory`.
     ///
     /// **Unsafe if a replica takes over**: it may not know the lease, and grant it to a second writer. The wall clock of
     /// the server decides when a lease expires.
@@ -76,6 +126,22 @@ impl StoreLease {
     /// # Errors
     /// [`StoreError::Configuration`] if the address is invalid.
     pub fn redis(url: &str, name: &str) -> Result<Self> {
+        Self::open_redis(url, name, false)
+    }
+
+    /// The same as [`redis`](Self::redis), but also on a server that may evict keys.
+    ///
+    /// Hazard: when its memory is full, such a server may drop the lease, and grant it to a second writer at once. Then only
+    /// fencing protects the resource.
+    ///
+    /// # Errors
+    /// [`StoreError::Configuration`] if the address is invalid.
+    pub fn danger_redis_with_eviction(url: &str, name: &str) -> Result<Self> {
+        Self::open_redis(url, name, true)
+    }
+
+    fn open_redis(url: &str, name: &str, allows_eviction: bool) -> Result<Self> {
+        let url = url.trim();
         let invalid = |detail: String| StoreError::Configuration {
             lease: format!("the write lease {name:?} in Redis"),
             detail,
@@ -87,7 +153,12 @@ impl StoreLease {
             install_crypto_provider();
         }
         let client = Client::open(url).map_err(|error| invalid(error.to_string()))?;
-        Self::new("redis", name, RedisStore { client, idle: IdleConnection::default() })
+        let nodes = Mutex::new(vec![client.get_connection_info().addr().clone()]);
+        Self::new(
+            "redis",
+            name,
+            RedisStore { client, nodes, allows_eviction, idle: IdleConnection::default() },
+        )
     }
 }
 
@@ -101,27 +172,143 @@ fn install_crypto_provider() {
 }
 
 struct RedisStore {
+    /// Has the configured address, and the settings for all nodes.
     client: Client,
-    idle: IdleConnection<MultiplexedConnection>,
+    /// The configured node, and those that requests were redirected to. A new connection goes to the first one.
+    nodes: Mutex<Vec<ConnectionAddr>>,
+    allows_eviction: bool,
+    idle: IdleConnection<Connection>,
+}
+
+struct Connection {
+    node: ConnectionAddr,
+    commands: MultiplexedConnection,
 }
 
 impl RedisStore {
-    async fn connect(&self) -> RedisResult<MultiplexedConnection> {
+    async fn connect(&self, node: ConnectionAddr) -> RedisResult<Connection> {
+        let client = Client::open(self.client.get_connection_info().clone().set_addr(node.clone()))?;
         // `StoreLease` has a timeout for the whole request.
         let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        self.client.get_multiplexed_async_connection_with_config(&config).await
+        Ok(Connection { node, commands: client.get_multiplexed_async_connection_with_config(&config).await? })
     }
 
+    /// The node for a new connection. It goes to the end of the list until it has answered, because it may be dead.
+    fn next_node(&self) -> ConnectionAddr {
+        let mut nodes = lock(&self.nodes);
+        nodes.rotate_left(1);
+        nodes.last().unwrap_or(self.client.get_connection_info().addr()).clone()
+    }
+
+    /// Remembers a node that has answered. If its connection breaks, the other known nodes are asked before it.
+    fn remember(&self, node: &ConnectionAddr) {
+        let configured = self.client.get_connection_info().addr();
+        let mut nodes = lock(&self.nodes);
+        nodes.retain(|known| known != node);
+        nodes.push(node.clone());
+        if nodes.len() > NODES_MAX + 1
+            && let Some(oldest) = nodes.iter().position(|known| known != configured)
+        {
+            nodes.remove(oldest);
+        }
+    }
+
+    /// Runs a script on the node that has its keys.
     async fn run<T: FromRedisValue>(
         &self,
         request: &StoreRequest,
-        script: &ScriptInvocation<'_>,
+        script: &Script,
+        keys: &[String],
+        holder: String,
     ) -> Result<T, BoxError> {
-        let mut connection = self.idle.take_or_connect(request.ttl, self.connect()).await?;
-        let answer = script.invoke_async(&mut connection).await?;
-        self.idle.put(connection);
-        Ok(answer)
+        let mut invocation = script.key(keys);
+        invocation.arg(holder).arg(floor_ms(request.ttl)).arg(u8::from(self.allows_eviction));
+        let connect = async { self.connect(self.next_node()).await };
+        let mut connection = self.idle.take_or_connect(request.ttl, connect).await.map_err(classify)?;
+        let mut is_asking = false;
+        for _ in 0..=REDIRECTIONS_MAX {
+            let error = match invoke(&mut connection.commands, &invocation, is_asking).await {
+                Ok(answer) => {
+                    self.remember(&connection.node);
+                    self.idle.put(connection);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            let Some(node) = redirection(&error, &connection.node) else { return Err(classify(error)) };
+            is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
+            connection = self.connect(node).await.map_err(classify)?;
+        }
+        Err(format!("the nodes of the cluster redirected the request more than {REDIRECTIONS_MAX} times")
+            .into())
     }
+}
+
+/// Runs a script. A node that is importing the keys needs `ASKING` directly before it.
+async fn invoke<T: FromRedisValue>(
+    connection: &mut MultiplexedConnection,
+    script: &ScriptInvocation<'_>,
+    is_asking: bool,
+) -> RedisResult<T> {
+    if is_asking {
+        script.load_async(connection).await?;
+        redis::cmd("ASKING").exec_async(connection).await?;
+    }
+    script.invoke_async(connection).await
+}
+
+/// The node that `MOVED` or `ASK` names. Without a host, it has the host of the node that has answered.
+fn redirection(error: &RedisError, from: &ConnectionAddr) -> Option<ConnectionAddr> {
+    let (new_host, new_port) = error.redirect_node()?.0.rsplit_once(':')?;
+    let (new_host, new_port) = (new_host.trim_matches(['[', ']']), new_port.parse().ok()?);
+    let mut node = from.clone();
+    match &mut node {
+        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
+            if !new_host.is_empty() {
+                new_host.clone_into(host);
+            }
+            *port = new_port;
+        }
+        _ => node = ConnectionAddr::Tcp(new_host.to_owned(), new_port),
+    }
+    Some(node)
+}
+
+/// Turns an error that stays into a refusal. Redis has a code for only some of them.
+fn classify(error: RedisError) -> BoxError {
+    let text = describe(&error);
+    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    let advice = match error.code().unwrap_or_default() {
+        "EVICTION" => {
+            return refusal(format!(
+                "the server may evict the lease and grant it to a second writer, because {}; set maxmemory-policy to noeviction, or accept that with `StoreLease::danger_redis_with_eviction`",
+                error.detail().unwrap_or_default()
+            ));
+        }
+        // A full server gives this answer to any first command, also to `AUTH`.
+        _ if says(&["max number of clients"]) => return error.into(),
+        _ if says(&["NOAUTH", "WRONGPASS"]) || error.kind() == ErrorKind::AuthenticationFailed => {
+            "check the user name and the password in the URL".to_owned()
+        }
+        _ if says(&["NoPerm", "no permissions", "ACL failure", "The user executing the script"]) => {
+            format!("give the user these permissions: ACL SETUSER <user> {ACL}")
+        }
+        _ if says(&["unknown command", "command called from"]) => {
+            format!("the server must not rename or disable these commands: {ACL}")
+        }
+        _ if says(&["DB index is out of range", "not allowed in cluster mode"]) => {
+            "correct the number of the database in the URL".to_owned()
+        }
+        "WRONGTYPE" => "another program uses the keys of this name; choose another name".to_owned(),
+        "CROSSSLOT" => "in a Redis Cluster, a name must not begin with `}`".to_owned(),
+        "DENIED" => "give the server a password".to_owned(),
+        _ if is_tls_refusal(&text) => {
+            "the server needs TLS 1.3, and a certificate for this host from an authority of the system or in SSL_CERT_FILE".to_owned()
+        }
+        _ if error.kind() == ErrorKind::InvalidClientConfig => "correct the URL".to_owned(),
+        _ => return error.into(),
+    };
+    refusal(format!("{text}; {advice}"))
 }
 
 /// The key of a lease. The braces put both keys of a name on the same node of a Redis cluster.
@@ -137,23 +324,17 @@ fn holder(request: &StoreRequest, token: Token) -> String {
 #[async_trait]
 impl Store for RedisStore {
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
-        let key = key(request);
-        let token_key = format!("{key}:token");
-        let mut script = ACQUIRE.key(key);
-        script.key(token_key).arg(request.id.reveal()).arg(floor_ms(request.ttl));
-        let token: String = self.run(request, &script).await?;
+        let keys = [key(request), format!("{}:token", key(request))];
+        let token: String = self.run(request, &ACQUIRE, &keys, request.id.reveal()).await?;
         Ok(if token.is_empty() { None } else { Some(Token::new(token.parse()?)) })
     }
 
     async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError> {
-        let mut script = RENEW.key(key(request));
-        let renewed: i64 =
-            self.run(request, script.arg(holder(request, token)).arg(floor_ms(request.ttl))).await?;
+        let renewed: i64 = self.run(request, &RENEW, &[key(request)], holder(request, token)).await?;
         Ok(renewed == 1)
     }
 
     async fn release(&self, request: &StoreRequest, token: Token) -> Result<(), BoxError> {
-        let mut script = RELEASE.key(key(request));
-        self.run::<i64>(request, script.arg(holder(request, token))).await.map(drop)
+        self.run::<i64>(request, &RELEASE, &[key(request)], holder(request, token)).await.map(drop)
     }
 }

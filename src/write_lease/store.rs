@@ -43,6 +43,20 @@ const ATTEMPTS: u32 = 2;
 /// The error of a system's client.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// An error that stays until somebody corrects a setting.
+#[derive(Debug, thiserror::Error)]
+#[error("{detail}")]
+pub(super) struct Refusal {
+    /// What is wrong, and what to do.
+    pub(super) detail: String,
+    pub(super) has_unknown_effect: bool,
+}
+
+/// A [`Refusal`] of a request that has not changed the lease.
+pub(super) fn refusal(detail: impl Into<String>) -> BoxError {
+    Box::new(Refusal { detail: detail.into(), has_unknown_effect: false })
+}
+
 /// A lease and the id that requests it.
 #[derive(Debug, Clone)]
 pub(super) struct StoreRequest {
@@ -51,7 +65,8 @@ pub(super) struct StoreRequest {
     pub(super) ttl: Duration,
 }
 
-/// A system that grants leases. After an error, the effect is unknown. Any of the futures may be dropped.
+/// A system that grants leases. After an error other than a [`Refusal`], the effect is unknown. Any of the futures may be
+/// dropped.
 #[async_trait]
 pub(super) trait Store: Send + Sync + 'static {
     /// Grants the lease and returns its token. `None` if another id holds it.
@@ -77,6 +92,7 @@ pub(super) trait Store: Send + Sync + 'static {
 ///   doesn't wait.
 /// - [`heartbeat`](WriteLeaseProvider::heartbeat) renews the lease. After the expiry it fails.
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
+/// - A wrong password, a missing table and the like give [`StoreError::Refused`], which isn't retryable.
 /// - [`token`](Self::token) returns the fencing token of a guard.
 ///
 /// The constructors don't connect. [The guide](crate::guide::write_leases#write-leases-from-other-systems) says what each system can't promise.
@@ -143,17 +159,24 @@ impl StoreLease {
         }
     }
 
-    /// Sends a request, and once more if it fails or gets no answer in time.
+    /// Sends a request, and once more if it fails or gets no answer in time. A [`Refusal`] is final.
     async fn send<T, F>(&self, action: &'static str, mut request: impl FnMut() -> F) -> Result<T>
     where
         F: Future<Output = Result<T, BoxError>>,
     {
         let timeout = self.ttl / TIMEOUTS_PER_TTL;
         let mut detail = String::new();
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             detail = match runtime::timeout(timeout, request()).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => describe(&*error),
+                Ok(Err(error)) => match error.downcast::<Refusal>() {
+                    Ok(refusal) => {
+                        let (lease, detail) = (format!("{self:?}"), refusal.detail);
+                        let has_unknown_effect = refusal.has_unknown_effect || attempt > 0;
+                        return Err(StoreError::Refused { lease, action, detail, has_unknown_effect }.into());
+                    }
+                    Err(error) => describe(&*error),
+                },
                 Err(runtime::TimedOut) => format!("no answer within {timeout:?}"),
             };
             tracing::debug!(lease = ?self, action, detail, "a request for a write lease failed");
@@ -217,6 +240,25 @@ pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
         cause = error.source();
     }
     text
+}
+
+/// Whether the text of an error says that one side of a TLS connection doesn't accept the other. The clients wrap the
+/// errors of rustls in different ways, and some keep only the text.
+#[cfg(any(feature = "dynamodb", feature = "postgres", feature = "redis"))]
+pub(super) fn is_tls_refusal(text: &str) -> bool {
+    const ALERTS: [&str; 8] = [
+        "AccessDenied",
+        "BadCertificate",
+        "CertificateExpired",
+        "CertificateRequired",
+        "CertificateUnknown",
+        "HandshakeFailure",
+        "ProtocolVersion",
+        "UnknownCA",
+    ];
+    text.contains("invalid peer certificate")
+        || text.contains("peer is incompatible")
+        || ALERTS.iter().any(|alert| text.contains(&format!("received fatal alert: {alert}")))
 }
 
 /// The token after `last`, for a system without a counter of its own.

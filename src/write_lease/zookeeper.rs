@@ -14,18 +14,30 @@
 //! session timeout. If the writer's server loses the leader right after a heartbeat, the leader therefore counts from a
 //! moment that is earlier by up to both spans. ZooKeeper allows no session shorter than two ticks, so half a tick is at
 //! most a quarter of the session timeout. More than half of the timeout remains, and the timeout is twice the ttl.
+//!
+//! # Silent servers
+//!
+//! By default the client gives a silent server up after two fifths of the session timeout. That is too late for a guard,
+//! which ends after half of it. So the client waits a fifth of the ttl. Then the next heartbeat is in time even if the
+//! client, which chooses servers at random, tries the silent one once more.
+
+use std::time::Duration;
 
 use async_trait::async_trait;
 use zookeeper_client::{Acls, Client, CreateMode, Error as ZooKeeperError};
 
 use super::{
+    background_load::BackgroundLoad,
     idle_connection::IdleConnection,
     local_expiry::LocalExpiry,
-    store::{BoxError, Store, StoreLease, StoreRequest},
+    store::{BoxError, Store, StoreLease, StoreRequest, refusal},
 };
 use crate::{
     lease::Result,
-    runtime::clock::{Clock as _, SystemClock},
+    runtime::{
+        self,
+        clock::{Clock as _, SystemClock},
+    },
     types::Token,
 };
 
@@ -33,11 +45,16 @@ use crate::{
 const PREFIX: &str = "writer-";
 /// The session timeout is this multiple of the ttl.
 const TTLS_PER_SESSION: u32 = 2;
+/// The client gives a silent server up after this fraction of the ttl.
+const SILENCES_PER_TTL: u32 = 5;
+/// The search for a server begins anew after this fraction of the ttl. That is enough for two silent servers.
+const CONNECTS_PER_TTL: u32 = 2;
 
 impl StoreLease {
     /// The write lease on this name in a ZooKeeper ensemble, such as `10.0.0.1:2181,10.0.0.2:2181/app`. Needs the cargo feature `zookeeper`.
     ///
-    /// The nodes are below `/leasehold/<name>`. Everybody may change them, and the connection has no TLS.
+    /// The nodes are below `/leasehold/<name>`, inside the chroot if the address has one. Missing nodes are created,
+    /// including the chroot. Everybody may change them, and the connection has no TLS.
     ///
     /// If a writer dies, its lease is free after twice the ttl. The servers must allow such a session timeout (setting
     /// `maxSessionTimeout`, by default 40 s). Don't delete the nodes.
@@ -45,8 +62,14 @@ impl StoreLease {
     /// # Errors
     /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
     pub fn zookeeper(servers: &str, name: &str) -> Result<Self> {
-        let (idle, held) = (IdleConnection::default(), LocalExpiry::default());
-        Self::new("zookeeper", name, ZooKeeperStore { servers: servers.to_owned(), idle, held })
+        let servers: Vec<&str> = servers.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+        let store = ZooKeeperStore {
+            servers: servers.join(",").trim_end_matches('/').to_owned(),
+            idle: IdleConnection::default(),
+            new_session: BackgroundLoad::default(),
+            held: LocalExpiry::default(),
+        };
+        Self::new("zookeeper", name, store)
     }
 }
 
@@ -54,6 +77,8 @@ struct ZooKeeperStore {
     servers: String,
     /// A session without a node.
     idle: IdleConnection<Client>,
+    /// If the client meets a silent server first, it may need longer than one attempt has.
+    new_session: BackgroundLoad<Result<Client, ZooKeeperError>>,
     held: LocalExpiry<HeldNode>,
 }
 
@@ -87,23 +112,70 @@ impl Drop for UnusedSession<'_> {
 impl ZooKeeperStore {
     async fn session(&self, request: &StoreRequest) -> Result<Client, BoxError> {
         let timeout = request.ttl * TTLS_PER_SESSION;
-        let connect = Client::connector().with_session_timeout(timeout).connect(&self.servers);
-        let client = self.idle.take_or_connect(request.ttl, connect).await?;
-        let allowed = client.session_timeout();
-        if allowed < timeout {
-            // Or the idle session belonged to a writer with a shorter ttl. Then the second attempt gets a new one.
-            let detail = "increase maxSessionTimeout, or use a shorter ttl";
-            return Err(
-                format!("the servers allow a session of {allowed:?}, not {timeout:?}; {detail}").into()
-            );
+        let mut allowed = Duration::ZERO;
+        // The idle session and the one that is under way may belong to a writer with a shorter ttl.
+        for _ in 0..3 {
+            let connect = self.new_session.finish_or_start(|| {
+                let connector = Client::connector()
+                    .with_session_timeout(timeout)
+                    .with_connection_timeout(request.ttl / SILENCES_PER_TTL);
+                let servers = self.servers.clone();
+                // The client's pauses between its rounds grow, so it would notice late that a server is back.
+                let limit = request.ttl / CONNECTS_PER_TTL;
+                async move {
+                    runtime::timeout(limit, connector.connect(&servers))
+                        .await
+                        .unwrap_or(Err(ZooKeeperError::Timeout))
+                }
+            });
+            let connect = async { connect.await?.map_err(classify) };
+            let client = self.idle.take_or_connect(request.ttl, connect).await?;
+            allowed = client.session_timeout();
+            // The protocol has whole milliseconds.
+            if allowed.as_millis() >= timeout.as_millis() {
+                return Ok(client);
+            }
         }
-        Ok(client)
+        let advice = "increase maxSessionTimeout, or use a shorter ttl";
+        Err(refusal(format!("the servers allow a session of {allowed:?}, not {timeout:?}; {advice}")))
     }
 }
 
-/// The parent of a lease's nodes. A name may contain slashes.
+/// Turns an error that stays into a refusal.
+fn classify(error: ZooKeeperError) -> BoxError {
+    let advice = match error {
+        ZooKeeperError::NoAuth | ZooKeeperError::AuthFailed | ZooKeeperError::InvalidAcl => {
+            "this client doesn't authenticate; give `world:anyone` all permissions on /leasehold and the nodes below it"
+        }
+        ZooKeeperError::BadArguments(_) => "write the address like 10.0.0.1:2181,10.0.0.2:2181/app",
+        ZooKeeperError::NoChildrenForEphemerals => "choose a chroot that is a persistent node",
+        ZooKeeperError::QuotaExceeded => "increase the quota of the path",
+        ZooKeeperError::Unimplemented => "the servers must have ZooKeeper 3.5 or later",
+        _ => return error.into(),
+    };
+    refusal(format!("{error}; {advice}"))
+}
+
+/// The parent of a lease's nodes. Slashes and the characters that ZooKeeper forbids are percent-encoded.
 fn directory(request: &StoreRequest) -> String {
-    format!("/leasehold/{}", request.name.as_str().replace('%', "%25").replace('/', "%2F"))
+    let name = request.name.as_str();
+    let is_relative_path = matches!(name, "." | "..");
+    let mut path = "/leasehold/".to_owned();
+    for character in name.chars() {
+        if is_relative_path || matches!(character, '%' | '/' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..) {
+            path.extend(character.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            path.push(character);
+        }
+    }
+    path
+}
+
+/// Creates a directory with its parents, including the chroot.
+async fn create_directory(client: &Client, directory: &str) -> Result<(), BoxError> {
+    let path = format!("{}{directory}", client.path().trim_end_matches('/'));
+    let root = client.clone().chroot("/").map_err(|_| "the client can't leave its chroot")?;
+    root.mkdir(&path, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.map_err(classify)
 }
 
 /// Whether a node comes before the one with this sequence number. A node of somebody else does.
@@ -123,18 +195,23 @@ impl Store for ZooKeeperStore {
         match client.list_children(&directory).await {
             Ok(nodes) if nodes.is_empty() => {}
             Ok(_) => return Ok(None),
-            Err(ZooKeeperError::NoNode) => {
-                client.mkdir(&directory, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await?;
-            }
-            Err(error) => return Err(error.into()),
+            Err(ZooKeeperError::NoNode) => create_directory(&client, &directory).await?,
+            Err(error) => return Err(classify(error)),
         }
         unused.will_be_used();
         // If the answer is lost, the session is dropped, and its node with it.
         let options = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
-        let (stat, sequence) = client.create(&format!("{directory}/{PREFIX}"), &[], &options).await?;
+        let (stat, sequence) =
+            client.create(&format!("{directory}/{PREFIX}"), &[], &options).await.map_err(classify)?;
         let path = format!("{directory}/{PREFIX}{sequence}");
-        if client.list_children(&directory).await?.iter().any(|node| is_before(node, sequence.into_i64())) {
-            client.delete(&path, None).await?;
+        if client
+            .list_children(&directory)
+            .await
+            .map_err(classify)?
+            .iter()
+            .any(|node| is_before(node, sequence.into_i64()))
+        {
+            client.delete(&path, None).await.map_err(classify)?;
             self.idle.put(client);
             return Ok(None);
         }
@@ -152,7 +229,7 @@ impl Store for ZooKeeperStore {
                 self.held.remove(request.id);
                 Ok(false)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(classify(error)),
         }
     }
 
@@ -160,7 +237,7 @@ impl Store for ZooKeeperStore {
         let Some(node) = self.held.find(request.id) else { return Ok(()) };
         match node.client.delete(&node.path, None).await {
             Ok(()) | Err(ZooKeeperError::NoNode | ZooKeeperError::SessionExpired) => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(classify(error)),
         }
         self.held.remove(request.id);
         self.idle.put(node.client.clone());

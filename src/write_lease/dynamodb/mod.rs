@@ -15,6 +15,8 @@
 //!
 //! It follows that a writer must ask for at least a ttl before it can take over from one that has died.
 
+mod sdk;
+
 use std::{
     collections::BTreeMap,
     fmt::Display,
@@ -23,18 +25,17 @@ use std::{
 };
 
 use async_trait::async_trait;
-use aws_config::{BehaviorVersion, retry::RetryConfig};
 use aws_sdk_dynamodb::{
     Client,
     operation::update_item::{UpdateItemError, builders::UpdateItemFluentBuilder},
     types::AttributeValue,
 };
-use aws_smithy_http_client::{Builder as HttpClientBuilder, tls};
 use tokio::sync::OnceCell;
 
 use super::{
+    background_load::BackgroundLoad,
     local_expiry::LocalExpiry,
-    store::{BoxError, Store, StoreLease, StoreRequest, next_token},
+    store::{BoxError, Store, StoreLease, StoreRequest, next_token, refusal},
 };
 use crate::{
     config::Timing,
@@ -56,7 +57,8 @@ impl StoreLease {
     /// sort key. Needs the cargo feature `dynamodb`.
     ///
     /// The region, the credentials and the endpoint come from the usual places of the AWS SDK, such as the environment
-    /// variables `AWS_REGION` and `AWS_ENDPOINT_URL`. For single sign-on, use [`dynamodb_with`](Self::dynamodb_with).
+    /// variables `AWS_REGION` and `AWS_ENDPOINT_URL`, or a profile with `credential_process`. The client follows
+    /// `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. For single sign-on, use [`dynamodb_with`](Self::dynamodb_with).
     ///
     /// A writer takes over from one that has died only after it has watched the lease for a whole ttl. So call `acquire`
     /// again and again, on the same value or a clone. Only the value that has granted a guard, or a clone, can renew it.
@@ -92,6 +94,8 @@ pub(super) fn lease_of_table(table: &str) -> Result<&'static StoreLease> {
 struct DynamoDbStore {
     table: String,
     client: OnceCell<Client>,
+    /// The search for the region may take longer than one request has.
+    new_client: BackgroundLoad<Result<Client, BoxError>>,
     /// The last revision that was seen while another writer held the lease, and when it was first seen.
     observed: Mutex<Option<(String, Moment)>>,
     held: LocalExpiry<()>,
@@ -107,34 +111,40 @@ struct Item {
 
 impl DynamoDbStore {
     fn new(table: &str, client: OnceCell<Client>) -> Self {
-        Self { table: table.to_owned(), client, observed: Mutex::default(), held: LocalExpiry::default() }
+        Self {
+            table: table.to_owned(),
+            client,
+            new_client: BackgroundLoad::default(),
+            observed: Mutex::default(),
+            held: LocalExpiry::default(),
+        }
     }
 
-    async fn client(&self) -> &Client {
-        let connect = || async {
-            let ring = tls::Provider::Rustls(tls::rustls_provider::CryptoMode::Ring);
-            let http = HttpClientBuilder::new().tls_provider(ring).build_https();
-            let config = aws_config::defaults(BehaviorVersion::latest()).http_client(http);
-            // `StoreLease` repeats requests. The pauses of the SDK are too long for a short ttl.
-            Client::new(&config.retry_config(RetryConfig::disabled()).load().await)
-        };
-        self.client.get_or_init(connect).await
+    async fn client(&self) -> Result<&Client, BoxError> {
+        self.client.get_or_try_init(|| async { self.new_client.finish_or_start(sdk::client).await? }).await
     }
 
     async fn read(&self, request: &StoreRequest) -> Result<Option<Item>, BoxError> {
-        let get = self.client().await.get_item().table_name(&self.table).consistent_read(true);
-        let answer = get.key(KEY, text(&request.name)).send().await?;
-        let Some(item) = answer.item else { return Ok(None) };
-        let field = |name: &str| item.get(name).ok_or_else(|| format!("the item has no attribute {name:?}"));
-        let string = |name| field(name)?.as_s().cloned().map_err(|_| format!("{name:?} is not a string"));
+        let get = self.client().await?.get_item().table_name(&self.table).consistent_read(true);
+        let answer = get.key(KEY, text(&request.name)).send().await;
+        let Some(item) = answer.map_err(|error| sdk::classify(error, &self.table))?.item else {
+            return Ok(None);
+        };
+        let invalid = |name: &str, kind: &str| {
+            refusal(format!(
+                "the item in the table {:?} is no lease: its attribute {name:?} is missing or not a {kind}; use another name or table",
+                self.table
+            ))
+        };
+        let string = |name| item.get(name).and_then(|value| value.as_s().ok()).cloned();
         let number = |name| {
-            let value = field(name)?.as_n().ok().and_then(|text| text.parse().ok());
-            value.ok_or_else(|| format!("{name:?} is not a number"))
+            let value = item.get(name).and_then(|value| value.as_n().ok()?.parse().ok());
+            value.ok_or_else(|| invalid(name, "number"))
         };
         Ok(Some(Item {
-            revision: string("revision")?,
+            revision: string("revision").ok_or_else(|| invalid("revision", "string"))?,
             token: Token::new(number("fencing_token")?),
-            holder: item.get("holder").and_then(|holder| holder.as_s().ok()).cloned(),
+            holder: string("holder"),
             ttl: Duration::from_millis(number("ttl_ms")?),
         }))
     }
@@ -154,28 +164,34 @@ impl DynamoDbStore {
     }
 
     /// An update that gives the item a new revision.
-    async fn update(&self, request: &StoreRequest) -> UpdateItemFluentBuilder {
+    async fn update(&self, request: &StoreRequest) -> Result<UpdateItemFluentBuilder, BoxError> {
         let revision = format!("{:032x}", runtime::random_u128());
-        let update = self.client().await.update_item().table_name(&self.table).key(KEY, text(&request.name));
-        update.expression_attribute_values(":new_revision", AttributeValue::S(revision))
+        let update = self.client().await?.update_item().table_name(&self.table).key(KEY, text(&request.name));
+        Ok(update.expression_attribute_values(":new_revision", AttributeValue::S(revision)))
     }
 
     /// The same, on the condition that this id and token hold the lease.
-    async fn update_held(&self, request: &StoreRequest, token: Token) -> UpdateItemFluentBuilder {
+    async fn update_held(
+        &self,
+        request: &StoreRequest,
+        token: Token,
+    ) -> Result<UpdateItemFluentBuilder, BoxError> {
         let update =
-            self.update(request).await.condition_expression("holder = :id AND fencing_token = :token");
-        update
+            self.update(request).await?.condition_expression("holder = :id AND fencing_token = :token");
+        Ok(update
             .expression_attribute_values(":id", text(request.id.reveal()))
-            .expression_attribute_values(":token", number(token))
+            .expression_attribute_values(":token", number(token)))
     }
-}
 
-/// Sends a conditional update. `false` if its condition is not met.
-async fn send(update: UpdateItemFluentBuilder) -> Result<bool, BoxError> {
-    match update.send().await.map_err(aws_sdk_dynamodb::error::SdkError::into_service_error) {
-        Ok(_) => Ok(true),
-        Err(UpdateItemError::ConditionalCheckFailedException(_)) => Ok(false),
-        Err(error) => Err(error.into()),
+    /// Sends a conditional update. `false` if its condition is not met.
+    async fn send(&self, update: UpdateItemFluentBuilder) -> Result<bool, BoxError> {
+        match update.send().await {
+            Ok(_) => Ok(true),
+            Err(error) => match error.as_service_error() {
+                Some(UpdateItemError::ConditionalCheckFailedException(_)) => Ok(false),
+                _ => Err(sdk::classify(error, &self.table)),
+            },
+        }
     }
 }
 
@@ -197,7 +213,7 @@ impl Store for DynamoDbStore {
         for _ in 0..2 {
             let asked = SystemClock.now();
             let item = self.read(request).await?;
-            let update = self.update(request).await;
+            let update = self.update(request).await?;
             let update = match &item {
                 Some(item) if item.holder.as_ref() == Some(&id) => {
                     self.held.insert(request.id, deadline, ());
@@ -216,7 +232,7 @@ impl Store for DynamoDbStore {
                 .expression_attribute_values(":id", text(&id))
                 .expression_attribute_values(":token", number(token))
                 .expression_attribute_values(":ttl", number(request.ttl.as_millis()));
-            if send(update).await? {
+            if self.send(update).await? {
                 self.held.insert(request.id, deadline, ());
                 return Ok(Some(token));
             }
@@ -230,15 +246,15 @@ impl Store for DynamoDbStore {
             return Ok(false);
         }
         let change = "SET revision = :new_revision, ttl_ms = :ttl";
-        let update = self.update_held(request, token).await.update_expression(change);
+        let update = self.update_held(request, token).await?.update_expression(change);
         let update = update.expression_attribute_values(":ttl", number(request.ttl.as_millis()));
         // The lease may have expired before the answer came.
-        Ok(send(update).await? && self.held.renew(request.id, deadline))
+        Ok(self.send(update).await? && self.held.renew(request.id, deadline))
     }
 
     async fn release(&self, request: &StoreRequest, token: Token) -> Result<(), BoxError> {
         let change = "SET revision = :new_revision REMOVE holder";
-        send(self.update_held(request, token).await.update_expression(change)).await?;
+        self.send(self.update_held(request, token).await?.update_expression(change)).await?;
         self.held.remove(request.id);
         Ok(())
     }

@@ -1,0 +1,30 @@
+//! Reads a small text file, such as a token or a certificate.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::Path,
+};
+
+/// Some editors on Windows put it at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The content of a file, without a byte order mark. Blocks on the disk.
+///
+/// # Errors
+/// [`InvalidData`](io::ErrorKind::InvalidData) if it is no regular file, or has more than `bytes_max` bytes.
+pub(super) fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, detail);
+    // Opening a pipe could block for ever.
+    if !fs::metadata(path)?.is_file() {
+        return Err(invalid(format!("{path:?} is not a regular file")));
+    }
+    let mut bytes = Vec::new();
+    File::open(path)?.take(u64::try_from(bytes_max + 1).unwrap_or(u64::MAX)).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        return Err(invalid(format!(
+            "{path:?} has more than {bytes_max} bytes; check that it is the right file"
+        )));
+    }
+    Ok(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes).to_vec())
+}

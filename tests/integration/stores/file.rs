@@ -98,3 +98,24 @@ async fn damaged_token_file_is_an_error_that_names_it() {
     let error = StoreLease::file("/").unwrap_err().to_string();
     assert!(error.contains("file name"), "{error}");
 }
+
+#[tokio::test]
+async fn missing_directory_and_unusable_token_files_are_not_retryable() {
+    let folder = tempfile::tempdir().unwrap();
+    let token_file = folder.path().join("write.lock.token");
+    let refusal = async |folder: &Path, cause: &str| {
+        let lease = StoreLease::file(folder.join(LEASE)).unwrap().ttl(ttl("FILE") * 100);
+        let error = lease.acquire().await.unwrap_err();
+        assert!(!error.is_retryable() && !error.has_unknown_effect(), "{error}");
+        assert!(error.to_string().contains(cause), "{error}");
+    };
+    refusal(&folder.path().join("missing"), "a directory that exists").await;
+    fs::write(&token_file, [0xff]).unwrap();
+    refusal(folder.path(), "contains no fencing token").await;
+    fs::File::create(&token_file).unwrap().set_len(1025).unwrap();
+    refusal(folder.path(), "more than 1024 bytes").await;
+    // As an editor on Windows saves it.
+    fs::write(&token_file, "\u{feff}9000000000000000000\r\n").unwrap();
+    let lease = StoreLease::file(folder.path().join(LEASE)).unwrap().ttl(ttl("FILE") * 100);
+    assert_eq!(lease.token(&lease.acquire().await.unwrap()).unwrap().get(), 9_000_000_000_000_000_001);
+}

@@ -3,11 +3,11 @@
 //! | file | tests |
 //! | --- | --- |
 //! | `file.rs` | a file, with real processes that are paused and killed |
-//! | `servers.rs` | each system with a server, through a proxy that delays and cuts connections |
+//! | `servers/` | each system with a server: faults of the network, and the settings that such servers have |
 //! | `processes.rs` | writers in processes of their own, which are paused and killed, for every system |
 //! | `migration.rs` | from another system to a cluster of agents, without two writers in between |
 //!
-//! The tests in `servers.rs` need the cargo feature of the system. `.ci/with-stores` starts the servers.
+//! The tests in `servers/` need the cargo feature of the system. `.ci/with-stores` starts the servers; without it, they fail.
 
 mod file;
 mod migration;
@@ -42,7 +42,7 @@ fn connect(system: &str, address: &str, resource: &str) -> WriteLease {
     let lease = match system {
         "FILE" => StoreLease::file(Path::new(address).join(resource)),
         #[cfg(feature = "dynamodb")]
-        "DYNAMODB" => servers::connect_dynamodb(address, resource),
+        "DYNAMODB" => servers::dynamodb::connect(address, "leases", resource),
         #[cfg(feature = "etcd")]
         "ETCD" => StoreLease::etcd(&format!("http://{address}"), resource),
         #[cfg(feature = "postgres")]

@@ -2,35 +2,99 @@
 //!
 //! The provider connects through a [`FaultProxy`], which delays all bytes, and cuts all connections while requests are
 //! under way.
+//!
+//! The file of each system tests the settings that its servers have in practice. `own_server.rs` starts such servers.
+
+#[cfg(feature = "dynamodb")]
+pub(super) mod dynamodb;
+#[cfg(feature = "etcd")]
+mod etcd;
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
+mod own_server;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "postgres")]
+mod postgres_tls;
+#[cfg(feature = "redis")]
+mod redis;
+#[cfg(feature = "zookeeper")]
+mod zookeeper;
 
 use std::{
-    io::Write as _,
+    fmt::Display,
     process::Command,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use leasehold::{
-    Access,
+    Access, Error, LeaseGuard, StoreError, StoreLease, WriteLeaseProvider as _,
     chaos::{FaultProxy, ProxyRule},
     conformance::Conformance,
 };
-
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{connect, contention, processes, ttl};
 
-/// The address of this system's server. `None` if there is none.
-fn find_server(system: &str) -> Option<String> {
-    let variable = format!("LEASEHOLD_{system}");
-    let server = std::env::var(&variable).ok();
-    if server.is_none() {
-        // Written past the test harness, which hides the output of tests that pass.
-        let hint = "run the tests with .ci/with-stores";
-        let message = format!("SKIPPED: no server for {system}: {variable} is not set; {hint}\n");
-        std::io::stderr().write_all(message.as_bytes()).unwrap();
+/// After this time, a test stops waiting and fails.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The value that `.ci/with-stores` has set for `LEASEHOLD_<name>`, such as the address of a server.
+fn variable(name: &str) -> String {
+    std::env::var(format!("LEASEHOLD_{name}")).unwrap_or_else(|_| {
+        panic!("LEASEHOLD_{name} is not set; run the tests with .ci/with-stores and this system")
+    })
+}
+
+/// Repeats an attempt until it succeeds.
+async fn eventually<T, E: Display>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    server
+}
+
+/// The first answer to an acquire that says more than that the server is starting or busy.
+async fn answer(lease: &StoreLease) -> leasehold::Result<LeaseGuard> {
+    eventually(async || match lease.acquire().await {
+        Err(error @ Error::Store(StoreError::Failed { .. })) => Err(error),
+        answer => Ok(answer),
+    })
+    .await
+}
+
+/// Acquires the lease as soon as it is free. An attempt without an answer may have occupied it for a ttl.
+async fn acquire(lease: &StoreLease) -> LeaseGuard {
+    eventually(async || {
+        let acquired = lease.acquire().await;
+        acquired.inspect_err(|error| assert!(error.is_retryable(), "{error}"))
+    })
+    .await
+}
+
+/// Acquires, renews and releases the lease. Returns its token.
+async fn use_once(lease: &StoreLease) -> u64 {
+    let guard = acquire(lease).await;
+    let token = lease.token(&guard).unwrap().get();
+    lease.heartbeat(&guard).await.unwrap();
+    lease.release(guard).await.unwrap();
+    token
+}
+
+async fn assert_held(lease: &StoreLease) {
+    let answer = answer(lease).await;
+    assert!(matches!(answer, Err(Error::Store(StoreError::Held { .. }))), "{answer:?}");
+}
+
+/// Checks that an acquire fails for good, with this cause. Returns the message.
+async fn assert_refused(lease: &StoreLease, cause: &str) -> String {
+    let error = answer(lease).await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains(cause), "expected {cause:?}: {error}");
+    error.to_string()
 }
 
 /// One test at a time: each one needs the whole machine, because its writers must answer within the ttl.
@@ -44,9 +108,8 @@ struct Server {
 }
 
 impl Server {
-    /// `None` if there is no server for this system.
-    async fn find(system: &str) -> Option<Self> {
-        let server = find_server(system)?;
+    async fn find(system: &str) -> Self {
+        let server = variable(system);
         let _alone = ALONE.lock().await;
         let proxy = Arc::new(FaultProxy::new(1));
         let address = proxy.add_agent("server", &server).await.unwrap();
@@ -54,25 +117,25 @@ impl Server {
         for (from, to) in [("", "server"), ("server", "")] {
             proxy.set(from, to, ProxyRule { delay, ..ProxyRule::default() });
         }
-        Some(Self { proxy, address, _alone })
+        Self { proxy, address, _alone }
     }
 }
 
 async fn check_conformance(system: &'static str) {
-    let Some(server) = Server::find(system).await else { return };
+    let server = Server::find(system).await;
     let (proxy, address) = (server.proxy.clone(), server.address.clone());
     let suite = Conformance::new(ttl(system), move |resource| connect(system, &address, resource));
     suite.contention(contention()).cut_connections(move || proxy.reset_all()).run().await.unwrap();
 }
 
 async fn check_processes(system: &'static str) {
-    let Some(server) = Server::find(system).await else { return };
+    let server = Server::find(system).await;
     processes::check(system, &server.address, || server.proxy.reset_all()).await;
 }
 
 /// Kills the server while a writer holds the lease. `.ci/with-stores` starts it again.
 async fn check_restart(system: &'static str) {
-    let Some(server) = Server::find(system).await else { return };
+    let server = Server::find(system).await;
     let access = || Access::read_write(connect(system, &server.address, "restart"));
     let (first, second) = (access(), access());
     let started = Instant::now();
@@ -84,7 +147,7 @@ async fn check_restart(system: &'static str) {
         tokio::time::sleep(ttl(system) / 20).await;
     };
     let guard = write(&first).await;
-    let folder = std::env::var("LEASEHOLD_SERVERS").unwrap();
+    let folder = variable("SERVERS");
     let server_id = std::fs::read_to_string(format!("{folder}/{}.pid", system.to_lowercase())).unwrap();
     let killed = Command::new("kill").args(["-KILL", server_id.trim()]).status().unwrap();
     assert!(killed.success());
@@ -143,8 +206,8 @@ test_systems! {
 #[cfg(any(feature = "postgres", feature = "redis"))]
 #[tokio::test]
 async fn connections_with_tls_need_a_trusted_certificate() {
-    use leasehold::WriteLeaseProvider as _;
-
+    // Another test restarts the server.
+    let _alone = ALONE.lock().await;
     for system in ["POSTGRES_TLS", "REDIS_TLS"] {
         let feature = system.trim_end_matches("_TLS").to_lowercase();
         if (feature == "redis" && !cfg!(feature = "redis"))
@@ -152,52 +215,12 @@ async fn connections_with_tls_need_a_trusted_certificate() {
         {
             continue;
         }
-        let Some(address) = find_server(system) else { continue };
-        let acquire = async || connect(system, &address, "tls").acquire().await.unwrap_err().to_string();
-        let mut error = acquire().await;
-        // Another test restarts the server.
-        while error.contains("Connection refused") {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            error = acquire().await;
-        }
-        assert!(error.to_lowercase().contains("certificate"), "{error}");
+        let address = variable(system);
+        let leasehold::WriteLease::Store(lease) = connect(system, &address, "tls") else { unreachable!() };
+        assert_refused(&lease, "invalid peer certificate").await;
         let folder = tempfile::tempdir().unwrap();
-        let certificate = std::env::var("LEASEHOLD_CERTIFICATE").unwrap();
+        let certificate = variable("CERTIFICATE");
         let mut writer = processes::Writer::start_trusting(system, &address, folder.path(), &certificate);
         writer.wait_for("granted ");
     }
-}
-
-#[cfg(feature = "dynamodb")]
-pub(super) fn connect_dynamodb(server: &str, name: &str) -> leasehold::Result<leasehold::StoreLease> {
-    use aws_sdk_dynamodb::{
-        Client,
-        config::{BehaviorVersion, Config, Credentials, Region, retry::RetryConfig},
-    };
-    let config = Config::builder()
-        .behavior_version(BehaviorVersion::latest())
-        .region(Region::new("test"))
-        .credentials_provider(Credentials::new("test", "test", None, None, "test"))
-        .http_client(aws_smithy_http_client::Builder::new().build_http())
-        .retry_config(RetryConfig::disabled())
-        .endpoint_url(format!("http://{server}"));
-    leasehold::StoreLease::dynamodb_with(Client::from_conf(config.build()), "leases", name)
-}
-
-/// The variant takes its endpoint and credentials from the environment, which `.ci/with-stores` sets.
-#[cfg(feature = "dynamodb")]
-#[tokio::test]
-async fn write_lease_in_a_dynamodb_table_needs_no_code() {
-    use leasehold::WriteLease;
-
-    let Some(_server) = Server::find("DYNAMODB").await else { return };
-    let access = || Access::read_write(WriteLease::DynamoDB { table: "leases".into() });
-    let first = access().write().await.unwrap();
-    let error = access().write().await.unwrap_err();
-    assert!(error.to_string().contains("another writer holds"), "{error}");
-    let token = first.token().unwrap();
-    first.close().await.unwrap();
-    let second = access().write().await.unwrap();
-    assert!(second.token().unwrap() > token);
-    second.close().await.unwrap();
 }

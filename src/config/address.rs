@@ -4,10 +4,71 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::{config::ConfigFault, types::limits::ADDRESS_BYTES_MAX};
 
+/// Removes white space, and what editors and web pages put around a text unseen.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}'))
+}
+
+/// The addresses in these texts, without the spaces around them. A text may be a list, separated by commas, semicolons
+/// or spaces. Empty items are kept.
+pub(crate) fn address_items<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<String> {
+    let mut items = Vec::new();
+    for text in texts.into_iter().map(Into::into) {
+        for item in text.split([',', ';']).map(trim) {
+            // Otherwise an error would show only a part of a mistake such as `host: 7101`.
+            if !item.is_empty() && item.split_whitespace().all(|word| split_address(word).is_some()) {
+                items.extend(item.split_whitespace().map(str::to_owned));
+            } else {
+                items.push(item.to_owned());
+            }
+        }
+    }
+    items
+}
+
+/// The same without empty items. Not for founders: if a variable for one of them is unset on each machine, the shorter
+/// lists could form several clusters.
+pub(crate) fn address_list<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<String> {
+    address_items(texts).into_iter().filter(|item| !item.is_empty()).collect()
+}
+
+/// Why this text is not an address.
+pub(super) fn address_mistake(address: &str) -> &'static str {
+    let address = trim(address);
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    if address.is_empty() {
+        "it is empty, perhaps because of an extra comma or an unset variable"
+    } else if address.contains(['"', '\'', '“', '”', '‘', '’']) {
+        "it has quotes as a part of its text"
+    } else if address.contains("://") {
+        "it is a URL, and only the host and the port are needed"
+    } else if address.contains([',', ';']) {
+        "it is a list, and only one address is possible"
+    } else if address.contains(char::is_whitespace) {
+        "it has a space"
+    } else if address.contains('$') {
+        "it has a variable that no shell has replaced"
+    } else if address.parse::<u16>().is_ok() || host.is_empty() {
+        "it has no host"
+    } else if port.is_empty() || address.ends_with(']') {
+        "it has no port"
+    } else if host.contains(':') && !host.starts_with('[') {
+        "it has several colons, and an IPv6 address needs brackets"
+    } else if port.contains('/') {
+        "it has a path after the port"
+    } else if !port.parse::<u16>().is_ok_and(|port| port > 0) {
+        "its port is not a number from 1 to 65535"
+    } else if address.len() > ADDRESS_BYTES_MAX {
+        "it is too long"
+    } else {
+        "brackets are for IPv6 addresses, and only a link-local one has an interface, as in [fe80::1%eth0]:7101"
+    }
+}
+
 /// Splits `host:port`. The host is a name or an IP address. An IPv6 address is in brackets, which are removed; a
 /// link-local one has its interface, as in `[fe80::1%eth0]:7101`.
 pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
+    let (host, port) = trim(address).rsplit_once(':')?;
     let port = port.parse().ok()?;
     let Some(host) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) else {
         return (!host.is_empty() && !host.contains([':', '[', ']'])).then_some((host, port));

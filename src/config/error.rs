@@ -2,6 +2,7 @@
 
 use std::{fmt, time::Duration};
 
+use super::address::address_mistake;
 use crate::types::{
     AgentName, NameError, Role,
     limits::{FOUNDERS_MAX, VOTERS_MAX},
@@ -48,7 +49,8 @@ pub enum ConfigFault {
     NoAgents,
     /// An address is malformed.
     #[error(
-        "{what} {address:?} is not an address; write host:port, such as 127.0.0.1:7101 or [::1]:7101, and a link-local address with its interface, as in [fe80::1%eth0]:7101"
+        "{what} {address:?} is not an address: {}; write host:port, such as 127.0.0.1:7101 or [::1]:7101",
+        address_mistake(address)
     )]
     Address {
         /// The purpose of the address.
@@ -288,6 +290,14 @@ pub enum TlsFault {
         role: Role,
         /// The name of this process.
         name: AgentName,
+    },
+    /// The key is encrypted, or of an unsupported kind.
+    #[error("the key {key} can't be used: {detail}")]
+    UnusableKey {
+        /// The path of the key.
+        key: String,
+        /// The reason, and the remedy.
+        detail: String,
     },
 }
 

@@ -89,7 +89,7 @@ pub use crate::{
         limit_groups as limits,
     },
     lease::{ClusterHandle, Election, Error, Fence, Lease, Result},
-    types::Token,
+    types::{Token, look_alike},
 };
 
 #[doc(hidden)]

@@ -130,7 +130,7 @@ impl AgentBuilder {
     /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
     /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.founders = addresses.into_iter().map(Into::into).collect();
+        self.founders = config::address_items(addresses);
         self
     }
 
@@ -143,7 +143,7 @@ impl AgentBuilder {
     /// theirs, that cluster is given up. Its leases end within [`memory_ttl_max`](Self::memory_ttl_max), for which the
     /// new cluster waits; if they had a longer ttl, start the new one after that time.
     pub fn missing_founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.missing_founders = addresses.into_iter().map(Into::into).collect();
+        self.missing_founders = config::address_list(addresses);
         self
     }
 
@@ -153,7 +153,7 @@ impl AgentBuilder {
     /// An agent that joined before and still has its data directory continues as the same member, even at another
     /// address.
     pub fn join<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.join = addresses.into_iter().map(Into::into).collect();
+        self.join = config::address_list(addresses);
         self
     }
 
@@ -288,6 +288,7 @@ impl AgentBuilder {
         let mut faults = Vec::new();
         let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
         faults.extend(tls_faults);
+        crate::types::look_alike::log_warning(&self.name);
         if !self.backends.security.is_tls() && self.backends.is_tcp() {
             if !self.backends.security.plaintext_anywhere {
                 let own = self.listen.iter().chain(&self.advertise);

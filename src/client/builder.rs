@@ -51,7 +51,7 @@ impl ClientBuilder {
     /// The addresses of agents of one cluster, as `host:port`. With several addresses, the client doesn't depend on a
     /// single agent.
     pub fn agents<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.addresses = addresses.into_iter().map(Into::into).collect();
+        self.addresses = config::address_list(addresses);
         self
     }
 
@@ -107,6 +107,7 @@ impl ClientBuilder {
     /// Checks all settings. `faults` contains the faults of the certificates.
     fn validate(&self, mut faults: Vec<ConfigFault>) -> Result<AgentName, ConfigError> {
         let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
+        crate::types::look_alike::log_warning(&self.name);
         if !self.security.is_tls() && self.network.is_none() && !self.security.plaintext_anywhere {
             faults.extend(config::plaintext_fault(&self.addresses));
         }

@@ -6,7 +6,9 @@ mod error;
 mod quotas;
 mod timing;
 
-pub(crate) use self::address::{is_unspecified, normalize_address, plaintext_fault, split_address};
+pub(crate) use self::address::{
+    address_items, address_list, is_unspecified, normalize_address, plaintext_fault, split_address,
+};
 pub use self::{
     error::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
     quotas::Quotas,

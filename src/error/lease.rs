@@ -8,7 +8,8 @@ use crate::{
     state_machine::{HolderInfo, RunInfo},
     types::{
         AgentName, Mode, Name, NameError,
-        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, PERMITS_MAX, REASON_BYTES_MAX},
+        limits::{METADATA_BYTES_MAX, PERMITS_MAX},
+        mistakes,
     },
 };
 
@@ -37,9 +38,7 @@ pub enum AcquireError {
         mode: Mode,
     },
     /// *No effect*: the lock delay is too long, or the lease is not exclusive.
-    #[error(
-        "a lock delay of {span:?} is not possible in mode {mode}; only exclusive leases can have a lock delay, of at most {LOCK_DELAY_MAX:?}"
-    )]
+    #[error("{}", mistakes::lock_delay(*span, *mode))]
     InvalidLockDelay {
         /// The requested delay.
         span: Duration,
@@ -67,10 +66,7 @@ pub enum AcquireError {
         holder: Box<HolderInfo>,
     },
     /// *No effect*: the period is too long or zero, or the lease is not exclusive.
-    #[error(
-        "a period of {period:?} is not possible for a lease with the mode {mode}; the mode must be exclusive, and the period between 1 ms and {} days",
-        PERIOD_MAX.as_secs() / (24 * 60 * 60)
-    )]
+    #[error("{}", mistakes::period(*period, *mode))]
     InvalidPeriod {
         /// The requested period.
         period: Duration,
@@ -270,9 +266,7 @@ pub enum RevokeError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// *No effect*: the reason is too long, or has control characters.
-    #[error(
-        "the reason has {bytes} bytes; it must have at most {REASON_BYTES_MAX}, without control characters"
-    )]
+    #[error("{}", mistakes::reason(*bytes as u64))]
     Reason {
         /// The length in bytes.
         bytes: usize,

@@ -34,6 +34,7 @@ use crate::{
     types::{
         LeaseId, Mode, Name, NameError, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, RENEW_MAX},
+        look_alike,
     },
 };
 
@@ -251,6 +252,7 @@ impl LeaseRequest {
 
     fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
         let name = self.name?;
+        look_alike::log_warning(name.as_str());
         let timing = self.context.requester.timing();
         let ttl = self.ttl.unwrap_or(timing.ttl);
         timing.check_ttl(ttl)?;

@@ -1,14 +1,14 @@
 //! The response to the proposer of a command.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{HolderInfo, LockDelayInfo, RunInfo};
 use crate::types::{
     AgentName, Mode, Token,
-    limits::{
-        EXPIRE_MAX, LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, PERMITS_MAX, REASON_BYTES_MAX,
-        RUN_PERIODS_KEPT, TTL_MAX,
-    },
+    limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, RUN_PERIODS_KEPT, TTL_MAX},
+    mistakes,
 };
 
 /// The result of a command.
@@ -121,9 +121,7 @@ pub(crate) enum CommandError {
         "the metadata has {bytes} bytes, the limit is {METADATA_BYTES_MAX}; store it elsewhere and keep a reference"
     )]
     Metadata { bytes: u64 },
-    #[error(
-        "the reason has {bytes} bytes; it must have at most {REASON_BYTES_MAX}, without control characters"
-    )]
+    #[error("{}", mistakes::reason(*bytes))]
     Reason { bytes: u64 },
     #[error("the lease id is in use for another name or by another agent; use a new random one")]
     LeaseIdTaken,
@@ -144,10 +142,7 @@ pub(crate) enum CommandError {
     IndexNotAfter { index: u64, applied: u64 },
     #[error("the number of permits is {of}; it must be from 1 to {PERMITS_MAX}")]
     Permits { of: u32 },
-    #[error(
-        "a lock delay of {lock_delay_ms} ms is not possible in mode {mode}; only exclusive leases can have a lock delay, of at most {} ms",
-        LOCK_DELAY_MAX.as_millis()
-    )]
+    #[error("{}", mistakes::lock_delay(Duration::from_millis(*lock_delay_ms), *mode))]
     LockDelay { lock_delay_ms: u64, mode: Mode },
     #[error(
         "the leases and waiters of the cluster take {} MiB of memory, and its memory budget is {} MiB; release some, or raise the budget with `leasehold memory-budget`",
@@ -157,10 +152,7 @@ pub(crate) enum CommandError {
     MemoryUsedUp { used: u64, budget: u64 },
     #[error("the memory budget was changed by another request at the same time; look at it, and try again")]
     MemoryBudgetChanged,
-    #[error(
-        "a period of {period_ms} ms is not possible in mode {mode}; only exclusive leases can have a period, of at most {} days",
-        PERIOD_MAX.as_secs() / (24 * 60 * 60)
-    )]
+    #[error("{}", mistakes::period(Duration::from_millis(*period_ms), *mode))]
     Period { period_ms: u64, mode: Mode },
     #[error(
         "the cluster remembers the last runs of {max} jobs that run once per period, which is the limit; it forgets old ones after {RUN_PERIODS_KEPT} periods, so use fewer names or shorter periods"

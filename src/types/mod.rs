@@ -3,6 +3,8 @@
 pub(crate) mod block_map;
 mod id;
 pub(crate) mod limits;
+pub mod look_alike;
+pub(crate) mod mistakes;
 mod mode;
 mod name;
 mod permissions;

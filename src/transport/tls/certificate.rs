@@ -7,11 +7,13 @@
 
 use chrono::{DateTime, Utc};
 use rustls::{
+    RootCertStore,
     crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
-    pki_types::{CertificateDer, TrustAnchor, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, TrustAnchor, UnixTime},
 };
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::pem;
 use crate::{
     config::{TlsError, TlsFault},
     types::{AgentName, Role},
@@ -61,6 +63,7 @@ impl Certificate {
     ///
     /// # Errors
     /// [`TlsFault::Malformed`] with this file name, if there is no certificate or one can't be read.
+    /// [`TlsFault::Unusable`] if one has a version or a critical extension that is not supported.
     pub fn read_pem(file: &str, pem: &[u8]) -> Result<Vec<Self>, TlsError> {
         let certificates = parse(file, pem).map_err(|fault| TlsError { faults: vec![fault] })?;
         Ok(certificates.iter().map(Self::from_der).collect())
@@ -81,15 +84,37 @@ const fn is_unreserved(byte: u8) -> bool {
 }
 
 /// Parses the certificates of a file. There must be at least one.
-pub(super) fn parse(file: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
-    let malformed =
-        |detail: String| TlsFault::Malformed { what: "certificate", file: file.to_owned(), detail };
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = certificates.map_err(|error| malformed(error.to_string()))?;
+pub(super) fn parse(file: &str, content: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
+    let certificates = pem::certificates(content).map_err(|detail| malformed(file, detail))?;
     for der in &certificates {
-        EndEntityCert::try_from(der).map_err(|error| malformed(error.to_string()))?;
+        EndEntityCert::try_from(der).map_err(|error| unparsable(file, &error))?;
     }
-    if certificates.is_empty() { Err(malformed("there is none".to_owned())) } else { Ok(certificates) }
+    Ok(certificates)
+}
+
+/// Parses the certificates of authorities. Unlike others, they may have the version 1 of X.509.
+pub(super) fn parse_authorities(file: &str, content: &[u8]) -> Result<RootCertStore, TlsFault> {
+    let mut authorities = RootCertStore::empty();
+    for der in pem::certificates(content).map_err(|detail| malformed(file, detail))? {
+        let anchor = webpki::anchor_from_trusted_cert(&der).map_err(|error| unparsable(file, &error))?;
+        authorities.roots.push(anchor.to_owned());
+    }
+    Ok(authorities)
+}
+
+fn malformed(file: &str, detail: String) -> TlsFault {
+    TlsFault::Malformed { what: "certificate", file: file.to_owned(), detail }
+}
+
+fn unparsable(file: &str, error: &webpki::Error) -> TlsFault {
+    let detail = match error {
+        webpki::Error::UnsupportedCertVersion => {
+            "it has the version 1 of X.509, without extensions such as alternative names (`openssl x509` needs -extfile for them)"
+        }
+        webpki::Error::UnsupportedCriticalExtension => "it has a critical extension that is not supported",
+        _ => return malformed(file, "its content is damaged, or is not a certificate".to_owned()),
+    };
+    TlsFault::Unusable { cert: file.to_owned(), detail: detail.to_owned() }
 }
 
 /// The agent that a certificate belongs to. `None` if it has several such URIs, because one key must not have two

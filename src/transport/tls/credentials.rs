@@ -6,7 +6,7 @@ use rustls::{
     ClientConfig, InconsistentKeys, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, IpAddr, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, IpAddr, PrivateKeyDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier},
     time_provider::TimeProvider,
     version::TLS13,
@@ -16,6 +16,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use super::{
     certificate::{self, Certificate},
     chain_length::ChainLengthVerifier,
+    pem,
     pem_source::{PemSource, PemTexts},
 };
 use crate::{
@@ -57,48 +58,31 @@ impl Credentials {
     /// Parses and verifies all three texts. Reports everything that is wrong.
     pub(super) fn new(texts: &PemTexts, source: &PemSource, digest: Vec<u8>) -> Result<Self, TlsError> {
         let [ca_file, cert_file, key_file] = source.names();
-        let mut faults = Vec::new();
-        let mut parse_certificates = |file: &str, pem: &[u8]| {
-            certificate::parse(file, pem).unwrap_or_else(|fault| {
-                faults.push(fault);
-                Vec::new()
-            })
-        };
-        let ca_certificates = parse_certificates(&ca_file, &texts.ca);
-        let chain = parse_certificates(&cert_file, &texts.certificate);
-        let key = PrivateKeyDer::from_pem_slice(&texts.key).map_err(|error| {
-            // The error's own text could quote the key.
-            let detail = match error {
-                rustls::pki_types::pem::Error::NoItemsFound => "there is none",
-                _ => "it is malformed",
-            };
-            let detail = detail.to_owned();
-            faults.push(TlsFault::Malformed { what: "key", file: key_file.clone(), detail });
-        });
-        let (Ok(key), Some(own), false) = (key, chain.first().cloned(), ca_certificates.is_empty()) else {
-            return Err(TlsError { faults });
-        };
-        let mut authorities = RootCertStore::empty();
-        for certificate in ca_certificates {
-            if let Err(error) = authorities.add(certificate) {
-                faults.push(TlsFault::Malformed {
-                    what: "authority's certificate",
-                    file: ca_file.clone(),
-                    detail: error.to_string(),
-                });
+        let authorities = certificate::parse_authorities(&ca_file, &texts.ca);
+        let chain = certificate::parse(&cert_file, &texts.certificate);
+        let (authorities, mut chain, key) = match (authorities, chain, pem::key(&key_file, &texts.key)) {
+            (Ok(authorities), Ok(chain), Ok(key)) => (authorities, chain, key),
+            (authorities, chain, key) => {
+                let faults = [authorities.err(), chain.err(), key.err()];
+                return Err(TlsError { faults: faults.into_iter().flatten().collect() });
             }
-        }
-        let Some((role, name)) = certificate::identity_of(&own) else {
-            faults.push(TlsFault::NoIdentity { cert: cert_file });
-            return Err(TlsError { faults });
         };
-        let invalid = verify_chain(&authorities, &chain, ConnectionSide::Caller).and_then(|()| match role {
-            Role::Member => verify_chain(&authorities, &chain, ConnectionSide::Callee),
-            Role::Client | Role::Reader => Ok(()),
+        let found = chain.iter().enumerate().find_map(|(at, der)| Some((at, certificate::identity_of(der)?)));
+        let Some((at, (role, name))) = found else {
+            return Err(TlsError { faults: vec![TlsFault::NoIdentity { cert: cert_file }] });
+        };
+        // TLS needs this side's own certificate first. Some tools write the authority's before it.
+        let own = chain.remove(at);
+        chain.insert(0, own.clone());
+        let sides: &[ConnectionSide] = match role {
+            Role::Member => &[ConnectionSide::Caller, ConnectionSide::Callee],
+            Role::Client | Role::Reader => &[ConnectionSide::Caller],
+        };
+        let invalid = sides.iter().find_map(|&side| {
+            let error = verify_chain(&authorities, &chain, side).err()?;
+            Some(verification_fault(&error, side, &cert_file, &ca_file))
         });
-        if let Err(error) = invalid {
-            faults.push(verification_fault(&error, &cert_file, &ca_file));
-        }
+        let mut faults = Vec::from_iter(invalid);
         let configs = client_config(&authorities, chain.clone(), key.clone_key()).and_then(|client| {
             #[cfg(feature = "http")]
             let http = server_config(&authorities, chain.clone(), key.clone_key(), HTTP_ALPN, false)?;
@@ -159,7 +143,8 @@ impl Credentials {
         chain: &[CertificateDer<'_>],
         side: ConnectionSide,
     ) -> Result<(), String> {
-        verify_chain(&self.authorities, chain, side).map_err(|error| error.to_string())
+        verify_chain(&self.authorities, chain, side)
+            .map_err(|error| describe_verification_error(&error, side))
     }
 }
 
@@ -183,23 +168,62 @@ fn verify_chain(
     Ok(())
 }
 
-fn verification_fault(error: &webpki::Error, cert: &str, ca: &str) -> TlsFault {
+fn verification_fault(error: &webpki::Error, side: ConnectionSide, cert: &str, ca: &str) -> TlsFault {
     let cert = cert.to_owned();
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
-            let at = i64::try_from(not_after.as_secs()).ok();
-            let at = at.and_then(|at| chrono::DateTime::from_timestamp(at, 0)).unwrap_or_default();
-            TlsFault::Expired { cert, detail: format!("at {at}") }
+            TlsFault::Expired { cert, detail: format!("at {}", date(*not_after)) }
         }
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
             TlsFault::UnknownAuthority { cert, ca: ca.to_owned() }
         }
-        webpki::Error::CertNotValidForName(_) => TlsFault::Unusable {
-            cert,
-            detail: format!("a member's certificate also needs the DNS name {}", Certificate::MEMBER_HOST),
-        },
-        other => TlsFault::Unusable { cert, detail: other.to_string() },
+        other => TlsFault::Unusable { cert, detail: describe_verification_error(other, side) },
     }
+}
+
+/// webpki's own texts are the names of its variants.
+fn describe_verification_error(error: &webpki::Error, side: ConnectionSide) -> String {
+    use webpki::Error;
+    match error {
+        Error::CertExpired { not_after, .. } => format!("it has expired at {}", date(*not_after)),
+        Error::CertNotValidYet { not_before, time } => format!(
+            "it is not valid before {}, and the clock of this machine says {}",
+            date(*not_before),
+            date(*time)
+        ),
+        Error::InvalidCertValidity => "it expires before it becomes valid".to_owned(),
+        Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => {
+            "it is not signed by a trusted authority".to_owned()
+        }
+        Error::CertNotValidForName(_) => {
+            format!("a member's certificate also needs the DNS name {}", Certificate::MEMBER_HOST)
+        }
+        Error::RequiredEkuNotFoundContext(_) | Error::EmptyEkuExtension => {
+            let usage = if side == ConnectionSide::Caller { "clientAuth" } else { "serverAuth" };
+            format!(
+                "it, or an intermediate certificate, lacks the extended key usage {usage} (all certificates need clientAuth, and those of members also serverAuth)"
+            )
+        }
+        Error::CaUsedAsEndEntity => "it is marked as that of an authority (CA:TRUE), and needs CA:FALSE".to_owned(),
+        Error::EndEntityUsedAsCa => "the certificate that signed it is not that of an authority (CA:TRUE)".to_owned(),
+        Error::PathLenConstraintViolated | Error::MaximumPathDepthExceeded => {
+            "its chain has more intermediate authorities than are permitted".to_owned()
+        }
+        Error::NameConstraintViolation | Error::UnsupportedNameType => {
+            "the name constraints of its authority don't permit its alternative names".to_owned()
+        }
+        Error::UnsupportedSignatureAlgorithmContext(_)
+        | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            "its signature algorithm is not supported, such as SHA-1, or ECDSA with P-521 (sign with SHA-256, and a key for P-256, P-384, Ed25519 or RSA)".to_owned()
+        }
+        Error::MalformedDnsIdentifier => "one of its DNS names is malformed".to_owned(),
+        other => format!("it is malformed ({other})"),
+    }
+}
+
+fn date(time: UnixTime) -> chrono::DateTime<chrono::Utc> {
+    let seconds = i64::try_from(time.as_secs()).ok();
+    seconds.and_then(|seconds| chrono::DateTime::from_timestamp(seconds, 0)).unwrap_or_default()
 }
 
 /// The host name that every member's certificate is verified for.

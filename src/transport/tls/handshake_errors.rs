@@ -71,7 +71,11 @@ fn describe_invalid_certificate(error: &CertificateError) -> String {
             format!("does not belong to a member: it lacks the DNS name {}", Certificate::MEMBER_HOST)
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is for another purpose: only a member's certificate may answer".to_owned()
+            "is for another purpose: a caller needs the extended key usage clientAuth, and only a member's certificate, with serverAuth, may answer".to_owned()
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has a signature algorithm that is not supported, such as SHA-1: sign it with SHA-256".to_owned()
         }
         other => format!("is invalid: {other}"),
     }

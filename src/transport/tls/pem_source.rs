@@ -42,8 +42,15 @@ impl PemSource {
         };
         let mut faults = Vec::new();
         let mut read = |what, path: &Path| {
-            read_file(path).unwrap_or_else(|detail| {
-                faults.push(TlsFault::Unreadable { what, file: path.display().to_string(), detail });
+            let mut file = path.display().to_string();
+            // The error must not print a key.
+            let is_content = file.contains("-----BEGIN");
+            read_file(path).unwrap_or_else(|mut detail| {
+                if is_content {
+                    file = "(given as text)".to_owned();
+                    detail = "the setting needs the path of a file, and not its content".to_owned();
+                }
+                faults.push(TlsFault::Unreadable { what, file, detail });
                 Vec::new()
             })
         };
@@ -64,16 +71,20 @@ impl PemTexts {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
+    if metadata.is_dir() {
+        return Err("it is not a file, but a directory".to_owned());
+    }
     // Reading a pipe could block for ever.
-    if !fs::metadata(path).map_err(|error| error.to_string())?.is_file() {
-        return Err("it is not a file".to_owned());
+    if !metadata.is_file() {
+        return Err("it is not a file, but a pipe or a device, which can't be read again later".to_owned());
     }
     let limit = u64::try_from(TLS_FILE_BYTES_MAX).unwrap_or(u64::MAX);
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|error| error.to_string())?;
     file.take(limit + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() > TLS_FILE_BYTES_MAX {
-        return Err(format!("it has more than {TLS_FILE_BYTES_MAX} bytes"));
+        return Err(format!("it has more than {TLS_FILE_BYTES_MAX} bytes, which is the limit"));
     }
     Ok(bytes)
 }

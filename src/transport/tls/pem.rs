@@ -1,0 +1,102 @@
+//! Finds certificates and keys in the content of a file, as editors and openssl save it, or says what the file contains
+//! instead.
+
+use rustls::{
+    crypto::ring::sign::any_supported_type,
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{Error, PemObject as _},
+    },
+};
+
+use crate::config::TlsFault;
+
+const BEGIN: &str = "-----BEGIN ";
+
+/// The certificates in a file: at least one. They are not checked.
+///
+/// # Errors
+/// What is wrong with the file.
+pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = normalize(content);
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    match certificates.map_err(|error| describe_error(&error))? {
+        found if !found.is_empty() => Ok(found),
+        // The certificate begins with a sequence in a sequence.
+        _ if is_der(content) && content.get(4) == Some(&0x30) => Ok(vec![content.to_vec().into()]),
+        _ => Err(describe_content(content, &text)),
+    }
+}
+
+/// The first private key in a file, if TLS can use it.
+pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFault> {
+    let text = normalize(content);
+    let unusable = |detail: &str| TlsFault::UnusableKey { key: file.to_owned(), detail: detail.to_owned() };
+    let malformed = |detail| TlsFault::Malformed { what: "key", file: file.to_owned(), detail };
+    let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+        Ok(key) => key,
+        Err(_) if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") => {
+            return Err(unusable(
+                "it is encrypted with a passphrase; decrypt it with `openssl pkey -in FILE -out NEW_FILE`",
+            ));
+        }
+        Err(Error::NoItemsFound) => match PrivateKeyDer::try_from(content) {
+            Ok(key) => key.clone_key(),
+            Err(_) => return Err(malformed(describe_content(content, &text))),
+        },
+        Err(error) => return Err(malformed(describe_error(&error))),
+    };
+    any_supported_type(&key).map_err(|_| {
+        unusable(
+            "it is damaged, or its type is not supported; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits",
+        )
+    })?;
+    Ok(key)
+}
+
+/// Plain lines of PEM. PEM is ASCII, so it is enough to drop all other bytes: that removes byte order marks, also
+/// between files that were joined, and decodes UTF-16.
+fn normalize(content: &[u8]) -> String {
+    let is_text = |byte: &&u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
+    let text: String = content.iter().filter(is_text).map(|&byte| char::from(byte)).collect();
+    // An environment variable often has its line breaks as escapes.
+    let text = if text.trim().contains('\n') { text } else { text.replace("\\r", "\r").replace("\\n", "\n") };
+    // Files were joined, and the first one had no line break at its end.
+    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
+/// Whether this is one sequence of DER with 256 bytes or more.
+fn is_der(content: &[u8]) -> bool {
+    matches!(content, [0x30, 0x82, high, low, rest @ ..] if rest.len() == usize::from(u16::from_be_bytes([*high, *low])))
+}
+
+/// The error's own text could quote a key.
+fn describe_error(error: &Error) -> String {
+    match error {
+        Error::MissingSectionEnd { .. } => "its END line is missing, so it is incomplete",
+        Error::IllegalSectionStart { .. } => "its BEGIN line is damaged, or its line breaks are lost",
+        _ => "the text between BEGIN and END is damaged",
+    }
+    .to_owned()
+}
+
+/// Says what a file has instead of the expected content.
+fn describe_content(content: &[u8], text: &str) -> String {
+    let label = text.lines().find_map(|line| line.strip_prefix(BEGIN)?.strip_suffix("-----"));
+    match label {
+        Some("TRUSTED CERTIFICATE") => {
+            "it has a certificate with trust settings, which `openssl x509 -in FILE` removes".to_owned()
+        }
+        Some("PKCS7") => {
+            "it is a PKCS #7 bundle, which `openssl pkcs7 -print_certs -in FILE` unpacks".to_owned()
+        }
+        Some(label) => format!("it has only other content: {label:.40}"),
+        None if content.is_empty() => "it is empty".to_owned(),
+        // The version of PKCS #12 is 3.
+        None if is_der(content) && content.get(4..7) == Some(&[2, 1, 3]) => {
+            "it is a PKCS #12 bundle, which `openssl pkcs12 -nodes -in FILE` unpacks".to_owned()
+        }
+        None => "no line begins with -----BEGIN".to_owned(),
+    }
+}

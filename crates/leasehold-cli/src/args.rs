@@ -4,9 +4,8 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use leasehold::Quotas;
 
-use crate::{commands, duration, help};
+use crate::{commands, duration, help, input::quotas};
 
 /// Distributed locks with fencing tokens, replicated by Raft
 #[derive(Parser)]
@@ -167,8 +166,8 @@ pub(crate) struct AgentArgs {
     #[arg(long)]
     pub(crate) danger_fixed_membership: bool,
     /// Set a limit on what clients may use, as in leases=50000; see below
-    #[arg(long = "quota", value_parser = parse_quota, value_delimiter = ',', value_name = "NAME=N,…")]
-    pub(crate) quotas: Vec<(&'static str, usize)>,
+    #[arg(long = "quota", value_parser = quotas::parse, value_name = "NAME=N,…")]
+    pub(crate) quotas: Vec<quotas::QuotaList>,
     /// The address at which others reach this agent [default: the one it listens on]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
@@ -209,17 +208,6 @@ pub(crate) struct AgentArgs {
     /// The form of the log on standard error
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
-}
-
-fn parse_quota(text: &str) -> Result<(&'static str, usize), String> {
-    let (name, number) = text.split_once('=').unwrap_or((text, ""));
-    let name = crate::aliases::quota(name);
-    let names = Quotas::names();
-    let Some(name) = names.iter().copied().find(|known| *known == name) else {
-        return Err(format!("unknown quota {name:?}; the quotas are {}", names.join(", ")));
-    };
-    let number = number.parse().map_err(|_| format!("{number:?} is not a number; write {name}=1000"))?;
-    Ok((name, number))
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -401,6 +389,9 @@ pub(crate) struct RunArgs {
     /// Time between SIGTERM and SIGKILL when the command must end [default: 3/16 of the ttl, at most 4.5s]
     #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
     pub(crate) grace: Option<Duration>,
+    /// Don't end the processes that the command leaves behind, like flock -o. They go on without the lease
+    #[arg(long, short = 'o')]
+    pub(crate) leave_running: bool,
     /// This holder's name, shown to others [default: host/pid, or the name in the certificate]
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) holder: Option<String>,
@@ -528,6 +519,9 @@ pub(crate) struct GuardArgs {
     /// Milliseconds between SIGKILL and the deadline
     #[arg(long)]
     pub(crate) margin_ms: u64,
+    /// Don't end the processes that the command leaves behind
+    #[arg(long)]
+    pub(crate) leave_running: bool,
     /// The process groups that may get the terminal back when `run` is gone: the first that is alive does
     #[arg(long, value_delimiter = ',')]
     pub(crate) terminal_owners: Vec<i32>,

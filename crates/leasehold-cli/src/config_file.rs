@@ -8,49 +8,78 @@
 //! file, not on the day when its command is needed.
 
 use std::{
+    any::TypeId,
     collections::BTreeMap,
     ffi::OsString,
-    fmt, fs,
+    fmt,
     ops::Range,
     path::{Path, PathBuf},
 };
 
 use clap::{
-    Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _, error::ContextKind,
-    error::ContextValue, error::ErrorKind, parser::ValueSource, value_parser,
+    Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _,
+    builder::{PathBufValueParser, TypedValueParser as _},
+    error::ContextKind,
+    error::ContextValue,
+    error::ErrorKind,
+    parser::ValueSource,
+    value_parser,
 };
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
-use crate::{args::Cli, error::CliError};
+use crate::{
+    args::Cli,
+    error::{CliError, print_error},
+    input::{file, path, toml_syntax},
+};
 
 const CONFIG: &str = "config";
+const CONFIG_VARIABLE: &str = "LEASEHOLD_CONFIG";
+const DATA_DIR: &str = "data-dir";
 /// A known key is suggested for an unknown one if they differ by at most this many typos.
 const SUGGESTION_TYPOS_MAX: usize = 2;
+/// No known key is longer, and comparing a very long one is slow.
+const KEY_CHARS_MAX: usize = 64;
 
 /// The definition of the command line, with `--config` for each command that connects to a cluster or is an agent.
 pub(crate) fn definition() -> clap::Command {
     let config = Arg::new(CONFIG)
         .long(CONFIG)
-        .env("LEASEHOLD_CONFIG")
+        .env(CONFIG_VARIABLE)
         .hide_env_values(true)
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
         .help("Read flags from a TOML file");
-    let config = ignore_empty_variable(config);
-    let definition = crate::aliases::add_to(Cli::command());
-    definition.mut_subcommands(|command| {
-        let command = command.mut_args(ignore_empty_variable);
+    let definition = crate::aliases::add_to(Cli::command()).mut_subcommands(|command| {
         if accepts_file(&command) { command.arg(config.clone()) } else { command }
+    });
+    accept_usual_input(definition)
+}
+
+/// Lets all flags of this command and of its subcommands accept input as people write it.
+fn accept_usual_input(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(accept_usual_input).mut_args(|arg| {
+        let arg = ignore_empty_variable(arg);
+        if is_path(&arg) {
+            arg.value_parser(PathBufValueParser::new().try_map(path::resolve))
+        } else {
+            let has_choices = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+            arg.ignore_case(has_choices)
+        }
     })
 }
 
-/// An empty variable (`LEASEHOLD_CONNECT= leasehold …`) counts as not set.
+fn is_path(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
+}
+
+/// An empty variable (`LEASEHOLD_CONNECT= leasehold …`) counts as not set, also with the line end of a file from Windows.
 fn ignore_empty_variable(arg: Arg) -> Arg {
-    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    if is_empty { arg.env(None) } else { arg }
+    let value = arg.get_env().and_then(std::env::var_os);
+    if value.is_some_and(|value| value.to_string_lossy().trim().is_empty()) { arg.env(None) } else { arg }
 }
 
 fn accepts_file(command: &clap::Command) -> bool {
@@ -73,12 +102,11 @@ fn flag_names(command: &clap::Command) -> impl Iterator<Item = &str> {
 /// There is a mistake in the file; the message names the line.
 pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
     let definition = definition();
-    let Some((command, path)) = find_config(&definition, &args) else {
+    let Some((command, path, given_by)) = find_config(&definition, &args) else {
         return Ok(into_cli(&definition.get_matches_from(args)));
     };
-    let text = fs::read_to_string(&path).map_err(|error| {
-        CliError::usage(format!("can't read {path:?}, given by --config: {error}; check the path"))
-    })?;
+    let text = file::read_text(&path, file::CONFIG_BYTES_MAX)
+        .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
     let file = ConfigFile { path: &path, text: &text };
     let mut settings = file.settings_of(&command, &definition)?;
     loop {
@@ -87,6 +115,7 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
             Err(error) => return Err(file.explain(&error, &settings).unwrap_or_else(|| error.exit())),
         };
         let Some(overridden) = find_overridden(&definition, &command, &matches, &settings) else {
+            file.warn_about_data_dir(&matches, &settings);
             return Ok(into_cli(&matches));
         };
         settings.remove(&overridden);
@@ -97,12 +126,14 @@ fn into_cli(matches: &ArgMatches) -> Cli {
     Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
 }
 
-/// The command, and the path of its configuration file if it has one. Other mistakes are reported later.
-fn find_config(definition: &clap::Command, args: &[OsString]) -> Option<(String, PathBuf)> {
+/// The command, the path of its configuration file if it has one, and what gave that path. Other mistakes are reported
+/// later.
+fn find_config(definition: &clap::Command, args: &[OsString]) -> Option<(String, PathBuf, &'static str)> {
     let matches = definition.clone().ignore_errors(true).try_get_matches_from(args).ok()?;
     let (command, matches) = matches.subcommand()?;
     let path = matches.try_get_one::<PathBuf>(CONFIG).ok()??;
-    Some((command.to_owned(), path.clone()))
+    let is_variable = matches.value_source(CONFIG) == Some(ValueSource::EnvVariable);
+    Some((command.to_owned(), path.clone(), if is_variable { CONFIG_VARIABLE } else { "--config" }))
 }
 
 fn with_defaults(
@@ -169,7 +200,21 @@ impl ConfigFile<'_> {
     }
 
     fn line_of(&self, span: Range<usize>) -> usize {
-        self.text.get(..span.start).unwrap_or_default().matches('\n').count() + 1
+        toml_syntax::line_number(self.text, span.start)
+    }
+
+    /// Unlike a file, a data directory is not searched for beside this file: it may be that of another agent.
+    fn warn_about_data_dir(&self, matches: &ArgMatches, settings: &BTreeMap<String, Setting>) {
+        let Some((setting, (_, matches))) = settings.get(DATA_DIR).zip(matches.subcommand()) else { return };
+        let is_used = matches.value_source("data_dir") == Some(ValueSource::DefaultValue);
+        let value = setting.values.first().filter(|_| is_used);
+        if let Some(other) = value.and_then(|value| path::beside(self.path, Path::new(value))) {
+            print_error(&format!(
+                "warning: {}, line {}: {DATA_DIR} is relative to the working directory, so a new directory is used instead of {other:?}; write an absolute path",
+                self.path.display(),
+                setting.line
+            ));
+        }
     }
 
     /// Checks the whole file, and returns the settings of one command.
@@ -178,11 +223,7 @@ impl ConfigFile<'_> {
         command_name: &str,
         definition: &clap::Command,
     ) -> Result<BTreeMap<String, Setting>, CliError> {
-        let mut table = DeTable::parse(self.text).map_err(|error| {
-            let line = error.span().map_or(1, |span| self.line_of(span));
-            let advice = "put texts and durations in quotes";
-            self.error(line, format_args!("this is not valid TOML: {}; {advice}", error.message()))
-        })?;
+        let mut table = toml_syntax::parse(self.text).map_err(|(line, message)| self.error(line, message))?;
         crate::aliases::rename_keys(table.get_mut())
             .map_err(|(span, why)| self.error(self.line_of(span), why))?;
         let commands: Vec<&clap::Command> =
@@ -261,7 +302,14 @@ impl ConfigFile<'_> {
         key: &str,
         known: impl IntoIterator<Item = &'k str>,
     ) -> CliError {
-        let typos = |word: &&str| strsim::damerau_levenshtein(word, key);
+        let usual: String = key
+            .trim_start_matches('-')
+            .to_lowercase()
+            .replace('_', "-")
+            .chars()
+            .take(KEY_CHARS_MAX)
+            .collect();
+        let typos = |word: &&str| strsim::damerau_levenshtein(word, &usual);
         let nearest = known.into_iter().min_by_key(typos).filter(|word| typos(word) <= SUGGESTION_TYPOS_MAX);
         let advice =
             nearest.map_or_else(|| "see --help".to_owned(), |word| format!("did you mean {word:?}?"));
@@ -278,9 +326,17 @@ impl ConfigFile<'_> {
         let action = find_flag(command, key).map(Arg::get_action);
         let is_switch = matches!(action, Some(ArgAction::SetTrue));
         let is_list = matches!(action, Some(ArgAction::Append));
+        let is_file = key != DATA_DIR && find_flag(command, key).is_some_and(is_path);
         let text = |value: &DeValue<'_>| match value {
+            DeValue::String(text) if is_file => match path::beside(self.path, Path::new(text.as_ref())) {
+                Some(beside) => Some(beside.to_string_lossy().into_owned()),
+                None => Some(text.as_ref().to_owned()),
+            },
             DeValue::String(text) => Some(text.as_ref().to_owned()),
             DeValue::Integer(number) if number.radix() == 10 => Some(number.as_str().to_owned()),
+            DeValue::Integer(number) => {
+                u64::from_str_radix(number.as_str(), number.radix()).ok().map(|n| n.to_string())
+            }
             _ => None,
         };
         let (values, expected) = match value.get_ref() {
@@ -309,7 +365,9 @@ impl ConfigFile<'_> {
         key: &str,
         setting: Setting,
     ) -> Result<Setting, CliError> {
-        if setting.values.is_empty() {
+        // A path may contain a variable that is set only when its own command runs.
+        let is_path = find_flag(command, key).is_some_and(is_path);
+        if setting.values.iter().all(|value| is_path && !value.is_empty()) {
             return Ok(setting);
         }
         let only = BTreeMap::from([(key.to_owned(), setting)]);

@@ -18,12 +18,17 @@ Exit codes:
 Otherwise `run` exits like its command: with the same code, or with 128 plus
 the number of the signal that ended it.
 
+Durations are written as in Go and systemd: 500ms, 10s, 1.5s, 1h30m, 2min, 7d.
+
 Configuration file:
   --config FILE reads flags from a TOML file. A key is the name of a long flag
   without its dashes. Keys at the top apply to every command with such a flag;
   keys in a table such as [run] apply to that command. The command line takes
   precedence over environment variables, and these over the file. An empty
   environment variable counts as not set.
+
+Size limits of files: 1 MiB for --config and for each certificate or key file,
+16 MiB for --permissions, and 64 KiB for a token.
 
 Example:
   leasehold status --connect 127.0.0.1:7101";
@@ -102,6 +107,9 @@ Example:
   leasehold status --connect 127.0.0.1:7101";
 
 pub(crate) const HOLDER: &str = "\
+The metadata of each holder follows the table of holders. Names with outer
+spaces or with characters that can't be seen are quoted and escaped.
+
 Fields of --json: name, held, holders and waiters (their numbers), held_by and
 queue (lists), lock_delay (null, or agent, token and delay_ms), last_run (of a
 job that runs once per period: null, or agent, node, token, started, duration_ms
@@ -224,12 +232,17 @@ the lease is lost.
 End of the command: processes that the command leaves behind also get SIGTERM,
 then SIGKILL after the grace period. Then `run` releases the lease. On Linux, a
 command that becomes a daemon goes on, and `run` keeps the lease until the
-daemon ends.
+daemon ends. With --leave-running, `run` releases the lease as soon as the
+command exits, and a service that it has started lives on. The service is still
+ended if the lease is lost before that, or if a signal kills the command.
 
 Signals: SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH and
 SIGCONT are passed on to the command's process group. Signals that were ignored
 when `run` started stay ignored, as under nohup. Ctrl-Z stops the command and
-`run`; resume them within the ttl, or the lease is lost.
+`run`; resume them within the ttl, or the lease is lost. If SIGINT, SIGQUIT,
+SIGTERM or SIGHUP ends the wait or the command, `run` releases the lease and is
+then ended by the same signal. So Ctrl-C stops the script that has started
+`run`, and `systemctl stop` leaves no failed unit.
 
 Events of --json, on standard error beside the command's own output: each has
 event and name.
@@ -413,6 +426,9 @@ Example:
 pub(crate) const CERTS_ISSUE: &str = "\
 File names contain only letters, digits and '-._~'; other characters of a name
 are written as %XX.
+
+ca.crt and ca.key may also come from another tool, such as openssl. The key has
+no passphrase, and is for ECDSA (P-256 or P-384), Ed25519 or RSA.
 
 Example:
   leasehold certs issue a b c --dir certs";

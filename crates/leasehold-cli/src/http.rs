@@ -38,7 +38,7 @@ impl HttpSettings {
         let failed = |error| CliError::new(format!("can't export metrics: {error}"));
         let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS).map_err(failed)?;
         let metrics = metrics.install_recorder().map_err(failed)?;
-        let (address, plaintext) = (address.clone(), args.tls.danger_plaintext);
+        let (address, plaintext) = (address.trim().to_owned(), args.tls.danger_plaintext);
         Ok(Self(Some(Settings { address, plaintext, metrics })))
     }
 

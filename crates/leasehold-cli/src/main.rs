@@ -5,6 +5,7 @@
 //! | `args.rs`, `help.rs`, `config_file.rs` | the flags, what `--help` says, and the file that can set flags |
 //! | `aliases.rs` | old spellings, which the help doesn't show |
 //! | `commands/` | one module for each command, or for a few that belong together |
+//! | `input/` | files, paths, lists and names as people write them |
 //! | `connect.rs` | connecting to a cluster, with or without TLS |
 //! | `permissions.rs` | which leases the callers of an agent may use |
 //! | `http.rs` | the port of `agent --http`, with its metrics |
@@ -23,6 +24,7 @@ mod error;
 mod help;
 mod http;
 mod open_files;
+mod input;
 mod outages;
 mod output;
 mod permissions;

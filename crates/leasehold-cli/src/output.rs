@@ -7,7 +7,9 @@ use std::{
 };
 
 use chrono::{DateTime, Utc};
+use leasehold::look_alike::escape;
 use serde_json::Value;
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::error::CliError;
 
@@ -80,8 +82,9 @@ impl Table {
         Self { rows: vec![header.iter().map(|&cell| cell.to_owned()).collect()] }
     }
 
+    /// Adds a row. Cells that would look like others are escaped.
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows.push(cells.into_iter().map(|cell| escape(&cell).into_owned()).collect());
     }
 
     pub(crate) fn print(&self) -> Result<(), CliError> {
@@ -96,11 +99,14 @@ impl Table {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
+            cells.map(|cell: &String| cell.width()).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..columns).map(width).collect();
         let align = |row: &Vec<String>| {
-            let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
+            let cells = row
+                .iter()
+                .zip(&widths)
+                .map(|(cell, &width)| cell.clone() + &" ".repeat(width - cell.width()));
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };
         self.rows.iter().map(align).collect()
@@ -124,5 +130,7 @@ mod tests {
         table.add_row(["größer".to_owned(), "1".to_owned()]);
         table.add_row(["x".to_owned(), "22".to_owned()]);
         assert_eq!(table.lines(), ["NAME    TOKEN", "größer  1", "x       22"]);
+        table.add_row(["注文管理".to_owned(), "3".to_owned()]);
+        assert_eq!(table.lines()[2..], ["x         22", "注文管理  3"]);
     }
 }

@@ -2,14 +2,18 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
-use leasehold::{AgentName, LeasePermissions, NamePattern, Permissions, Role};
+use leasehold::{AgentName, LeasePermissions, NamePattern, Permissions, Role, look_alike};
 use serde::Deserialize;
 
-use crate::{args::AgentArgs, error::CliError};
+use crate::{
+    args::AgentArgs,
+    error::CliError,
+    input::{file, path, toml_syntax},
+};
 
 /// The shortest token, in bytes. Shorter ones can be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -30,7 +34,7 @@ struct PermissionsFile {
 
 /// The permissions of a certificate or a token.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with a name, such as [client.billing]")]
 struct Entry {
     /// The file with the token.
     file: Option<PathBuf>,
@@ -48,12 +52,20 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
         Some(path) => read_file(path)?,
         None => Permissions::default(),
     };
-    for (role, names) in [
+    for (role, items) in [
         (Role::Member, &args.allow_members),
         (Role::Client, &args.allow_clients),
         (Role::Reader, &args.allow_readers),
     ] {
+        let names: Vec<&str> = items.iter().map(|name| name.trim()).filter(|name| !name.is_empty()).collect();
+        // Without a list, every name would be accepted.
+        if names.is_empty() && !items.is_empty() {
+            return Err(CliError::usage(format!(
+                "--allow-{role} is empty, perhaps because of an unset variable; give a name, or leave the flag out to accept every {role}"
+            )));
+        }
         for name in names {
+            warn_about(name);
             let name = AgentName::new(name).map_err(CliError::usage)?;
             permissions = permissions.certificate(role, name, LeasePermissions::all());
         }
@@ -68,11 +80,29 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
 fn read_file(path: &Path) -> Result<Permissions, CliError> {
     let error =
         |detail: String| CliError::usage(format!("{}, given by --permissions: {detail}", path.display()));
-    let text = fs::read_to_string(path).map_err(|cause| error(format!("{cause}; check the path")))?;
-    let file: PermissionsFile = toml::from_str(&text).map_err(|cause| error(cause.to_string()))?;
+    let text = file::read_text(path, file::PERMISSIONS_BYTES_MAX).map_err(error)?;
+    // This would shut out every client at a SIGHUP.
+    if text.is_empty() && path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+        return Err(error("it is an empty pipe; a pipe can be read only once, so use a file".to_owned()));
+    }
+    let table =
+        toml_syntax::parse(&text).map_err(|(line, message)| error(format!("line {line}: {message}")))?;
+    let file = PermissionsFile::deserialize(toml::de::Deserializer::from(table)).map_err(|cause| {
+        let line = cause.span().map_or(1, |span| toml_syntax::line_number(&text, span.start));
+        error(format!(
+            "line {line}: {}",
+            cause.message().replace("a sequence", "a list, such as [\"a\", \"b\"]")
+        ))
+    })?;
+    if file.members.as_ref().is_some_and(Vec::is_empty) {
+        tracing::warn!(file = %path.display(), "`members` is empty, so every member is accepted; list their names");
+    }
     // Otherwise the removal of the last client would admit all others.
     let mut permissions = Permissions::default().only_listed(Role::Client).only_listed(Role::Reader);
-    let agent_name = |name: &str| AgentName::new(name).map_err(|cause| error(cause.to_string()));
+    let agent_name = |name: &str| {
+        warn_about(name);
+        AgentName::new(name).map_err(|cause| error(cause.to_string()))
+    };
     for name in file.members.iter().flatten() {
         permissions = permissions.certificate(Role::Member, agent_name(name)?, LeasePermissions::all());
     }
@@ -96,7 +126,9 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         let Some(token) = &entry.file else {
             return Err(error(format!("[token.{name}] needs `file`, the path of a file with the token")));
         };
-        let token = read_token(token, &format!("[token.{name}] in {}", path.display()))?;
+        let token = path::beside(path, token).map_or_else(|| path::resolve(token.clone()), Ok);
+        let token = token.map_err(|cause| error(format!("[token.{name}]: `file` can't be used: {cause}")))?;
+        let token = read_token(&token, &format!("[token.{name}] in {}", path.display()))?;
         let leases = entry.leases().map_err(|cause| error(format!("[token.{name}]: {cause}")))?;
         permissions = permissions.token(name, token, leases);
     }
@@ -109,7 +141,10 @@ impl Entry {
             Some(at) if at + 1 < name.len() => {
                 Err(format!("{name:?}: an asterisk stands for the rest of a name, so it must be at the end"))
             }
-            _ => name.parse::<NamePattern>().map_err(|error| error.to_string()),
+            _ => {
+                warn_about(name.strip_suffix('*').unwrap_or(name));
+                name.parse::<NamePattern>().map_err(|error| error.to_string())
+            }
         };
         let parse = |names: &[String]| names.iter().map(parse_one).collect::<Result<Vec<_>, _>>();
         Ok(LeasePermissions {
@@ -120,17 +155,37 @@ impl Entry {
     }
 }
 
-fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
-    let text = fs::read_to_string(path).map_err(|error| {
-        CliError::usage(format!("can't read {path:?}, given by {given_by}: {error}; check the path"))
-    })?;
-    let token = text.trim();
-    let is_valid = token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic());
-    if !is_valid {
-        return Err(CliError::usage(format!(
-            "{path:?} must contain one token of at least {TOKEN_BYTES_MIN} characters without spaces; create it with \
-             `openssl rand -hex 32`"
-        )));
+/// A permission for a name that only looks right would refuse the caller that it is meant for.
+fn warn_about(name: &str) {
+    if let Some(warning) = look_alike::warning(name) {
+        tracing::warn!("in the permissions, {warning}");
+    } else if name.contains(", ") {
+        tracing::warn!(
+            "in the permissions, {name:?} is one name; to list several, put each in its own quotes"
+        );
     }
-    Ok(token.to_owned())
+}
+
+fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
+    let text = file::read_text(path, file::TOKEN_FILE_BYTES_MAX)
+        .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
+    let token = text.trim();
+    // No error may print the token.
+    let cause = match token.chars().find(|c| !c.is_ascii_graphic()) {
+        _ if token.is_empty() => "is empty".to_owned(),
+        _ if token.contains('\n') => "has several lines".to_owned(),
+        Some(' ' | '\t') => "has a space inside its text".to_owned(),
+        Some(c) => format!("has the character U+{:04X}, which is not printable ASCII", u32::from(c)),
+        None if token.len() < TOKEN_BYTES_MIN => format!("has only {} characters", token.len()),
+        None => {
+            if token.starts_with(['"', '\'']) && token.ends_with(['"', '\'']) {
+                tracing::warn!(file = %path.display(), "the quotes are a part of the token; callers must send them");
+            }
+            return Ok(token.to_owned());
+        }
+    };
+    Err(CliError::usage(format!(
+        "{path:?}, given by {given_by}, {cause}; it must contain one token of at least {TOKEN_BYTES_MIN} characters \
+         without spaces; create it with `openssl rand -hex 32`"
+    )))
 }

@@ -5,7 +5,12 @@
 
 use std::{
     future::poll_fn,
-    io,
+    io::{self, Read as _},
+    process::{Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, Waker},
 };
 
@@ -15,37 +20,53 @@ use tokio::signal::unix::{self, SignalKind};
 use crate::error::CliError;
 
 /// A listener for some signals. Once it exists, these signals don't end this process.
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(crate) struct Signals(Vec<Listener>);
+
+struct Listener {
+    signal: Signal,
+    stream: unix::Signal,
+    /// The handler itself sets this. The stream gets a signal a little later.
+    has_arrived: Arc<AtomicBool>,
+}
 
 impl Signals {
     /// Handles these signals, except those that were ignored when the process started.
     pub(crate) fn listen(signals: &[Signal]) -> Result<Self, CliError> {
-        let ignored = ignored_signals();
-        let is_ignored = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
-        Self::listen_always(signals.iter().copied().filter(|signal| !is_ignored(signal)))
+        let ignored = ignored_by_proc(signals).or_else(|| ignored_by_shell(signals)).unwrap_or_default();
+        Self::listen_always(signals.iter().copied().filter(|signal| !ignored.contains(signal)))
     }
 
     /// Handles these signals in any case. Programs that this process starts get their default action back.
     pub(crate) fn listen_always(signals: impl IntoIterator<Item = Signal>) -> Result<Self, CliError> {
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        let listen = |signal: Signal| {
+            let stream = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
+            let has_arrived = Arc::default();
+            signal_hook::flag::register(signal.as_raw(), Arc::clone(&has_arrived))?;
+            Ok(Listener { signal, stream, has_arrived })
+        };
         let listeners: io::Result<_> = signals.into_iter().map(listen).collect();
         listeners.map(Self).map_err(|error| CliError::new(format!("can't handle signals: {error}")))
     }
 
-    /// Forgets the signals that have arrived so far.
+    /// Whether this signal has ever arrived, also if it was discarded.
+    pub(crate) fn has_received(&self, signal: Signal) -> bool {
+        self.0.iter().any(|listener| listener.signal == signal && listener.has_arrived.load(Ordering::SeqCst))
+    }
+
+    /// Keeps [`next`](Self::next) from returning the signals that have arrived so far.
     pub(crate) fn discard_pending(&mut self) {
         let mut cx = Context::from_waker(Waker::noop());
-        for (_, listener) in &mut self.0 {
-            let _ = listener.poll_recv(&mut cx);
+        for listener in &mut self.0 {
+            let _ = listener.stream.poll_recv(&mut cx);
         }
     }
 
     /// The next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
-            for (signal, listener) in &mut self.0 {
-                if listener.poll_recv(cx).is_ready() {
-                    return Poll::Ready(*signal);
+            for listener in &mut self.0 {
+                if listener.stream.poll_recv(cx).is_ready() {
+                    return Poll::Ready(listener.signal);
                 }
             }
             Poll::Pending
@@ -54,9 +75,52 @@ impl Signals {
     }
 }
 
-/// The mask of ignored signals; bit 0 is signal 1. Zero on systems other than Linux, which don't report it.
-fn ignored_signals() -> u64 {
-    let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return 0 };
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+/// Those of the signals that this process ignores. `None` without the `/proc` of Linux.
+fn ignored_by_proc(signals: &[Signal]) -> Option<Vec<Signal>> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
+    Some(signals.iter().copied().filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
+}
+
+/// The same on other systems, which have no safe call for it. A shell inherits ignored signals, and POSIX forbids it to
+/// trap them. So the shell sends itself each signal, and prints those that arrive.
+fn ignored_by_shell(signals: &[Signal]) -> Option<Vec<Signal>> {
+    const SCRIPT: &str = r#"for signal; do trap "echo $signal" $signal; kill -$signal $$; done; echo end"#;
+    let numbers = signals.iter().map(|signal| signal.as_raw().to_string());
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", SCRIPT, "sh"]).args(numbers).env_clear();
+    let mut shell = shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let mut output = String::new();
+    let read = shell.stdout.take().map(|mut stdout| stdout.read_to_string(&mut output));
+    // This fails if SIGCHLD is ignored, because the system reaps the shell then.
+    let _ = shell.wait();
+    read?.ok()?;
+    let has_arrived = |signal: &Signal| output.lines().any(|line| line.parse() == Ok(signal.as_raw()));
+    let is_complete = output.lines().any(|line| line == "end");
+    is_complete.then(|| signals.iter().copied().filter(|signal| !has_arrived(signal)).collect())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    const SIGNALS: [Signal; 6] =
+        [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::WINCH, Signal::TSTP];
+
+    /// Also runs itself with two ignored signals.
+    #[test]
+    fn shell_finds_the_same_ignored_signals_as_proc() {
+        const IS_CHILD: &str = "LEASEHOLD_TEST_IGNORES_SIGNALS";
+        let ignored = ignored_by_shell(&SIGNALS).unwrap();
+        assert_eq!(Some(&ignored), ignored_by_proc(&SIGNALS).as_ref());
+        if std::env::var_os(IS_CHILD).is_some() {
+            assert!(ignored.contains(&Signal::HUP) && ignored.contains(&Signal::QUIT), "{ignored:?}");
+            return;
+        }
+        let mut child = Command::new("sh");
+        child.args(["-c", "trap '' HUP QUIT; exec \"$0\" shell_finds_the_same_ignored_signals_as_proc"]);
+        let output = child.arg(std::env::current_exe().unwrap()).env(IS_CHILD, "1").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+    }
 }

@@ -27,12 +27,13 @@ const OPENRAFT_LOG_LEVEL: &str = "openraft=error";
 pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
     log_to_stderr(args.log_format);
     crate::open_files::raise_limit();
+    let http = HttpSettings::new(&args)?;
+    let tls = connect::certificates(&args.tls)?;
+    // Before signals are handled, so that they can end the wait for a pipe.
+    let builder = connect::secure_agent(builder(&args), &args, tls.clone())?;
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;
     // Also after `nohup`, which ignores the signal.
     let mut hangups = Signals::listen_always([Signal::HUP])?;
-    let http = HttpSettings::new(&args)?;
-    let tls = connect::certificates(&args.tls)?;
-    let builder = connect::secure_agent(builder(&args), &args, tls.clone())?;
     let agent = match select2(builder.start_in_background(), signals.next()).await {
         Either::First(started) => started?,
         Either::Second(_) => return Ok(()),
@@ -110,7 +111,7 @@ fn builder(args: &AgentArgs) -> AgentBuilder {
         Profile::Wan => Timing::wan(),
     };
     let mut quotas = Quotas::default();
-    for (name, value) in &args.quotas {
+    for (name, value) in args.quotas.iter().flatten() {
         quotas.set(name, *value);
     }
     let mut builder = Agent::builder(&args.name)
@@ -150,14 +151,20 @@ fn builder(args: &AgentArgs) -> AgentBuilder {
 
 fn log_to_stderr(format: LogFormat) {
     let filter = |levels: &str| Targets::from_str(&format!("{OPENRAFT_LOG_LEVEL},{levels}"));
-    let levels = std::env::var("RUST_LOG").ok().filter(|levels| !levels.is_empty());
-    let requested = levels.and_then(|levels| filter(&levels).ok());
-    let filter = requested.or_else(|| filter(DEFAULT_LOG_LEVEL).ok()).unwrap_or_default();
+    let levels = std::env::var("RUST_LOG").unwrap_or_default();
+    let levels: Vec<&str> = levels.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
+    let requested = (!levels.is_empty()).then(|| filter(&levels.join(",")));
+    let mistake = requested.as_ref().and_then(|requested| requested.as_ref().err()).map(ToString::to_string);
+    let filter =
+        requested.and_then(Result::ok).or_else(|| filter(DEFAULT_LOG_LEVEL).ok()).unwrap_or_default();
     // A log line that can't be written to standard error would cause an error message there, which fails, too.
     let lines = fmt::layer().with_writer(io::stderr).log_internal_errors(false);
     let log = tracing_subscriber::registry().with(filter);
     match format {
         LogFormat::Text => log.with(lines.with_ansi(output::use_colour(&io::stderr()))).init(),
         LogFormat::Json => log.with(lines.json()).init(),
+    }
+    if let Some(error) = mistake {
+        tracing::warn!(error, "RUST_LOG is ignored; write levels such as debug, or info,leasehold=debug");
     }
 }

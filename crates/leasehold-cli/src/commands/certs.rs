@@ -4,6 +4,8 @@
 //! never reads half of a key, and an existing file is not overwritten unless that is asked for. Only the owner can read
 //! a key.
 
+mod authority;
+
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
@@ -12,16 +14,18 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AgentName, Certificate, Role, Tls, http};
+use leasehold::{AgentName, Certificate, Role, Tls, TlsFault, http, limits::TLS_FILE_BYTES_MAX};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose, SanType, date_time_ymd,
 };
 use serde_json::{Value, json};
 
+use self::authority::Authority;
 use crate::{
     args::{CertsArgs, CertsCommand, CertsInitArgs, CertsIssueArgs, CertsShowArgs},
-    error::CliError,
+    error::{CliError, print_error},
+    input,
     output::{self, Table},
     runtime,
 };
@@ -67,26 +71,17 @@ fn init(args: &CertsInitArgs) -> Result<(), CliError> {
 }
 
 fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
-    let dir = args.dir.display();
-    let read = |file: &str| {
-        fs::read_to_string(args.dir.join(file)).map_err(|error| {
-            CliError::new(format!(
-                "can't read {dir}/{file}: {error}; create an authority with `leasehold certs init --dir {dir}`"
-            ))
-        })
-    };
-    let (ca, ca_key) = (read(CA_CERT)?, read(CA_KEY)?);
-    let ca_key = KeyPair::from_pem(&ca_key).map_err(|error| {
-        CliError::new(format!(
-            "{dir}/{CA_KEY} is not a key that can sign certificates: {error}; use the directory that `leasehold certs init` created"
-        ))
-    })?;
-    let issuer = Issuer::new(authority_params(), ca_key);
+    let authority = Authority::load(&args.dir)?;
     let role = Role::from(args.role);
     // Check all names before writing anything.
     let mut names = Vec::new();
     for name in &args.names {
         let name = AgentName::new(name).map_err(CliError::usage)?;
+        if name.as_str().contains(',') {
+            print_error(&format!(
+                "warning: {name:?} is one name; separate several names by spaces, without commas"
+            ));
+        }
         let file = file_name(&name);
         if file.eq_ignore_ascii_case("ca") {
             return Err(CliError::usage("the authority uses the file names of \"ca\"; choose another name"));
@@ -100,13 +95,18 @@ fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
     for (name, [cert_path, key_path]) in names {
         let key = generate_key()?;
         let params = owner_params(role, &name, args.days)?;
-        let cert = params.signed_by(&key, &issuer).map_err(|error| signing_error(&error))?.pem();
+        let cert = authority.sign(&params, &key)?;
         let key = key.serialize_pem();
         // Check the result like an agent does when it loads the files.
-        let tls = Tls::from_pem(ca.as_bytes(), cert.as_bytes(), key.as_bytes());
+        let tls = Tls::from_pem(authority.content(), cert.as_bytes(), key.as_bytes());
         let certificate = tls.certificate().map_err(|error| {
+            let cause = match error.faults.first() {
+                Some(TlsFault::Unusable { detail, .. }) => detail.clone(),
+                _ => error.to_string(),
+            };
+            let ca = args.dir.join(CA_CERT);
             CliError::new(format!(
-                "the new certificate is not valid: {error}; check that {CA_CERT} and {CA_KEY} in {dir} belong together"
+                "a certificate of the authority {ca:?} would not be valid: {cause}; use another authority"
             ))
         })?;
         write_file(&key_path, &key, KEY_MODE, args.replace)?;
@@ -121,7 +121,7 @@ fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The authority's certificate, without its validity. An issuer needs only the name.
+/// The authority's certificate, without its validity.
 fn authority_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -147,7 +147,6 @@ fn owner_params(role: Role, name: &AgentName, days: u16) -> Result<CertificatePa
         params.subject_alt_names.push(SanType::DnsName(text(Certificate::MEMBER_HOST.to_owned())?));
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
-    params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, days);
     Ok(params)
 }
@@ -224,7 +223,8 @@ fn show(args: &CertsShowArgs) -> Result<(), CliError> {
     }
     let mut table = Table::new(&["FILE", "ROLE", "NAME", "UNTIL", "DAYS LEFT", "SHA-256"]);
     for path in &paths {
-        let pem = fs::read(path).map_err(|error| io_error("read", path, &error))?;
+        let pem = input::file::read(path, TLS_FILE_BYTES_MAX)
+            .map_err(|cause| CliError::new(format!("can't read {}: {cause}", path.display())))?;
         let file = path.display().to_string();
         for certificate in Certificate::read_pem(&file, &pem).map_err(CliError::new)? {
             if args.json {

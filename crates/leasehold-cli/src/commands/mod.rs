@@ -20,9 +20,18 @@ mod watch;
 
 use std::process::ExitCode;
 
-use crate::{args::Command, error::CliError};
+use crate::{
+    args::Command,
+    error::{CliError, print_error},
+    input::names,
+};
 
 pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
+    let warnings = names::warnings(&command);
+    // `run` reports them itself, perhaps as JSON.
+    if !matches!(command, Command::Run(_)) {
+        warnings.iter().for_each(|warning| print_error(warning));
+    }
     match command {
         Command::Agent(args) => agent::agent(*args).await?,
         Command::Status(args) => query::status(args).await?,
@@ -30,7 +39,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Leases(args) => query::leases(args).await?,
         Command::History(args) => history::history(args).await?,
         Command::Watch(args) => watch::watch(args).await?,
-        Command::Run(args) => return run::run(args).await.map(ExitCode::from),
+        Command::Run(args) => return run::run(args, &warnings).await.map(ExitCode::from),
         #[cfg(feature = "mcp")]
         Command::Mcp(args) => mcp::mcp(args).await?,
         Command::Revoke(args) => revoke::revoke(args).await?,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use chrono::{DateTime, Utc};
 use leasehold::{
     Clock as _, HolderInfo, Mode, Name, ReadError, StatusReport, SystemClock, WaiterInfo, http::json,
-    limits::TLS_EXPIRY_WARNING,
+    limits::TLS_EXPIRY_WARNING, look_alike::escape,
 };
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
         describe_cluster(&results).map_or(Ok(()), |line| output::print_line(&line))?;
         find_problems(&results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))?;
     }
-    check_health(&args.connect.connect, &results)
+    check_health(client.addresses(), &results)
 }
 
 /// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs.
@@ -224,6 +224,14 @@ pub(crate) async fn holder(args: HolderArgs) -> Result<(), CliError> {
         let mut table = lease_table();
         report.holders.iter().for_each(|holder| add_lease(&mut table, &name, holder));
         table.print()?;
+        for holder in report.holders.iter().filter(|holder| !holder.metadata.is_empty()) {
+            let metadata = String::from_utf8_lossy(&holder.metadata);
+            output::print_line(&format!(
+                "metadata of {}: {}",
+                escape(holder.agent.as_str()),
+                escape(&metadata)
+            ))?;
+        }
     }
     if let Some(delay) = &report.lock_delay {
         output::print_line(&format!(

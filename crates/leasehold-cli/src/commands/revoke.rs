@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use leasehold::{AgentName, ChangeKind, Client, HolderInfo, Name, Token, Watch, http};
+use leasehold::{AgentName, ChangeKind, Client, HolderInfo, Name, Token, Watch, http, look_alike::escape};
 use serde_json::{Value, json};
 
 use crate::{
@@ -58,12 +58,12 @@ async fn revoke_and_report(
             "{name:?} has no holder, so nothing was revoked; `leasehold leases` lists all leases"
         )));
     }
-    let json = args.query.json;
+    let (json, shown) = (args.query.json, escape(name.as_str()));
     if !json {
         for holder in &revoked {
             let next = to.map_or_else(String::new, |to| format!(", will go to {to}"));
             output::print_line(&format!(
-                "revoked: {name}, held by {} with token {}{next}",
+                "revoked: {shown}, held by {} with token {}{next}",
                 holder.agent, holder.token
             ))?;
         }
@@ -87,10 +87,10 @@ async fn revoke_and_report(
     if !json {
         for holder in &next {
             let (agent, token) = (&holder.agent, holder.token);
-            output::print_line(&format!("granted: {name}, held by {agent} with token {token}"))?;
+            output::print_line(&format!("granted: {shown}, held by {agent} with token {token}"))?;
         }
         if next.is_empty() {
-            output::print_line(&format!("free: {name}"))?;
+            output::print_line(&format!("free: {shown}"))?;
         }
     }
     Ok(())

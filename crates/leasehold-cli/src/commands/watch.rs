@@ -2,7 +2,9 @@
 
 use std::io;
 
-use leasehold::{Change, ChangeKind, EndReason, Name, Watch, http::json};
+use leasehold::{
+    AgentName, Change, ChangeKind, EndReason, Name, Token, Watch, http::json, look_alike::escape,
+};
 use rustix::process::Signal;
 
 use crate::{
@@ -94,28 +96,33 @@ fn change_lines(change: &Change, colour: bool) -> Vec<String> {
         if colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     };
     let start = format!("{}  {}", json::time(change.time), change.index);
+    let line = |name: &Name, what: &str, agent: &AgentName, token: &Token| {
+        format!("{}  {what}  {}  token {token}", escape(name.as_str()), escape(agent.as_str()))
+    };
     let text = match &change.kind {
-        ChangeKind::Granted { name, agent, token, .. } => {
-            format!("{name}  {}  {agent}  token {token}", paint("granted", GREEN))
-        }
+        ChangeKind::Granted { name, agent, token, .. } => line(name, &paint("granted", GREEN), agent, token),
         ChangeKind::Ended { name, agent, token, reason } => {
             let colour = if matches!(reason, EndReason::Released) { PLAIN } else { RED };
-            format!("{name}  {}  {agent}  token {token}", paint(&reason.to_string(), colour))
+            line(name, &paint(&reason.to_string(), colour), agent, token)
         }
         ChangeKind::Revoked { name, agent, token, by, reason, successor } => {
             let what = match successor {
                 Some(successor) => format!("being transferred to {successor} by {by} ({reason})"),
                 None => format!("being revoked by {by} ({reason})"),
             };
-            format!("{name}  {}  {agent}  token {token}", paint(&what, YELLOW))
+            line(name, &paint(&what, YELLOW), agent, token)
         }
-        ChangeKind::Queued { name, agent } => format!("{name}  queued  {agent}"),
-        ChangeKind::LeftQueue { name, agent } => format!("{name}  left the queue  {agent}"),
+        ChangeKind::Queued { name, agent } => {
+            format!("{}  queued  {}", escape(name.as_str()), escape(agent.as_str()))
+        }
+        ChangeKind::LeftQueue { name, agent } => {
+            format!("{}  left the queue  {}", escape(name.as_str()), escape(agent.as_str()))
+        }
         ChangeKind::LockDelayStarted { name, agent, token, delay } => {
             let what = format!("lock delay of {delay:?} begins");
-            format!("{name}  {}  {agent}  token {token}", paint(&what, YELLOW))
+            line(name, &paint(&what, YELLOW), agent, token)
         }
-        ChangeKind::LockDelayEnded { name } => format!("{name}  lock delay ends"),
+        ChangeKind::LockDelayEnded { name } => format!("{}  lock delay ends", escape(name.as_str())),
         ChangeKind::CurrentLeases { leases, complete, lagged } => {
             let mut lines = Vec::new();
             if *lagged {
@@ -123,7 +130,7 @@ fn change_lines(change: &Change, colour: bool) -> Vec<String> {
                 lines.push(format!("{start}  {}", paint(warning, YELLOW)));
             }
             lines.extend(leases.iter().map(|(name, holder)| {
-                format!("{start}  {name}  held  {}  token {}", holder.agent, holder.token)
+                format!("{start}  {}", line(name, "held", &holder.agent, &holder.token))
             }));
             if leases.is_empty() {
                 lines.push(format!("{start}  no lease is held"));

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use leasehold::look_alike;
 use percent_encoding::percent_decode_str;
 use rmcp::{
     ErrorData, RoleServer, ServerHandler,
@@ -156,6 +157,12 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
         let cancelled = context.ct.clone();
+        let warnings: Vec<String> = ["name", "start", "to"]
+            .into_iter()
+            .filter_map(|parameter| {
+                look_alike::warning(request.arguments.as_ref()?.get(parameter)?.as_str()?)
+            })
+            .collect();
         let answer = self.tools.call(ToolCallContext::new(self, request, context)).await;
         let mut result = match answer {
             Ok(CallToolResponse::Complete(result)) => result,
@@ -163,6 +170,9 @@ impl ServerHandler for Server {
             // Clients don't show errors of the protocol to the model.
             Err(error) => CallToolResult::error(vec![ContentBlock::text(error.message)]),
         };
+        if let Some(ContentBlock::Text(text)) = result.content.first_mut() {
+            text.text.extend(warnings.iter().map(|warning| format!("\n\nWarning: {warning}.")));
+        }
         // The answer to a cancelled call is never read.
         if !cancelled.is_cancelled()
             && let Some(losses) = self.session.take_losses()

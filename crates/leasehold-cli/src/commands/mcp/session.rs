@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::text::{describe_holder, describe_loss};
+use super::text::{describe_holder, describe_loss, quote};
 use crate::{
     args::McpArgs,
     connect::client_builder,
@@ -215,8 +215,10 @@ impl Session {
                 start => format!("There are no claims that begin with {start:?}."),
             });
         }
-        let mut lines: Vec<String> =
-            claims.iter().map(|(name, holder)| format!("{name:?}: {}", self.describe(holder))).collect();
+        let mut lines: Vec<String> = claims
+            .iter()
+            .map(|(name, holder)| format!("{}: {}", quote(name.as_str()), self.describe(holder)))
+            .collect();
         if has_more {
             lines.push("… and more. To see them, list only names with a certain start.".to_owned());
         }

@@ -1,13 +1,21 @@
 //! Sentences about claims, for a language model. Names and purposes come from other agents, so they are quoted.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
-use leasehold::{HolderInfo, LossReason};
+use leasehold::{HolderInfo, LossReason, look_alike};
 
 use crate::runtime;
 
 /// The longest purpose that is shown, in characters.
 const PURPOSE_CHARS_MAX: usize = 300;
+
+/// A name in quotes, which differs from the names that look the same.
+pub(super) fn quote(name: &str) -> String {
+    match look_alike::escape(name) {
+        Cow::Borrowed(name) => format!("{name:?}"),
+        Cow::Owned(escaped) => escaped,
+    }
+}
 
 /// Such as `claimed by ci/17 for "refactor the parser", since 2 min`.
 pub(super) fn describe_holder(holder: &HolderInfo, is_own: bool) -> String {

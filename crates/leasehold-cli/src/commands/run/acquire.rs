@@ -63,7 +63,9 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
         }
         let elapsed = SystemClock.now().since(start);
         let remaining = args.wait.map_or(Duration::MAX, |wait| wait.saturating_sub(elapsed));
-        let addresses = u32::try_from(args.connect.connect.len()).unwrap_or(u32::MAX);
+        let items =
+            args.connect.connect.iter().flat_map(|list| list.split(';').flat_map(str::split_whitespace));
+        let addresses = u32::try_from(items.count()).unwrap_or(u32::MAX);
         let within = CONNECT_TIMEOUT.saturating_mul(addresses.max(1)).min(remaining);
         match builder.connect_within(within).connect().await {
             Ok(client) => {

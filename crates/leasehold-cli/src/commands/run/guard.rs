@@ -51,13 +51,14 @@ use std::{
 };
 
 use leasehold::{Clock as _, Moment, SystemClock};
-use rustix::process::{Pid, Signal, WaitOptions, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
     net::{UnixStream, unix::OwnedReadHalf},
 };
 
 use super::{
+    exit::KEYBOARD_SIGNALS,
     guard_protocol::{FromGuard, Sender, ToGuard, receive_with_streams},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
@@ -110,7 +111,7 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     let group = ProcessGroup::own().filter(|group| Some(*group) == ProcessGroup::led_by(std::process::id()));
     let group = group.ok_or_else(misused)?;
     // These are sent to the whole group, and the guard must survive them.
-    let _survived = Signals::listen(&[
+    let survived = Signals::listen(&[
         Signal::TERM,
         Signal::INT,
         Signal::HUP,
@@ -159,8 +160,10 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         to_run,
         terminal_wanted,
         child_changed,
+        survived,
+        is_daemon: false,
         has_unreaped: false,
-        has_succeeded: false,
+        exit_code: None,
         deadline,
         deadline_near_since: None,
         grace,
@@ -171,9 +174,16 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         if !matches!(reason, Reason::Exited) {
             break reason;
         }
+        // If a signal has ended the command, the others may be in the middle of its work.
+        if args.leave_running && guard.exit_code.is_some() {
+            guard.to_run.send(FromGuard::AllEnded);
+            return Ok(());
+        }
         let Some(daemon) = guard.find_daemon(&mut tree, &args.command).await else { break reason };
         guard.to_run.send(FromGuard::BecameDaemon(daemon.as_raw_pid()));
         guard.command = daemon;
+        guard.is_daemon = true;
+        guard.exit_code = None;
         // It may have ended since.
         guard.has_unreaped = true;
     };
@@ -244,9 +254,13 @@ struct Guard {
     to_run: Sender,
     terminal_wanted: Signals,
     child_changed: Signals,
+    /// The signals that are meant for the command.
+    survived: Signals,
+    /// The command has become a daemon, which signals to the group don't reach.
+    is_daemon: bool,
     has_unreaped: bool,
-    /// The command has exited with code 0.
-    has_succeeded: bool,
+    /// The code with which the command has exited by itself.
+    exit_code: Option<i32>,
     deadline: Moment,
     /// When the deadline became near; see [`FINAL_READ_TIME`].
     deadline_near_since: Option<Moment>,
@@ -272,6 +286,12 @@ impl Guard {
                     }
                 }
                 Event::Message(Some(ToGuard::EndCommand)) => return Reason::LeaseEnds,
+                Event::Message(Some(ToGuard::SignalDaemon(signal))) => {
+                    // The guard has not reaped the daemon, so its process id can't have been reused.
+                    if let Some(signal) = Signal::from_named_raw(signal).filter(|_| self.is_daemon) {
+                        let _ = kill_process(self.command, signal);
+                    }
+                }
                 Event::Message(None) => return Reason::RunIsGone,
                 Event::ChildChanged => {
                     if self.reap() {
@@ -288,7 +308,7 @@ impl Guard {
     async fn find_daemon(&mut self, tree: &mut ProcessTree, command: &[OsString]) -> Option<Pid> {
         let program = command.first().and_then(|program| Path::new(program).file_name())?;
         let until = SystemClock.now() + DAEMON_START_TIME;
-        while self.has_succeeded && !self.is_deadline_near() && SystemClock.now() < until {
+        while self.exit_code == Some(0) && !self.is_deadline_near() && SystemClock.now() < until {
             let daemon = tree.find_daemon(program);
             if daemon.is_some() || tree.is_alive() != Some(true) {
                 return daemon;
@@ -346,16 +366,23 @@ impl Guard {
             if let Some(signal) = status.stopping_signal() {
                 self.to_run.send_now_or_never(FromGuard::Stopped(signal));
             } else if let Some(signal) = status.terminating_signal() {
-                self.to_run.send(FromGuard::Killed(signal));
+                self.report_end(FromGuard::Killed(signal));
                 return true;
             } else if let Some(code) = status.exit_status() {
-                self.has_succeeded = code == 0;
-                self.to_run.send(FromGuard::Exited(code));
+                self.exit_code = Some(code);
+                self.report_end(FromGuard::Exited(code));
                 return true;
             }
         }
         self.has_unreaped = true;
         false
+    }
+
+    fn report_end(&mut self, end: FromGuard) {
+        for signal in KEYBOARD_SIGNALS.into_iter().filter(|&signal| self.survived.has_received(signal)) {
+            self.to_run.send(FromGuard::Received(signal.as_raw()));
+        }
+        self.to_run.send(end);
     }
 }
 

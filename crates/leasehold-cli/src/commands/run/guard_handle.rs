@@ -69,6 +69,7 @@ impl GuardHandle {
             .arg(guard::COMMAND)
             .args(["--grace-ms", &grace.as_millis().to_string()])
             .args(["--margin-ms", &margin.as_millis().to_string()])
+            .args(args.leave_running.then_some("--leave-running"))
             .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
             .args(&args.command)
             .env("LEASEHOLD_NAME", lease.name().as_str())
@@ -164,6 +165,11 @@ impl GuardHandle {
         self.group.signal(signal);
     }
 
+    /// A daemon has left the group, so the guard passes the signal on.
+    pub(super) fn signal_daemon(&mut self, signal: Signal) {
+        self.to_guard.send_now_or_never(ToGuard::SignalDaemon(signal.as_raw()));
+    }
+
     pub(super) fn group(&self) -> ProcessGroup {
         self.group
     }
@@ -184,7 +190,9 @@ impl GuardHandle {
             let _ = runtime::timeout(KILL_TIMEOUT, self.process.wait()).await;
         }
         let all_gone = async {
-            while !self.survivors().is_empty() {
+            // Other systems can't list the processes, but tell whether the group has any.
+            let has_members = |group: ProcessGroup| !cfg!(target_os = "linux") && group.exists();
+            while !self.survivors().is_empty() || !self.all_ended && has_members(self.group) {
                 runtime::sleep(EXIT_CHECK_INTERVAL).await;
             }
         };

@@ -12,9 +12,12 @@ use std::{
 };
 
 use leasehold::Moment;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, recvmsg, sendmsg,
+use rustix::{
+    io::{FdFlags, fcntl_setfd},
+    net::{
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+        SendFlags, recvmsg, sendmsg,
+    },
 };
 use tokio::net::{UnixStream, unix::OwnedWriteHalf};
 
@@ -32,6 +35,8 @@ pub(super) enum ToGuard {
     Deadline(Moment),
     /// End the command now.
     EndCommand,
+    /// Send this signal to the daemon that the command has become, if it has.
+    SignalDaemon(i32),
 }
 
 /// From the guard to `run`.
@@ -51,13 +56,15 @@ pub(super) enum FromGuard {
     Exited(i32),
     /// This signal has ended the command.
     Killed(i32),
+    /// The command's group has received this signal at some time. Sent before the end of the command is.
+    Received(i32),
     /// The deadline is near, and the guard begins to end the command.
     DeadlineNear,
     /// The command has exited, and goes on as a daemon with this process id.
     BecameDaemon(i32),
     /// The command has exited, but this number of its processes hasn't. The guard ends them.
     LeftBehind(i32),
-    /// No process of the command is left.
+    /// No process of the command is left, except those that `--leave-running` permits.
     AllEnded,
 }
 
@@ -66,6 +73,7 @@ impl fmt::Display for ToGuard {
         match self {
             Self::Deadline(deadline) => write!(f, "deadline {}", deadline.as_nanos()),
             Self::EndCommand => f.write_str("end-command"),
+            Self::SignalDaemon(signal) => write!(f, "signal-daemon {signal}"),
         }
     }
 }
@@ -76,6 +84,7 @@ impl FromStr for ToGuard {
     fn from_str(line: &str) -> Result<Self, ()> {
         match line.split_once(' ') {
             None if line == "end-command" => Ok(Self::EndCommand),
+            Some(("signal-daemon", signal)) => signal.parse().map(Self::SignalDaemon).map_err(drop),
             Some(("deadline", nanos)) => {
                 nanos.parse().map(|nanos| Self::Deadline(Moment::from_nanos(nanos))).map_err(drop)
             }
@@ -94,6 +103,7 @@ impl fmt::Display for FromGuard {
             Self::Stopped(signal) => write!(f, "stopped {signal}"),
             Self::Exited(code) => write!(f, "exited {code}"),
             Self::Killed(signal) => write!(f, "killed {signal}"),
+            Self::Received(signal) => write!(f, "received {signal}"),
             Self::DeadlineNear => f.write_str("deadline-near"),
             Self::BecameDaemon(pid) => write!(f, "became-daemon {pid}"),
             Self::LeftBehind(count) => write!(f, "left-behind {count}"),
@@ -116,6 +126,7 @@ impl FromStr for FromGuard {
             "stopped" => Self::Stopped(number),
             "exited" => Self::Exited(number),
             "killed" => Self::Killed(number),
+            "received" => Self::Received(number),
             "deadline-near" => Self::DeadlineNear,
             "became-daemon" => Self::BecameDaemon(number),
             "left-behind" => Self::LeftBehind(number),
@@ -194,7 +205,7 @@ pub(super) fn receive_with_streams(socket: impl AsFd) -> Option<(ToGuard, [Owned
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut bytes = [0; FIRST_MESSAGE_BYTES_MAX];
     let received =
-        recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::CMSG_CLOEXEC).ok()?;
+        recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::empty()).ok()?;
     let streams: Vec<OwnedFd> = control
         .drain()
         .filter_map(|message| match message {
@@ -203,6 +214,9 @@ pub(super) fn receive_with_streams(socket: impl AsFd) -> Option<(ToGuard, [Owned
         })
         .flatten()
         .collect();
+    // Otherwise the command would inherit each stream twice. macOS has no flag of `recvmsg` for this, and the guard has no
+    // other thread that could start a process in between.
+    streams.iter().try_for_each(|stream| fcntl_setfd(stream, FdFlags::CLOEXEC)).ok()?;
     let line = std::str::from_utf8(bytes.get(..received.bytes)?).ok()?;
     Some((line.trim_end().parse().ok()?, streams.try_into().ok()?))
 }
@@ -213,7 +227,9 @@ mod tests {
 
     #[test]
     fn every_message_is_parsed_as_it_was_sent() {
-        for message in [ToGuard::Deadline(Moment::from_nanos(u64::MAX)), ToGuard::EndCommand] {
+        for message in
+            [ToGuard::Deadline(Moment::from_nanos(u64::MAX)), ToGuard::EndCommand, ToGuard::SignalDaemon(15)]
+        {
             assert_eq!(message.to_string().parse(), Ok(message));
         }
         for message in [
@@ -224,6 +240,7 @@ mod tests {
             FromGuard::Stopped(20),
             FromGuard::Exited(255),
             FromGuard::Killed(9),
+            FromGuard::Received(2),
             FromGuard::DeadlineNear,
             FromGuard::AllEnded,
         ] {

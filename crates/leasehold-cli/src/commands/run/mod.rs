@@ -13,7 +13,8 @@
 //! | the guard is killed, or stopped until the deadline is near | `run` | SIGKILL |
 //! | the command exits and leaves processes behind | the guard | SIGTERM, then SIGKILL |
 //!
-//! A command that becomes a daemon has not ended: the lease is kept, and the guard goes on with the daemon.
+//! A command that becomes a daemon has not ended: the lease is kept, and the guard goes on with the daemon. With
+//! `--leave-running`, the processes that an exited command leaves behind don't count as a part of it.
 //!
 //! `run` releases the lease only when no process of the command is left. If a process can't be killed, `run` keeps the
 //! lease until it has ended.
@@ -29,12 +30,14 @@
 //! | `acquire.rs` | connects, acquires the lease, and reports the position in the queue |
 //! | `supervisor.rs` | supervises the command while the lease is held |
 //! | `revocation.rs` | notices a revocation at once |
+//! | `exit.rs` | ends `run` with an exit code, or by a signal |
 //! | `reporter.rs` | reports on standard error |
 //! | `guard.rs` | the guard process |
 //! | `guard_handle.rs`, `guard_protocol.rs` | the guard as `run` sees it, and their messages |
 //! | `process_tree.rs`, `process_group.rs`, `terminal.rs` | the command's processes, and the terminal that they may need |
 
 mod acquire;
+mod exit;
 pub(crate) mod guard;
 mod guard_handle;
 mod guard_protocol;
@@ -54,10 +57,10 @@ use std::{
 use leasehold::{AcquireError, Client, Clock as _, Lease, Name, Released, SystemClock};
 use rustix::process::{Signal, geteuid};
 
-use self::{reporter::Reporter, supervisor::Outcome};
+use self::{exit::Exit, reporter::Reporter, supervisor::Outcome};
 use crate::{
     args::RunArgs,
-    error::{CliError, LEASE_LOST, signal_exit_code},
+    error::{CliError, LEASE_LOST},
     runtime::{self, Either, select2},
     signals::Signals,
 };
@@ -80,18 +83,19 @@ const HANDLED_SIGNALS: [Signal; 9] = [
     Signal::TSTP,
 ];
 
-/// Runs the command. Returns the exit code of this program.
-pub(crate) async fn run(args: RunArgs) -> Result<u8, CliError> {
+/// Runs the command. Returns the exit code of this program, unless a signal ends it.
+pub(crate) async fn run(args: RunArgs, warnings: &[String]) -> Result<u8, CliError> {
     let reporter = Reporter::new(args.json, &args.name);
-    let exit_code = acquire_and_run(args, &reporter).await.unwrap_or_else(|error| {
+    warnings.iter().for_each(|warning| reporter.note(warning));
+    let exit = acquire_and_run(args, &reporter).await.unwrap_or_else(|error| {
         reporter.failed(&error);
-        error.exit_code()
+        Exit::Code(error.exit_code())
     });
     reporter.flush().await;
-    Ok(exit_code)
+    Ok(exit.finish())
 }
 
-async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<u8, CliError> {
+async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit, CliError> {
     // Check the arguments before connecting.
     let name = Name::new(&args.name).map_err(CliError::usage)?;
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
@@ -106,7 +110,7 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<u8, C
     let connect = acquire::connect(&mut args, reporter);
     let client = match select2(connect, termination_signal(&mut signals)).await {
         Either::First(client) => client?,
-        Either::Second(signal) => return Ok(signal_exit_code(signal.as_raw())),
+        Either::Second(signal) => return Ok(Exit::after_signal(signal)),
     };
     let acquire = acquire::acquire(&client, &name, &args, started, reporter);
     let result = match select2(acquire, termination_signal(&mut signals)).await {
@@ -114,14 +118,24 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<u8, C
         // Not a failure: cron sends a mail for each one.
         Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
             reporter.already_ran(&run);
-            Ok(0)
+            Ok(Exit::Code(0))
         }
         Either::First(Err(error)) => Err(error.into()),
-        Either::Second(signal) => Ok(signal_exit_code(signal.as_raw())),
+        Either::Second(signal) => Ok(Exit::after_signal(signal)),
     };
     // A second signal ends the program at once.
-    let _ = select2(client.close(), termination_signal(&mut signals)).await;
-    result
+    match select2(client.close(), termination_signal(&mut signals)).await {
+        Either::First(()) => result,
+        Either::Second(signal) => result.map(|exit| interrupt(exit, signal)),
+    }
+}
+
+/// Ctrl-C also stops the calling script while `run` waits for the cluster after the command.
+fn interrupt(exit: Exit, signal: Signal) -> Exit {
+    match exit {
+        Exit::Code(code) if signal == Signal::INT && code != LEASE_LOST => Exit::Signal(signal),
+        exit => exit,
+    }
 }
 
 /// Refuses a command that would run as another user: it couldn't be ended when the lease is lost.
@@ -152,9 +166,9 @@ async fn run_and_release(
     args: &RunArgs,
     signals: &mut Signals,
     reporter: &Reporter,
-) -> Result<u8, CliError> {
+) -> Result<Exit, CliError> {
     reporter.acquired(client, &lease);
-    let Outcome { exit_code, survivors } =
+    let Outcome { exit_code, survivors, typed } =
         supervisor::supervise(client, &lease, args, signals, reporter).await;
     if !survivors.is_empty() {
         if let Err(error) = &exit_code {
@@ -175,11 +189,13 @@ async fn run_and_release(
     let name = lease.name().clone();
     let release_timeout = if is_lost { RELEASE_LOST_TIMEOUT } else { Duration::MAX };
     let result = exit_code.as_ref().map_or_else(CliError::exit_code, |code| *code);
+    let exit = exit_code.map(|code| Exit::after_command(code, signals, &typed));
     let release = runtime::timeout(release_timeout, lease.release_with_exit_code(result.into()));
     match select2(release, termination_signal(signals)).await {
         Either::First(Some(Ok(Released::Released))) if !is_lost => reporter.released(),
         Either::First(Some(Err(error))) if !is_lost => reporter.note(&format!("{name:?}: {error}")),
-        _ => {}
+        Either::First(_) => {}
+        Either::Second(signal) => return exit.map(|exit| interrupt(exit, signal)),
     }
-    exit_code
+    exit
 }

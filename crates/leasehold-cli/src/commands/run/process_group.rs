@@ -1,6 +1,6 @@
 //! Process groups, which can be signalled as a whole.
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 /// A process group. Its id is not reused while its leader exists, even as a zombie.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +34,11 @@ impl ProcessGroup {
 
     pub(super) fn raw_id(self) -> i32 {
         self.0.as_raw_pid()
+    }
+
+    /// Whether the group has a process that this one may signal.
+    pub(super) fn exists(self) -> bool {
+        test_kill_process_group(self.0).is_ok()
     }
 
     /// Sends a signal to every process of the group. An empty group is not an error.

@@ -361,7 +361,12 @@ pub(super) fn become_subreaper() {
 /// another group. Without one, a stopped group would be stopped for ever.
 pub(super) fn has_job_control() -> bool {
     let own_group = ProcessGroup::own();
-    let processes = ProcFs::mounted().and_then(|proc_fs| proc_fs.all()).unwrap_or_default();
+    let Some(processes) = ProcFs::mounted().and_then(|proc_fs| proc_fs.all()) else {
+        // The ancestors are unknown. Only job control creates groups beside the first one of a session.
+        return own_group
+            .zip(session(getpid()))
+            .is_some_and(|(group, session)| group.raw_id() != session.as_raw());
+    };
     let mut parent = getppid();
     for _ in 0..=processes.len() {
         let Some(pid) = parent else { return false };

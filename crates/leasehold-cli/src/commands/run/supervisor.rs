@@ -32,6 +32,8 @@ pub(super) struct Outcome {
     pub(super) exit_code: Result<u8, CliError>,
     /// Processes that are alive although they were killed. The lease must not be released while there are any.
     pub(super) survivors: Vec<i32>,
+    /// The signals from the keyboard that the command has received while it had the terminal.
+    pub(super) typed: Vec<Signal>,
 }
 
 /// Runs the command while the lease is held. When this returns, all processes of the command are gone, except for the
@@ -53,7 +55,7 @@ pub(super) async fn supervise(
     }
     let guard = match GuardHandle::spawn(lease, args, grace) {
         Ok(guard) => guard,
-        Err(error) => return Outcome { exit_code: Err(error), survivors: Vec::new() },
+        Err(error) => return Outcome { exit_code: Err(error), survivors: Vec::new(), typed: Vec::new() },
     };
     let mut supervisor = Supervisor {
         guard,
@@ -65,6 +67,7 @@ pub(super) async fn supervise(
         is_lost: false,
         is_killed: false,
         is_signalled: false,
+        typed: Vec::new(),
     };
     let started = supervisor.guard.start_command(lease, args).await;
     if started.is_ok() {
@@ -87,6 +90,7 @@ pub(super) async fn supervise(
     Outcome {
         exit_code: started.and_then(|()| supervisor.exit_code()),
         survivors: supervisor.guard.survivors(),
+        typed: supervisor.typed,
     }
 }
 
@@ -125,6 +129,8 @@ struct Supervisor<'a> {
     is_killed: bool,
     /// The command was asked to end by a signal, or a signal has ended it.
     is_signalled: bool,
+    /// See [`Outcome::typed`].
+    typed: Vec<Signal>,
 }
 
 impl Supervisor<'_> {
@@ -197,8 +203,11 @@ impl Supervisor<'_> {
             // After a signal, the other processes may just be a little slower.
             FromGuard::LeftBehind(_) if self.is_signalled || self.is_lost => {}
             FromGuard::LeftBehind(count) => self.reporter.note(&format!(
-                "the command has exited and left {count} of its processes running; they are ended, because the lease is released now; if one is a daemon, start it in the foreground"
+                "the command has exited and left {count} of its processes running; they are ended, because the lease is released now; if one is a daemon, start it in the foreground; if one doesn't need the lease, add --leave-running"
             )),
+            FromGuard::Received(signal) if self.terminal.as_ref().is_some_and(Terminal::is_lent) => {
+                self.typed.extend(Signal::from_named_raw(signal));
+            }
             FromGuard::DeadlineNear => self.report_deadline(),
             FromGuard::WantsTerminal => {
                 self.wants_terminal = true;
@@ -251,19 +260,20 @@ impl Supervisor<'_> {
                 self.is_signalled |=
                     matches!(signal, Signal::TERM | Signal::INT | Signal::HUP | Signal::QUIT);
                 self.guard.signal(signal);
+                self.guard.signal_daemon(signal);
             }
         }
     }
 
-    /// Lends the terminal to the command. If `run` is in the background, it stops instead, like any job that wants to
-    /// read from the terminal; the shell can then bring it to the foreground.
+    /// Lends the terminal to the command. If `run` is in the background, it stops its job with SIGTTIN instead, as a
+    /// read from the terminal would. Then the shell, or an outer `run`, can bring the job to the foreground.
     fn lend_terminal(&mut self) {
         let Some(terminal) = &mut self.terminal else { return };
         if terminal.lend_to(self.guard.group()) {
             self.wants_terminal = false;
             self.guard.signal(Signal::CONT);
-        } else {
-            stop_self();
+        } else if let Some(job) = ProcessGroup::own().filter(|_| has_job_control()) {
+            job.signal(Signal::TTIN);
         }
     }
 

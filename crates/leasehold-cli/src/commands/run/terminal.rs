@@ -8,10 +8,7 @@
 use std::fs::File;
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use rustix::{
-    process::test_kill_process_group,
-    termios::{tcgetpgrp, tcsetpgrp},
-};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 use super::process_group::ProcessGroup;
 
@@ -74,10 +71,9 @@ impl Terminal {
 /// Gives the terminal back when `run` is gone, if the command's group or a dead group has it. The first of the owners
 /// that is alive gets it.
 pub(super) fn restore(command: ProcessGroup, owners: &[ProcessGroup]) {
-    let is_alive = |group: &ProcessGroup| test_kill_process_group(group.id()).is_ok();
-    let Some(owner) = owners.iter().copied().find(is_alive) else { return };
+    let Some(owner) = owners.iter().copied().find(|owner| owner.exists()) else { return };
     let Some(terminal) = Terminal::open(owner) else { return };
-    if terminal.foreground().is_some_and(|current| current == command || !is_alive(&current)) {
+    if terminal.foreground().is_some_and(|current| current == command || !current.exists()) {
         terminal.set_foreground(owner);
     }
 }

@@ -1,0 +1,165 @@
+//! The authority that signs certificates: one from `certs init`, or one from another tool, such as openssl.
+
+use std::{fmt, path::Path};
+
+use leasehold::limits::TLS_FILE_BYTES_MAX;
+use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rustls::{
+    SignatureScheme,
+    crypto::ring::sign::any_supported_type,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::Signer,
+};
+use x509_cert::{
+    Certificate,
+    der::{Decode as _, Encode as _, EncodePem as _, asn1::BitString, pem::LineEnding},
+    ext::pkix::{BasicConstraints, SubjectKeyIdentifier},
+    spki::SubjectPublicKeyInfoOwned,
+};
+
+use super::{CA_CERT, CA_KEY};
+use crate::{error::CliError, input::file};
+
+const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
+    (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
+    (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+    (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
+    (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
+];
+
+pub(super) struct Authority {
+    /// The whole file of certificates.
+    content: Vec<u8>,
+    /// The certificate in it that belongs to the key.
+    certificate: Certificate,
+    key: AuthorityKey,
+}
+
+impl Authority {
+    pub(super) fn load(dir: &Path) -> Result<Self, CliError> {
+        let (cert_path, key_path) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        let unusable =
+            |path: &Path, cause: &str| CliError::new(format!("can't use {}: {cause}", path.display()));
+        let read = |path: &Path| {
+            file::read(path, TLS_FILE_BYTES_MAX).map_err(|cause| {
+                let advice =
+                    format!(", or create an authority with `leasehold certs init --dir {}`", dir.display());
+                unusable(path, &if path.exists() { cause } else { cause + &advice })
+            })
+        };
+        let (content, key) = (read(&cert_path)?, read(&key_path)?);
+        let key = AuthorityKey::parse(&key).map_err(|cause| unusable(&key_path, cause))?;
+        let certificates = parse_certificates(&content);
+        if certificates.is_empty() {
+            let cause = leasehold::Certificate::read_pem("it", &content).err().map(|error| error.to_string());
+            return Err(unusable(&cert_path, cause.as_deref().unwrap_or("its certificate is malformed")));
+        }
+        let has_key = |certificate: &Certificate| {
+            certificate.tbs_certificate.subject_public_key_info.subject_public_key
+                == key.public.subject_public_key
+        };
+        let Some(certificate) = certificates.into_iter().find(has_key) else {
+            return Err(CliError::new(format!(
+                "{CA_CERT} and {CA_KEY} in {} don't belong together: no certificate is for this key; use the two files that were created together",
+                dir.display()
+            )));
+        };
+        if matches!(certificate.tbs_certificate.get::<BasicConstraints>(), Ok(Some((_, found))) if !found.ca)
+        {
+            return Err(unusable(
+                &cert_path,
+                "it is not the certificate of an authority; use one with CA:TRUE",
+            ));
+        }
+        Ok(Self { content, certificate, key })
+    }
+
+    pub(super) fn content(&self) -> &[u8] {
+        &self.content
+    }
+
+    /// A certificate for this key, in PEM.
+    pub(super) fn sign(&self, params: &CertificateParams, key: &KeyPair) -> Result<String, CliError> {
+        let (mut params, mut issuer) = (params.clone(), CertificateParams::default());
+        let own = &self.certificate.tbs_certificate;
+        if let Ok(Some((_, SubjectKeyIdentifier(id)))) = own.get() {
+            params.use_authority_key_identifier_extension = true;
+            issuer.key_identifier_method = KeyIdMethod::PreSpecified(id.into_bytes());
+        }
+        let draft = params.signed_by(key, &Issuer::new(issuer, &self.key)).map_err(failed)?;
+        // Verifiers compare the issuer's name byte for byte, and rcgen can't write every name.
+        let mut certificate = Certificate::from_der(draft.der()).map_err(failed)?;
+        certificate.tbs_certificate.issuer = own.subject.clone();
+        let signature =
+            self.key.sign(&certificate.tbs_certificate.to_der().map_err(failed)?).map_err(failed)?;
+        certificate.signature = BitString::from_bytes(&signature).map_err(failed)?;
+        certificate.to_pem(LineEnding::LF).map_err(failed)
+    }
+}
+
+fn failed(error: impl fmt::Display) -> CliError {
+    CliError::new(format!("can't create the certificate: {error}"))
+}
+
+/// The lines of a PEM file without their indentation.
+fn pem_text(content: &[u8]) -> String {
+    let text = file::decode(content).unwrap_or_else(|_| String::from_utf8_lossy(content).into_owned());
+    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
+/// The certificates of a file in PEM or DER that can be parsed.
+fn parse_certificates(content: &[u8]) -> Vec<Certificate> {
+    let text = pem_text(content);
+    let ders = CertificateDer::pem_slice_iter(text.as_bytes())
+        .map_while(Result::ok)
+        .chain([content.to_vec().into()]);
+    ders.filter_map(|der| Certificate::from_der(&der).ok()).collect()
+}
+
+/// rcgen's own keys must be in PKCS #8, and openssl also writes SEC 1 and PKCS #1.
+struct AuthorityKey {
+    signer: Box<dyn Signer>,
+    algorithm: &'static SignatureAlgorithm,
+    public: SubjectPublicKeyInfoOwned,
+}
+
+impl AuthorityKey {
+    fn parse(content: &[u8]) -> Result<Self, &'static str> {
+        let text = pem_text(content);
+        let der = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
+        let der =
+            der.or_else(|| PrivateKeyDer::try_from(content).ok()).ok_or(if text.contains("ENCRYPTED") {
+                "it is encrypted with a passphrase; decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
+            } else {
+                "it has no complete private key in PEM or DER format; use the authority's key"
+            })?;
+        Self::from_der(&der).ok_or(
+            "it is damaged, or its type is not supported; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits",
+        )
+    }
+
+    fn from_der(der: &PrivateKeyDer<'_>) -> Option<Self> {
+        let key = any_supported_type(der).ok()?;
+        let public = SubjectPublicKeyInfoOwned::from_der(&key.public_key()?).ok()?;
+        let (signer, algorithm) = ALGORITHMS
+            .into_iter()
+            .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)))?;
+        Some(Self { signer, algorithm, public })
+    }
+}
+
+impl PublicKeyData for AuthorityKey {
+    fn der_bytes(&self) -> &[u8] {
+        self.public.subject_public_key.raw_bytes()
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        self.algorithm
+    }
+}
+
+impl SigningKey for AuthorityKey {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        self.signer.sign(message).map_err(|_| rcgen::Error::RemoteKeyError)
+    }
+}

@@ -41,8 +41,8 @@ pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>, 
             ));
         }
         Err(Error::NoItemsFound) => match PrivateKeyDer::try_from(content) {
-            Ok(key) => key.clone_key(),
-            Err(_) => return Err(malformed(describe_content(content, &text))),
+            Ok(key) if !is_pkcs12(content) => key.clone_key(),
+            _ => return Err(malformed(describe_content(content, &text))),
         },
         Err(error) => return Err(malformed(describe_error(&error))),
     };
@@ -71,6 +71,11 @@ fn is_der(content: &[u8]) -> bool {
     matches!(content, [0x30, 0x82, high, low, rest @ ..] if rest.len() == usize::from(u16::from_be_bytes([*high, *low])))
 }
 
+/// Its sequence begins with the version 3.
+fn is_pkcs12(content: &[u8]) -> bool {
+    is_der(content) && content.get(4..7) == Some(&[2, 1, 3])
+}
+
 /// The error's own text could quote a key.
 fn describe_error(error: &Error) -> String {
     match error {
@@ -93,8 +98,7 @@ fn describe_content(content: &[u8], text: &str) -> String {
         }
         Some(label) => format!("it has only other content: {label:.40}"),
         None if content.is_empty() => "it is empty".to_owned(),
-        // The version of PKCS #12 is 3.
-        None if is_der(content) && content.get(4..7) == Some(&[2, 1, 3]) => {
+        None if is_pkcs12(content) => {
             "it is a PKCS #12 bundle, which `openssl pkcs12 -nodes -in FILE` unpacks".to_owned()
         }
         None => "no line begins with -----BEGIN".to_owned(),

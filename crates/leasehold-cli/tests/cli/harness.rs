@@ -109,6 +109,8 @@ pub(crate) struct Process {
 pub(crate) struct Output {
     /// The exit code, or 128 plus the number of the signal that ended the process.
     pub(crate) code: i32,
+    /// The signal that ended the process.
+    pub(crate) signal: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
@@ -157,7 +159,12 @@ impl Process {
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap());
-                return Output { code, stdout: self.stdout(), stderr: self.stderr() };
+                return Output {
+                    code,
+                    signal: status.signal(),
+                    stdout: self.stdout(),
+                    stderr: self.stderr(),
+                };
             }
             assert!(start.elapsed() < TIMEOUT, "still running: {}{}", self.stdout(), self.stderr());
             std::thread::sleep(Duration::from_millis(5));
@@ -447,4 +454,26 @@ fn read_pid_and_token(file: &Path) -> Option<(i32, u64)> {
     let text = fs::read_to_string(file).ok()?;
     let (pid, token) = text.trim().split_once(' ')?;
     Some((pid.parse().unwrap(), token.parse().unwrap()))
+}
+
+/// Kills a process that is not a child of the test, when dropped.
+pub(crate) struct Orphan(pub(crate) i32);
+
+impl Drop for Orphan {
+    fn drop(&mut self) {
+        if is_alive(self.0) {
+            let _ = kill_process(Pid::from_raw(self.0).unwrap(), Signal::KILL);
+        }
+    }
+}
+
+impl Output {
+    /// Checks the exit code, and that standard error contains these texts.
+    #[track_caller]
+    pub(crate) fn assert(&self, code: i32, expected: &[&str]) {
+        assert_eq!(self.code, code, "{self:?}");
+        for text in expected {
+            assert!(self.stderr.contains(text), "{text:?} is missing in {}", self.stderr);
+        }
+    }
 }

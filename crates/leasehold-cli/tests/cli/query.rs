@@ -25,3 +25,13 @@ fn tables_fit_80_columns() {
         assert!(table.lines().all(|line| line.chars().count() <= 80), "{args:?}:\n{table}");
     }
 }
+
+#[test]
+fn holder_shows_the_metadata_of_each_holder() {
+    let agent = SingleAgent::start("20s");
+    let _runs = [("one", "pid 42"), ("two", "a\nb\x1b[2J"), ("three", "")]
+        .map(|(holder, metadata)| agent.hold("x", holder, &["--shared", "--metadata", metadata]));
+    let text = agent.output(&["holder", "x"]).stdout;
+    let lines: Vec<_> = text.lines().filter(|line| line.starts_with("metadata")).collect();
+    assert_eq!(lines, ["metadata of one: pid 42", r#"metadata of two: "a\nb\u{1b}[2J""#], "{text}");
+}

@@ -120,6 +120,7 @@ impl Drop for Terminal {
 // The terminal echoes what is typed. So the commands below split the words that the tests wait for, as in re""ady.
 const RESUME: &str = "fg; echo co\"\"de=$?\n";
 const CTRL_C: &str = "\x03";
+const CTRL_BACKSLASH: &str = "\x1c";
 const CTRL_D: &str = "\x04";
 const CTRL_Z: &str = "\x1a";
 
@@ -151,12 +152,12 @@ fn ctrl_z_stops_the_command_and_fg_resumes_it() {
     terminal.type_keys(CTRL_Z);
     terminal.expect("Stopped");
     terminal.expect("\r\n");
-    terminal.type_keys(RESUME);
+    terminal.type_keys("fg\n");
     terminal.expect("leasehold run x -- cat\r\n");
     terminal.type_keys("two\n");
     terminal.expect("two\r\ntwo\r\n");
     terminal.type_keys(CTRL_C);
-    assert_eq!(terminal.expect_number("code="), 130);
+    terminal.expect_script_stopped(130);
 
     // A command that doesn't. It uses `exec` because a shell that is stopped while it forks may lose a Ctrl-C.
     terminal.type_keys("leasehold run x -- sh -c 'echo re\"\"ady; exec sleep 600'\n");
@@ -164,11 +165,11 @@ fn ctrl_z_stops_the_command_and_fg_resumes_it() {
     terminal.type_keys(CTRL_Z);
     terminal.expect("Stopped");
     terminal.expect("\r\n");
-    terminal.type_keys(RESUME);
+    terminal.type_keys("fg\n");
     terminal.expect("leasehold run x -- sh");
     terminal.expect_job_in_foreground();
     terminal.type_keys(CTRL_C);
-    assert_eq!(terminal.expect_number("code="), 130);
+    terminal.expect_script_stopped(130);
 }
 
 #[test]
@@ -214,15 +215,98 @@ fn the_terminal_shows_the_queue_and_colours() {
     let _holder = agent.hold("x", "holder", &[]);
     let first = agent.queue("x", "first", &[]);
     let Some(mut terminal) = Terminal::open(&agent) else { return };
-    terminal.type_keys("leasehold run x -- true; echo co\"\"de=$?\n");
+    terminal.type_keys("leasehold run x -- true\n");
     terminal.expect("waiting for \"x\", held by holder since ");
     terminal.expect(": position 2 of 2");
     first.signal(Signal::TERM);
     terminal.expect(": position 1 of 1");
     terminal.type_keys(CTRL_C);
-    assert_eq!(terminal.expect_number("code="), 130);
+    terminal.expect_script_stopped(130);
     terminal.type_keys("leasehold leases\n");
     terminal.expect("\x1b[1mNAME");
     terminal.type_keys("NO_COLOR=1 leasehold leases; echo do\"\"ne\n");
     assert!(!terminal.expect("done").contains("\x1b[1m"));
+}
+
+impl Terminal {
+    /// Starts a script with this step and a later one.
+    fn start_script(&mut self, shell: &str, step: &str) {
+        self.type_keys(&format!("ulimit -c 0; {shell} -c '{step}; echo ne\"\"xt=$?'\n"));
+    }
+
+    /// Waits until the job has ended with this code, and checks that no later step of its script has run.
+    #[track_caller]
+    fn expect_script_stopped(&mut self, code: i32) {
+        let shell = i32::try_from(self.shell.id()).unwrap();
+        wait_for("the shell in the foreground", || {
+            (tcgetpgrp(&self.keyboard).unwrap().as_raw_nonzero().get() == shell).then_some(())
+        });
+        self.type_keys("echo co\"\"de=$?\n");
+        let screen = self.expect("code=");
+        assert!(!screen.contains("next="), "the script went on: {screen}");
+        assert_eq!(self.expect("\r\n"), code.to_string());
+    }
+}
+
+#[test]
+fn ctrl_c_stops_the_script_while_run_waits() {
+    let agent = SingleAgent::start("20s");
+    let _holder = agent.hold("x", "holder", &[]);
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    terminal.start_script("bash", "leasehold run x -- true");
+    agent.wait_for_waiters("x", 1);
+    terminal.type_keys(CTRL_C);
+    terminal.expect_script_stopped(130);
+    agent.wait_for_waiters("x", 0);
+}
+
+#[test]
+fn ctrl_c_stops_the_script_while_the_command_runs() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    for script in ["", "trap \\\"exit 130\\\" INT;"] {
+        let command = format!("sh -c \"{script} echo re\"\"ady; while :; do sleep 0.05; done\"");
+        terminal.start_script("bash", &format!("leasehold run x -- {command}"));
+        terminal.expect("ready");
+        terminal.type_keys(CTRL_C);
+        terminal.expect_script_stopped(130);
+        assert_eq!(agent.json(&["holder", "x"])["held"], false);
+    }
+}
+
+/// Then the terminal sends the signal only to the command.
+#[test]
+fn keys_stop_the_script_while_the_command_has_the_terminal() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let (single, nested) = ("leasehold run x -- cat", "leasehold run y -- leasehold run x -- cat");
+    let mut cases =
+        vec![("bash", single, CTRL_C, 130), ("sh", single, CTRL_C, 130), ("bash", nested, CTRL_C, 130)];
+    // bash ignores SIGQUIT.
+    if command("dash").args(["-c", ":"]).status().is_ok() {
+        cases.push(("dash", single, CTRL_BACKSLASH, 131));
+    }
+    for (shell, step, key, code) in cases {
+        terminal.start_script(shell, step);
+        terminal.type_keys("one\n");
+        terminal.expect("one\r\none\r\n");
+        terminal.type_keys(key);
+        terminal.expect_script_stopped(code);
+        assert_eq!(agent.json(&["holder", "x"])["held"], false);
+    }
+}
+
+#[test]
+fn script_goes_on_if_the_command_chooses_its_exit_code() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let command = "sh -c \"trap \\\"exit 3\\\" INT; echo re\"\"ady; while :; do sleep 0.05; done\"";
+    terminal.start_script("bash", &format!("leasehold run x -- {command}"));
+    terminal.expect("ready");
+    terminal.type_keys(CTRL_C);
+    assert_eq!(terminal.expect_number("next="), 3);
+    // Nobody has pressed Ctrl-C.
+    terminal.start_script("bash", "leasehold run x -- sh -c \"read line; exit 130\"");
+    terminal.type_keys("one\n");
+    assert_eq!(terminal.expect_number("next="), 130);
 }

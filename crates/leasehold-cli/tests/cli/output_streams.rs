@@ -1,8 +1,9 @@
 //! Standard output or standard error without a reader, or on a full disk: nothing blocks, and no failure looks like
 //! success.
 
+#[cfg(target_os = "linux")]
+use std::fs::OpenOptions;
 use std::{
-    fs::OpenOptions,
     io::{ErrorKind, Write as _},
     os::{fd::OwnedFd, unix::net::UnixStream},
     process::Stdio,
@@ -10,8 +11,10 @@ use std::{
 
 use rustix::process::Signal;
 
+#[cfg(target_os = "linux")]
+use crate::harness::{free_addresses, leasehold};
 use crate::{
-    harness::{Process, free_addresses, leasehold, signal_bit, signal_mask, wait_for},
+    harness::{Process, signal_bit, signal_mask, wait_for},
     single_agent::SingleAgent,
 };
 

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+#[cfg(target_os = "linux")]
+use crate::harness::report_skipped;
 use crate::{
-    harness::{Process, command, free_addresses, pause, report_skipped, wait_for},
+    harness::{Process, command, free_addresses, pause, wait_for},
     single_agent::SingleAgent,
 };
 

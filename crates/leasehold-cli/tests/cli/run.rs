@@ -8,10 +8,10 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 
+#[cfg(target_os = "linux")]
+use crate::harness::command;
 use crate::{
-    harness::{
-        Cluster, Output, Process, command, free_addresses, is_alive, json_lines, leasehold, pause, wait_for,
-    },
+    harness::{Cluster, Output, Process, free_addresses, is_alive, json_lines, leasehold, pause, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -101,7 +101,7 @@ fn a_held_lease_is_not_acquired_in_time() {
     let waiter = agent.queue("x", "second", &[]);
     agent.wait_for_waiters("x", 1);
     waiter.signal(Signal::INT);
-    assert_eq!(waiter.wait().code, 130);
+    assert_eq!(waiter.wait().signal, Some(Signal::INT.as_raw()));
     agent.wait_for_waiters("x", 0);
 }
 

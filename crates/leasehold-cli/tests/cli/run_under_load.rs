@@ -1,15 +1,16 @@
 //! Frequent events must not keep `run` or its guard from watching the clock, and a silent cluster must not keep `run`
 //! from ending.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::{Duration, Instant},
+#[cfg(target_os = "linux")]
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
+use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+#[cfg(target_os = "linux")]
+use rustix::process::{Pid, kill_process};
 
 use crate::{
     harness::{Cluster, Process, is_alive, pause, wait_for},

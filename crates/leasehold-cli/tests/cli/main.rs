@@ -39,6 +39,7 @@ mod network;
 mod network_partition;
 mod once_per;
 mod openssl;
+mod open_files;
 mod output_streams;
 mod process_environment;
 mod process_tree;

@@ -27,7 +27,12 @@ use leasehold::{StoreLease, WriteLease};
 
 /// The ttl of this system's leases. A server must answer within a quarter of it, also on a busy machine.
 fn ttl(system: &str) -> Duration {
-    Duration::from_secs(if system == "FILE" { 2 } else { 4 })
+    Duration::from_secs(match system {
+        "FILE" => 2,
+        // Moto serves one request at a time, so a request waits for those of all other writers.
+        "DYNAMODB" => 10,
+        _ => 4,
+    })
 }
 
 /// How long writers compete. `LEASEHOLD_CONTENTION_SECONDS` sets another time.

@@ -89,6 +89,7 @@ pub use crate::{
         limit_groups as limits,
     },
     lease::{ClusterHandle, Election, Error, Fence, Lease, Result},
+    migration::{Migration, migrate},
     types::{Token, look_alike},
 };
 
@@ -110,7 +111,6 @@ pub use crate::{
     lease::{
         FenceError, Leader, Leadership, LeaseRequest, Observer, Released, TransferError, Transferred, Watch,
     },
-    migration::{Migration, migrate},
     rpc::{
         Change, ChangeKind, LeaveReason, MemberReport, MemberRole, MemberStatus, PastEvent, PastEventKind,
         StatusReport,

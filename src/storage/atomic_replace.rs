@@ -64,7 +64,8 @@ pub(super) fn discard(data_dir: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     // A rename first, so that a part of it never counts as committed.
-    fs::rename(&committed, staging_dir(data_dir)).map_err(StorageError::io("rename", &committed))?;
+    durable_files::rename(&committed, &staging_dir(data_dir))
+        .map_err(StorageError::io("rename", &committed))?;
     durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
     remove_staging_dir(data_dir)
 }

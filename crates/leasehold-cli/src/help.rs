@@ -240,8 +240,8 @@ Signals: SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH and
 SIGCONT are passed on to the command's process group. Signals that were ignored
 when `run` started stay ignored, as under nohup. Ctrl-Z stops the command and
 `run`; resume them within the ttl, or the lease is lost. If SIGINT, SIGQUIT,
-SIGTERM or SIGHUP ends the wait or the command, `run` releases the lease and is
-then ended by the same signal. So Ctrl-C stops the script that has started
+SIGTERM or SIGHUP ends the wait or the command, `run` releases the lease and ends
+with 128 plus the signal's number. Ctrl-C stops the script that has started
 `run`, and `systemctl stop` leaves no failed unit.
 
 Events of --json, on standard error beside the command's own output: each has

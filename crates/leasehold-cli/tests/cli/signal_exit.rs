@@ -21,7 +21,39 @@ fn wait_started(run: &Process) {
 fn assert_ends_by(run: Process, signal: Signal) {
     run.signal(signal);
     let output = run.wait();
-    assert_eq!(output.signal, Some(signal.as_raw()), "{output:?}");
+    let is_typed = [Signal::INT, Signal::QUIT].contains(&signal);
+    let expected = (128 + signal.as_raw(), is_typed.then_some(signal.as_raw()));
+    assert_eq!((output.code, output.signal), expected, "{output:?}");
+}
+
+/// systemd counts the exit code 143 as a failure, unless the unit says otherwise.
+#[test]
+fn sigterm_ends_run_as_the_main_process_of_a_systemd_service() {
+    let agent = SingleAgent::start("60s");
+    for (pid, signal) in [("$$", Some(Signal::TERM.as_raw())), ("1", None)] {
+        let mut unit = command("sh");
+        unit.args([
+            "-c",
+            &format!("SYSTEMD_EXEC_PID={pid} exec \"$@\""),
+            "sh",
+            env!("CARGO_BIN_EXE_leasehold"),
+        ]);
+        unit.args([
+            "run",
+            "x",
+            "--connect",
+            &agent.address,
+            "--",
+            "sh",
+            "-c",
+            "echo started; exec sleep 600",
+        ]);
+        let run = Process::spawn(&mut unit);
+        wait_started(&run);
+        run.signal(Signal::TERM);
+        let output = run.wait();
+        assert_eq!((output.code, output.signal), (143, signal), "{output:?}");
+    }
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! A shell shows the same code for both. But bash stops its script after Ctrl-C only if SIGINT has ended the present
 //! step, and systemd counts a service as stopped cleanly if SIGTERM has ended it, and not if it exits with 143. So `run`
-//! handles such a signal, releases the lease, and then lets the signal end it.
+//! handles such a signal, releases the lease, and then lets the signal end it. Any other parent gets the exit code after
+//! SIGTERM and SIGHUP, because programs that supervise `run` compare it.
 
 use rustix::process::{Resource, Rlimit, Signal, getpid, setrlimit};
 
@@ -49,6 +50,9 @@ impl Exit {
             Self::Code(code) => return code,
             Self::Signal(signal) | Self::SignalForJob(signal) => signal,
         };
+        if !KEYBOARD_SIGNALS.contains(&signal) && !is_started_by_systemd() {
+            return signal_exit_code(signal.as_raw());
+        }
         if let (Self::SignalForJob(_), Some(job)) = (self, ProcessGroup::own()) {
             job.signal(signal);
         }
@@ -59,6 +63,11 @@ impl Exit {
         }
         signal_exit_code(signal.as_raw())
     }
+}
+
+/// Whether systemd has started this very process. Its descendants inherit the variable.
+fn is_started_by_systemd() -> bool {
+    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid.parse() == Ok(std::process::id()))
 }
 
 /// SIGQUIT asks for a dump of the command. One of `run` could overwrite it, and would contain the private key.

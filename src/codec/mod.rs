@@ -109,6 +109,11 @@ fn encode_in<T: Serialize>(version: u8, value: &T, bytes: &mut Vec<u8>) -> u8 {
 /// # Errors
 /// [`CodecError`] for an unsupported format version, for a malformed or too large value, and for extra bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    decode_with_version(bytes).map(|(value, _)| value)
+}
+
+/// The same as [`decode`], and also returns the version that the value is encoded in.
+pub(crate) fn decode_with_version<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, u8), CodecError> {
     let what = std::any::type_name::<T>();
     let malformed = |detail: String| CodecError::Malformed { what, detail };
     let Some((&version, body)) = bytes.split_first() else {
@@ -124,7 +129,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     if read != body.len() {
         return Err(malformed(format!("there are {} extra bytes", body.len() - read)));
     }
-    Ok(value)
+    Ok((value, version))
 }
 
 #[cfg(test)]

@@ -248,3 +248,20 @@ async fn run_with_missing_founders(sim: Sim) -> (BTreeSet<String>, Result<(), St
 fn founders_without_the_missing_ones_bootstrap_one_cluster() {
     run_seeds(seeds(3, 200), |seed| run(seed, run_with_missing_founders));
 }
+
+/// Otherwise each founder would have to register its version, which the leader accepts only after a second.
+#[test]
+fn new_cluster_has_the_newest_format_from_its_first_entry() {
+    for agents in [1, 3] {
+        let script = async |sim: Sim| {
+            let status = sim.ready(0).await.status();
+            assert_eq!(status.format_version, leasehold::testing::ARTIFICIAL_VERSION - 1);
+            let changes = sim.trace().events.into_iter().filter_map(|(_, event)| match event {
+                leasehold::chaos::TraceEvent::Reconfigured { index, .. } => Some(index),
+                _ => None,
+            });
+            assert_eq!(changes.collect::<BTreeSet<_>>().len(), 1);
+        };
+        Sim::builder().agents(agents).run(script).unwrap();
+    }
+}

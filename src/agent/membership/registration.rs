@@ -24,7 +24,7 @@ use crate::{
         progress_log::{Failures, ProgressLog},
         settings::AgentSettings,
     },
-    codec::{self, OLDEST_FORMAT_VERSION},
+    codec,
     lease::{Requester, try_call_once},
     raft::{Consensus, Member, Membership},
     rpc::{Call, JoinReply, RequestError},
@@ -107,9 +107,9 @@ impl Registration {
         self.is_founder
     }
 
-    /// Whether the plan of the bootstrap has made this agent a member, with the entry that it wants.
-    pub(crate) fn is_as_planned(&self) -> bool {
-        self.is_founder && (self.member.start_number, self.member.version) == (0, OLDEST_FORMAT_VERSION)
+    /// Whether this entry in the plan of the bootstrap is the one that this agent wants.
+    pub(crate) fn is_as_planned(&self, planned: &Member) -> bool {
+        (self.member.start_number, self.member.version) == (0, planned.version)
     }
 
     /// Waits until the membership contains this agent with its present address, and a leader has contacted it. Asks

@@ -42,7 +42,8 @@ async fn become_member(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) 
     let is_fixed = settings.fixed_membership;
     // With a fixed membership, the founders are members already, with the data that the plan has. Another agent
     // registers too: then it learns that it can't join.
-    if !is_fixed || !registration.is_as_planned() {
+    let planned = startup.bootstrapper.plan().and_then(|mut plan| plan.members.remove(&startup.node_id));
+    if !is_fixed || !planned.is_some_and(|planned| registration.is_as_planned(&planned)) {
         registration.register(progress).await.map_err(|error| match error {
             RegistrationError::Superseded if !is_fixed => StartFailure::OldCopy,
             RegistrationError::Superseded => {

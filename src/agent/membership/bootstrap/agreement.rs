@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     agent::progress_log::{Failures, ProgressLog},
-    codec::{self, OLDEST_FORMAT_VERSION},
+    codec,
     error::StartError,
     raft::Member,
     runtime::{
@@ -52,10 +52,9 @@ struct Answer {
     missing: Vec<String>,
 }
 
-/// A member as the plan has it. The founder registers its other data itself, such as a newer format version.
-fn planned_member(agent: String, address: &str, in_memory: bool) -> Member {
-    let addr = address.to_owned();
-    Member { agent, addr, in_memory, version: OLDEST_FORMAT_VERSION, ..Member::default() }
+/// A member as the plan has it, which knows at least this format version. The founder registers its other data itself.
+fn planned_member(agent: String, address: &str, in_memory: bool, version: u8) -> Member {
+    Member { agent, addr: address.to_owned(), in_memory, version, ..Member::default() }
 }
 
 /// The founders that are there, when they can form a cluster.
@@ -149,15 +148,15 @@ impl Bootstrapper {
         Ok(plan)
     }
 
-    /// Sends a request to the founder at this address.
+    /// Sends a request to the founder at this address. Also returns the newest format version that both founders know.
     async fn send(
         &self,
         transport: &dyn Transport,
         address: &str,
         request: &BootstrapRequest,
-    ) -> Result<BootstrapResponse, Failure> {
+    ) -> Result<(BootstrapResponse, u8), Failure> {
         match send_request(transport, (address, None), request, REQUEST_TIMEOUT).await {
-            Ok(response) => codec::decode(&response)
+            Ok(response) => codec::decode_with_version(&response)
                 .map_err(|error| Failure::of_agent(format!("its response can't be decoded ({error})"))),
             Err(error) => Err(Failure { reason: error.reason(), is_silent: !error.is_refusal() }),
         }
@@ -170,7 +169,7 @@ impl Bootstrapper {
         address: &str,
     ) -> Result<Result<Answer, Failure>, StartError> {
         let hello = BootstrapRequest::Hello { founders: self.founders.clone(), node: self.node };
-        let response = match self.send(transport, address, &hello).await {
+        let (response, version) = match self.send(transport, address, &hello).await {
             Ok(response) => response,
             Err(failure) => return Ok(Err(failure)),
         };
@@ -182,7 +181,7 @@ impl Bootstrapper {
                 return Err(StartError::AlreadyBootstrapped { by: address.to_owned(), cluster });
             }
             BootstrapResponse::Hello { node, agent, in_memory, missing, .. } => {
-                let member = planned_member(agent, address, in_memory);
+                let member = planned_member(agent, address, in_memory, version);
                 Ok(Answer { node, member, missing })
             }
             BootstrapResponse::DifferentFounders { founders } if founders.is_empty() => {
@@ -261,7 +260,7 @@ impl Bootstrapper {
         });
         let coordinator = self.founders.iter().find(|address| !common.contains(address));
         let Some(coordinator) = coordinator.filter(|_| failures.is_empty()) else { return Err(failures) };
-        let own = planned_member(self.agent.clone(), &self.address, self.in_memory);
+        let own = planned_member(self.agent.clone(), &self.address, self.in_memory, codec::newest_version());
         let others = answers.values().map(|answer| (answer.node, answer.member.clone()));
         let members = others.chain([(self.node, own)]).collect();
         Ok(Quorum { members, missing, coordinator: coordinator.clone() })
@@ -326,26 +325,26 @@ impl Bootstrapper {
         loop {
             let mut failures = Failures::new();
             for address in std::mem::take(&mut left) {
-                let reason =
-                    match self.send(transport, &address, &BootstrapRequest::Promise(plan.clone())).await {
-                        Ok(BootstrapResponse::Promised) => continue,
-                        Ok(BootstrapResponse::OtherCluster { cluster }) => {
-                            return Err(StartError::AlreadyBootstrapped { by: address, cluster });
-                        }
-                        Ok(BootstrapResponse::NotInPlan { node }) => {
-                            return Err(StartError::FounderChanged { address, node, cluster: plan.cluster });
-                        }
-                        Ok(BootstrapResponse::NotMissing { founder }) => {
-                            format!(
-                                "it waits for {founder}; start it with that address as --missing-founder, too"
-                            )
-                        }
-                        Ok(BootstrapResponse::StorageFailed { detail }) => {
-                            format!("it can't store its promise ({detail}); check its storage")
-                        }
-                        Ok(other) => format!("unexpected response: {other:?}"),
-                        Err(failure) => failure.reason,
-                    };
+                let answer = self.send(transport, &address, &BootstrapRequest::Promise(plan.clone())).await;
+                let reason = match answer.map(|(response, _)| response) {
+                    Ok(BootstrapResponse::Promised) => continue,
+                    Ok(BootstrapResponse::OtherCluster { cluster }) => {
+                        return Err(StartError::AlreadyBootstrapped { by: address, cluster });
+                    }
+                    Ok(BootstrapResponse::NotInPlan { node }) => {
+                        return Err(StartError::FounderChanged { address, node, cluster: plan.cluster });
+                    }
+                    Ok(BootstrapResponse::NotMissing { founder }) => {
+                        format!(
+                            "it waits for {founder}; start it with that address as --missing-founder, too"
+                        )
+                    }
+                    Ok(BootstrapResponse::StorageFailed { detail }) => {
+                        format!("it can't store its promise ({detail}); check its storage")
+                    }
+                    Ok(other) => format!("unexpected response: {other:?}"),
+                    Err(failure) => failure.reason,
+                };
                 failures.insert(address, reason);
             }
             if failures.is_empty() {

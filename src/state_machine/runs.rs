@@ -16,9 +16,10 @@
 //! - 90 % of the period of the last run have passed. With 100 %, a host whose clock is slightly ahead would skip its turn.
 //! - Half a period has passed since the tick of the last run. Hosts that try within less belong to one tick.
 //!
-//! A period begins where the periods before it end, or at its tick if that is earlier. So a host that doesn't know that it
-//! is late, because its scheduler was, doesn't move the next period either. A period never begins after its tick, so a tick
-//! that comes 90 % of the period after the last one is always due.
+//! A period begins with its tick, with one exception for a host that doesn't know that it is late, because its scheduler was:
+//! if a tick comes less than half a period after the end of the last period, its period begins at that end. Then the next
+//! tick is due at its usual time. A tick that comes one period after the last one shows that the schedule has moved, and
+//! begins its period again. No period begins after its tick, so a tick is always due 90 % of the period after the last one.
 //!
 //! Before [`TICKS_VERSION`], nothing has a tick: a period begins with its run, and the time of each decision counts.
 //!
@@ -91,9 +92,11 @@ impl Run {
 
     /// The start of the period of a tick that is due after this run.
     fn later_period_start(&self, tick_unix_ms: u64) -> u64 {
-        let since_start = tick_unix_ms.saturating_sub(self.period_start_unix_ms);
-        let periods = since_start.saturating_add(self.period_ms / 10) / self.period_ms;
-        tick_unix_ms.min(self.period_start_unix_ms.saturating_add(periods * self.period_ms))
+        let end = self.period_start_unix_ms.saturating_add(self.period_ms);
+        let is_late = tick_unix_ms.checked_sub(end).is_some_and(|late_ms| late_ms < self.period_ms / 2);
+        let is_regular =
+            tick_unix_ms.abs_diff(self.tick_unix_ms.saturating_add(self.period_ms)) <= self.period_ms / 50;
+        if is_late && !is_regular { end } else { tick_unix_ms }
     }
 
     fn info(&self) -> RunInfo {

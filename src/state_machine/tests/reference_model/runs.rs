@@ -47,9 +47,11 @@ impl ReferenceModel {
                 (period_start, tick) = (last.period_start, last.tick);
             }
             (Some(last), Some(tick)) if last.period_ms == period_ms => {
-                let into_period = (tick - last.period_start) % period_ms;
-                let is_early_for_next = into_period >= (period_ms * 9).div_ceil(10);
-                period_start = if is_early_for_next { tick } else { tick - into_period };
+                let (since_start, since_tick) = (tick - last.period_start, tick - last.tick.unwrap_or(0));
+                let is_late = (period_ms..period_ms + period_ms / 2).contains(&since_start);
+                if is_late && since_tick.abs_diff(period_ms) > period_ms / 50 {
+                    period_start = last.period_start + period_ms;
+                }
             }
             _ => {}
         }

@@ -218,13 +218,26 @@ fn late_scheduler_does_not_move_the_periods() {
 }
 
 #[test]
-fn hosts_of_one_tick_run_once_if_a_period_ends_between_them() {
+fn run_long_after_the_last_one_begins_a_whole_period() {
+    for at in [START + DAY + 12 * HOUR, START + 2 * DAY + 5 * HOUR] {
+        let mut scenario = with_ticks();
+        scenario.acquire_at(START, run(1));
+        scenario.end_run_at(START, 1, Some(0));
+        assert_granted(&scenario.acquire_at(at, run(2)));
+        scenario.end_run_at(at, 2, Some(0));
+        assert_ran(&scenario.acquire_at(at + DAY / 10 * 9 - 1, run(3)), 2);
+    }
+}
+
+#[test]
+fn periods_follow_a_schedule_that_has_moved() {
     let mut scenario = with_ticks();
-    scenario.acquire_at(START, run(1));
-    scenario.end_run_at(START, 1, Some(0));
-    assert_granted(&scenario.acquire_at(START + DAY + 21 * HOUR, run(2)));
-    scenario.end_run_at(START + DAY + 21 * HOUR, 2, Some(0));
-    assert_ran(&scenario.acquire_at(START + DAY + 22 * HOUR, run(3)), 2);
+    let moved = START + 2 * DAY + 6 * HOUR;
+    for (n, at) in [(1, START), (2, moved - DAY), (3, moved)] {
+        assert_granted(&scenario.acquire_at(at, run(n)));
+        scenario.end_run_at(at, n, Some(0));
+    }
+    assert_ran(&scenario.acquire_at(moved + DAY / 10 * 9 - 1, run(4)), 3);
 }
 
 #[test]

@@ -93,7 +93,7 @@ struct AcquireBody {
     retry_failed: bool,
     /// The time since the job's tick.
     #[serde(default)]
-    late_ms: u64,
+    late_ms: WholeNumber,
     /// A log index that was applied before the caller chose the lease id.
     seen: Option<WholeNumber>,
 }
@@ -155,6 +155,7 @@ pub(super) async fn acquire(
     let wait = Duration::from_millis(body.wait_ms.0).min(REQUEST_TIMEOUT_MAX);
     let id = parse_lease_id(&body.lease_id)?;
     let name = Name::new(&body.name).map_err(Problem::invalid)?;
+    crate::types::look_alike::log_warning(name.as_str());
     let seen = match body.seen {
         Some(seen) => seen.0,
         None => node.applied_index(LEADER_TIMEOUT).await?,
@@ -180,7 +181,7 @@ pub(super) async fn acquire(
         lock_delay_ms: body.lock_delay_ms.0,
         period_ms: body.once_per_ms.0,
         retry_failed: body.retry_failed,
-        late_ms: body.late_ms,
+        late_ms: body.late_ms.0,
     });
     if body.retry_failed && body.once_per_ms.0 == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));

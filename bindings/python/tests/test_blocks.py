@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from typing import TypeVar
 
 import leasehold
@@ -199,3 +199,21 @@ def test_decorated_functions_run_under_the_lock(client: Client, name: str) -> No
     asyncio.run(work())
     with pytest.raises(TypeError, match="would run without the lock"):
         lock(lambda: asyncio.sleep(0))()
+
+
+def test_lock_above_a_context_manager_is_refused(client: Client, name: str) -> None:
+    def body() -> Generator[None]:
+        yield
+
+    with pytest.raises(TypeError, match="would run without the lock"):
+        client.lock(name)(contextmanager(body))
+
+
+def test_manual_exit_leaves_the_with_block_of_its_thread_alone(client: Client, name: str) -> None:
+    lock = client.lock(name, permits=2)
+    manual = in_another_thread(lock.__enter__)
+    with lock as running:
+        lock.__exit__(None, None, None)
+        running.check()
+        with pytest.raises(leasehold.LeaseLost):
+            manual.check()

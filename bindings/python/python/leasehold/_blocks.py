@@ -131,7 +131,7 @@ class Blocks:
         with self._unpaired_lock:
             blocks = list(self._open.copy())
             unpaired = [block for block in blocks if not block.is_paired]
-            own = [block for block in blocks + unpaired if block.owner.is_same(owner)]
+            own = [block for block in unpaired or blocks if block.owner.is_same(owner)]
             if own:
                 ended = own[-1]
             elif not unpaired:

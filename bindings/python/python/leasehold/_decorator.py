@@ -58,4 +58,12 @@ def under_lock(lock: Lock, function: Callable[..., Any]) -> Callable[..., Any]:
         return functools.wraps(function)(generate_asynchronously)
     if is_kind(inspect.iscoroutinefunction):
         return functools.wraps(function)(call_and_await)
-    return functools.wraps(function)(generate if is_kind(inspect.isgeneratorfunction) else call)
+    if is_kind(inspect.isgeneratorfunction):
+        return functools.wraps(function)(generate)
+    wrapped = inspect.unwrap(function)
+    if inspect.isgeneratorfunction(wrapped) or inspect.isasyncgenfunction(wrapped):
+        raise TypeError(
+            f"{function!r} wraps a generator, which would run without the lock; "
+            "put the lock directly above the `def`, below `@contextmanager` and other decorators"
+        )
+    return functools.wraps(function)(call)

@@ -2,7 +2,10 @@
 
 use std::{process::Command, time::Duration};
 
-use leasehold::{StoreLease, WriteLeaseProvider as _};
+use leasehold::{
+    LeaseGuard, StoreLease, WriteLeaseProvider as _,
+    chaos::{FaultProxy, ProxyRule},
+};
 
 use super::{
     ALONE, acquire, assert_held, assert_refused, eventually,
@@ -54,35 +57,47 @@ impl Cluster {
     }
 }
 
+/// The holder keeps its lease, and each new writer succeeds at once.
+async fn assert_no_request_fails(
+    holder: &StoreLease,
+    guard: &LeaseGuard,
+    lease: impl Fn(&str) -> StoreLease,
+) {
+    holder.heartbeat(guard).await.unwrap();
+    assert_held(&lease("held")).await;
+    for _ in 0..10 {
+        let lease = lease(&format!("free-{}", rand::random::<u64>()));
+        let guard = lease.acquire().await.unwrap();
+        lease.heartbeat(&guard).await.unwrap();
+        lease.release(guard).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_while_one_member_of_three_is_silent_or_dead() {
     let _alone = ALONE.lock().await;
     let cluster = Cluster::start(3).await;
-    let holder = cluster.lease("held").ttl(TTL * 2);
-    let guard = acquire(&holder).await;
-    // So the holder loses its member at least once, and the cluster its leader.
-    for (round, (failed, signal)) in
-        [(0, "-STOP"), (1, "-STOP"), (2, "-STOP"), (0, "-KILL")].into_iter().enumerate()
-    {
-        cluster.members[failed].signal(signal);
-        // Until the others have a leader, no client can succeed.
-        for other in [1, 2].map(|offset| &cluster.members[(failed + offset) % 3]) {
-            let name = || format!("probe-{}", rand::random::<u64>());
-            let probe = || StoreLease::etcd(&other.address(), &name()).unwrap().ttl(TTL / 4);
-            eventually(async || probe().acquire().await).await;
-        }
-        holder.heartbeat(&guard).await.unwrap();
-        assert_held(&cluster.lease("held")).await;
-        for number in 0..10 {
-            let lease = cluster.lease(&format!("{round}-{number}"));
-            let guard = lease.acquire().await.unwrap();
-            lease.heartbeat(&guard).await.unwrap();
-            lease.release(guard).await.unwrap();
-        }
-        if signal == "-STOP" {
-            cluster.members[failed].signal("-CONT");
-        }
+    let (proxies, mut endpoints) = ([1, 2, 3].map(FaultProxy::new), Vec::new());
+    for (proxy, member) in proxies.iter().zip(&cluster.members) {
+        endpoints.push(proxy.add_agent("member", &member.address()).await.unwrap());
     }
+    let lease = |name: &str| StoreLease::etcd(&endpoints.join(","), name).unwrap().ttl(TTL);
+    let holder = lease("held").ttl(TTL * 2);
+    let guard = acquire(&holder).await;
+    // So the holder loses its member at least once.
+    for silent in &proxies {
+        silent.set("", "member", ProxyRule::block());
+        assert_no_request_fails(&holder, &guard, lease).await;
+        silent.heal();
+    }
+
+    cluster.members[0].signal("-KILL");
+    // Until the others have a leader, no client can succeed.
+    for other in &cluster.members[1..] {
+        let probe = || StoreLease::etcd(&other.address(), &format!("probe-{}", rand::random::<u64>()));
+        eventually(async || probe().unwrap().ttl(TTL).acquire().await).await;
+    }
+    assert_no_request_fails(&holder, &guard, |name| cluster.lease(name)).await;
     holder.release(guard).await.unwrap();
 }
 

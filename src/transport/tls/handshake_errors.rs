@@ -71,7 +71,7 @@ fn describe_invalid_certificate(error: &CertificateError) -> String {
             format!("does not belong to a member: it lacks the DNS name {}", Certificate::MEMBER_HOST)
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is for another purpose: a caller needs the extended key usage clientAuth, and only a member's certificate, with serverAuth, may answer".to_owned()
+            "is for another purpose: only a member's certificate may answer (extended key usage serverAuth), and a caller needs clientAuth".to_owned()
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Mutex as StdMutex};
 
-use tokio::{
-    io::AsyncWriteExt as _,
-    net::{TcpListener, TcpSocket, TcpStream},
-};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
 use super::{super::tcp::Resolver, *};
 
@@ -58,7 +55,8 @@ async fn echo_in_time(caller: &TcpTransport, peer: &Peer) {
 
 /// A host that swallows packets: its kernel drops new connections, because the queue of its listener is full.
 #[cfg(target_os = "linux")]
-async fn silent_host() -> (SocketAddr, tokio::net::TcpListener, Vec<TcpStream>) {
+async fn silent_host() -> (SocketAddr, tokio::net::TcpListener, Vec<tokio::net::TcpStream>) {
+    use tokio::net::{TcpSocket, TcpStream};
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(0).unwrap();

@@ -38,7 +38,10 @@ use std::{
 
 use fs2::FileExt;
 
-use crate::{runtime::lock, storage::platform, types::Token};
+use crate::{
+    runtime::{file_system, lock},
+    types::Token,
+};
 
 /// The first bytes of the file. The last one is the version of the format.
 const MAGIC: [u8; 8] = *b"LHFENCE\x01";
@@ -298,7 +301,7 @@ impl FenceFile {
         }
         let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
         let lock_path = with_suffix(&path, ".lock");
-        let lock_file = platform::lock_file_options()
+        let lock_file = file_system::lock_file_options()
             .open(&lock_path)
             .map_err(io_error(&lock_path, "open the lock file"))?;
         let file = Self {
@@ -350,7 +353,7 @@ impl FenceFile {
         new.write_all(&stored.to_bytes()).map_err(io_error(&new_path, "write"))?;
         new.sync_all().map_err(io_error(&new_path, "sync"))?;
         drop(new);
-        platform::rename(&new_path, &self.path).map_err(io_error(&self.path, "replace"))?;
+        file_system::rename(&new_path, &self.path).map_err(io_error(&self.path, "replace"))?;
         self.make_durable(stored)
     }
 
@@ -366,7 +369,7 @@ impl FenceFile {
     fn sync_folder(&self) -> Result<(), FenceError> {
         #[cfg(test)]
         self.syncs.set(self.syncs.get() + 1);
-        platform::sync_dir(&self.folder).map_err(io_error(&self.folder, "sync the folder"))
+        file_system::sync_dir(&self.folder).map_err(io_error(&self.folder, "sync the folder"))
     }
 }
 

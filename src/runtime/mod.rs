@@ -7,6 +7,7 @@
 //! | `simulation.rs` | the interface that a simulation implements |
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
+//! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `tasks.rs` | the tasks of one agent or client |
 //!
 //! A simulated cluster can replay a run from its seed, because the library spawns, sleeps, selects and draws
@@ -28,6 +29,7 @@ pub(crate) mod clock;
 #[cfg(feature = "chaos")]
 mod dispatch;
 pub(crate) mod failpoint;
+pub(crate) mod file_system;
 pub(crate) mod injected_bug;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;

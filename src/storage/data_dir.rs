@@ -88,7 +88,7 @@ impl DataDir {
             return Err(StorageError::NotADataDir { path: path.to_owned(), found: found.join(", ") });
         }
         let lock_path = path.join(LOCK);
-        let lock = super::platform::lock_file_options()
+        let lock = crate::runtime::file_system::lock_file_options()
             .open(&lock_path)
             .map_err(StorageError::io("open", &lock_path))?;
         // If this process starts a program while it closes the directory, the new process has the lock for a moment, too.

@@ -14,8 +14,9 @@ use std::{
 
 use fs2::FileExt as _;
 
-pub(super) use super::platform::{rename, sync_dir};
-use super::{error::StorageError, platform::sync_file};
+use super::error::StorageError;
+use crate::runtime::file_system::sync_file;
+pub(super) use crate::runtime::file_system::{rename, sync_dir};
 
 /// Writes the file `name` in `dir`, by way of the file `temporary_name`. `write` writes its content.
 ///

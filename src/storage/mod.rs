@@ -52,7 +52,6 @@ mod log_recovery;
 #[path = "tests/memory_journal.rs"]
 mod memory_journal;
 mod no_journal;
-pub(crate) mod platform;
 mod record_file;
 mod sled_store;
 mod snapshot_files;

@@ -31,8 +31,9 @@ use crate::{
     runtime::{
         self,
         clock::{Clock as _, SystemClock},
+        file_system,
     },
-    storage::{platform, replace_file, try_lock},
+    storage::{replace_file, try_lock},
     types::Token,
 };
 
@@ -96,7 +97,7 @@ impl Drop for LockedFile {
 impl Paths {
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        let file = platform::lock_file_options().read(true).open(&self.lock)?;
+        let file = file_system::lock_file_options().read(true).open(&self.lock)?;
         if !try_lock(&file)? {
             return Ok(None);
         }

@@ -181,7 +181,7 @@ impl Registration {
             // vote when there is one more learner.
             let former = voters()
                 .find(|(node, (member, _))| **node != self.node_id && member.agent == self.member.agent)
-                .filter(|_| !(votes && !self.member.in_memory));
+                .filter(|_| !votes || self.member.in_memory);
             // An even number of voters can't afford more failures than one less.
             let is_needed =
                 self.member.in_memory && !votes && voters().count() % 2 == 0 && voters().count() < voters_max;

@@ -108,7 +108,7 @@ async fn identity_of_another_format_version_is_refused() {
     let (dir, _) = used_data_dir().await;
     let path = dir.path().join("identity");
     let mut form = fs::read(&path).unwrap();
-    form[8] += 1;
+    form[8] = FORMAT_VERSION + 1;
     let body = form.len() - 4;
     let crc = crc32fast::hash(&form[..body]);
     form[body..].copy_from_slice(&crc.to_le_bytes());

@@ -201,7 +201,7 @@ fn member_without_a_node_id_is_rejected() {
 
 #[test]
 fn welcome_is_refused_when_its_version_was_not_offered() {
-    for versions in [0..=0, 2..=2, 4..=4, 1..=3] {
+    for versions in [0..=0, 2..=2, 5..=5, 1..=4] {
         let bytes = encode_message(WELCOME, &versions, &[4, 0, 1, 0, b'a']);
         let (header, body) = split(&bytes);
         assert!(matches!(check_reply(&identity(), &header, body), Err(NotSentReason::Handshake { .. })));

@@ -272,8 +272,11 @@ pub(super) fn check_hello(
     let versions = supported_versions(ours.version);
     let Some(version) = common_version(&versions, &header.versions) else {
         if u8::try_from(*header.versions.end()).is_ok_and(codec::is_retired) {
-            let text = "the caller is older than release 0.1.0, and can't work with this agent; upgrade it";
-            return reject(RejectionCode::Version, text.to_owned());
+            let theirs = header.versions.end();
+            let text = format!(
+                "the caller has format version {theirs}, so it is older than release 0.1.0; upgrade it"
+            );
+            return reject(RejectionCode::Version, text);
         }
         return reject(
             RejectionCode::Version,

@@ -37,7 +37,7 @@ async fn caller_with_another_protocol_version_is_refused() {
         let (header, code) = (..8 + 1, 17..19);
         assert_eq!((&answer[header], &answer[code.clone()]), (&expected[header], &expected[code]));
         let text = String::from_utf8_lossy(&answer[19..]).into_owned();
-        for part in ["versions 1 to 1", &format!("{version} to {version}"), "upgrade the older program"] {
+        for part in [&format!("format version {version}"), "older than release 0.1.0", "upgrade it"] {
             assert!(text.contains(part), "{part:?} is missing: {text}");
         }
     }
@@ -124,11 +124,9 @@ async fn data_directory_of_another_format_version_is_refused_and_not_changed() {
         assert!(matches!(refused, StartError::Storage(_)), "{refused}");
         let surveyed = leasehold::disaster_recovery::survey(folder.path()).await.unwrap_err();
         for text in [refused.to_string(), surveyed.to_string()] {
-            for part in [
-                "identity\" has",
-                &format!("format version {version}, this program reads version 1"),
-                "use the program version that wrote it",
-            ] {
+            for part in
+                ["identity\" has", &format!("format version {version}"), "leasehold migrate --data-dir"]
+            {
                 assert!(text.contains(part), "{part:?} is missing: {text}");
             }
         }

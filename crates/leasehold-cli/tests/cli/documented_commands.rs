@@ -74,14 +74,15 @@ fn blocks(document: &Path) -> Vec<Block> {
 fn every_command_in_a_document_is_run_by_a_test_or_by_ci() {
     let scripts = fs::read_dir(repository().join(".ci")).unwrap();
     let scripts: String = scripts.map(|script| fs::read_to_string(script.unwrap().path()).unwrap()).collect();
-    let scripts = scripts.replace(" --locked", "");
+    let scripts = scripts.replace(" --locked", "").replace('"', " ");
     let is_in_ci = |command: &str| {
         // Without a package, a step tests all of them.
         let step = format!(" {}", command.trim_end_matches(" -p leasehold"));
         // A step may have further arguments.
         let is_step = |line: &str| {
             let rest = line.split_once(&step).map(|(_, rest)| rest);
-            line.starts_with("step ") && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+            (line.starts_with("step ") || line.starts_with("define "))
+                && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
         };
         scripts.lines().any(is_step)
     };

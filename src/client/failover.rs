@@ -247,6 +247,8 @@ impl FailoverClient {
             };
             let at = *self.current.borrow();
             let timeout = self.attempt_timeout(request, remaining);
+            let updated = retries.updated(request);
+            let request = updated.as_deref().unwrap_or(request);
             let failure = match self.attempt(&connection, request, at, timeout).await {
                 None => continue,
                 Some(Response::Failed(failure)) => failure,

@@ -23,9 +23,9 @@
 //!
 //! # Why a run counts for its own tick
 //!
-//! The request of a job that runs once per period says how late it is (`src/state_machine/runs.rs`). A request that was
-//! under way for long says too little, and could pass for the next tick. So its answer doesn't count: the next attempt asks
-//! with the present lateness.
+//! The request of a job that runs once per period says how late it is (`src/state_machine/runs.rs`), and `retry.rs` adds the
+//! time that has passed to each copy. But a copy that lay in a socket says too little, and could pass for the next tick. So a
+//! slow answer doesn't count: the next attempt asks with the present lateness.
 //!
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.

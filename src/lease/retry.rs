@@ -23,8 +23,9 @@ use crate::{
     codec,
     rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime,
+    state_machine::Acquire,
     transport::{CallError, ConnectionClass, Payload, Peer, Transport},
-    types::{Moment, round_to_ms},
+    types::{Moment, floor_ms, round_to_ms},
 };
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
@@ -63,6 +64,16 @@ impl RetryState {
         let remaining = remaining.saturating_sub(now.since(before));
         self.remaining = (remaining, now);
         (!remaining.is_zero()).then_some(remaining)
+    }
+
+    /// The request for the next attempt, if it differs from the first: the acquire of a run has become later since.
+    pub(crate) fn updated(&self, request: &Request) -> Option<Box<Request>> {
+        let Request::Acquire(acquire) = request else { return None };
+        let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.remaining.0));
+        (acquire.period_ms > 0 && elapsed_ms > 0).then(|| {
+            let late_ms = acquire.late_ms.saturating_add(elapsed_ms);
+            Box::new(Request::Acquire(Acquire { late_ms, ..acquire.clone() }))
+        })
     }
 
     /// Notes that an attempt failed, and that another one may succeed.

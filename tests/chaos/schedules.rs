@@ -99,3 +99,28 @@ fn each_tick_runs_once_with_outages_and_slow_jobs() {
 fn periods_that_begin_with_a_late_run_are_found() {
     assert!((0..20).any(|seed| run(seed, Some(InjectedBug::RunsWithoutTicks)).is_err()));
 }
+
+/// A copy that passed for a later tick would keep that tick's hosts out.
+#[test]
+fn request_that_is_sent_again_during_an_outage_keeps_its_tick() {
+    for is_client in [false, true] {
+        let script = async |sim: Sim| {
+            let client = sim.spawn_on(0, sim.client(0, "client").connect()).await.unwrap().unwrap();
+            let request =
+                if is_client { client.lease("nightly") } else { sim.ready(0).await.lease("nightly") };
+            (1..HOSTS).for_each(|host| sim.nemesis(NemesisOp::Crash(host)));
+            sim.sleep(2 * S).await;
+            let tick = sim.wall_unix_ms();
+            let acquire = sim.spawn_on(0, request.once_per(PERIOD).acquire());
+            sim.sleep(PERIOD).await;
+            (1..HOSTS).for_each(|host| sim.nemesis(NemesisOp::Restart(host)));
+            acquire.await.unwrap().unwrap().release().await.unwrap();
+            tick
+        };
+        let report = Sim::builder().agents(HOSTS).run(script).unwrap();
+        let ticks: Vec<u64> =
+            report.history.changes().filter_map(|(_, _, changed)| changed.tick_unix_ms).collect();
+        let is_own = |tick: &u64| u128::from(tick.abs_diff(report.value)) < (PERIOD / 10).as_millis();
+        assert!(!ticks.is_empty() && ticks.iter().all(is_own), "{ticks:?} instead of {}", report.value);
+    }
+}

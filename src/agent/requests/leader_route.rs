@@ -65,7 +65,8 @@ impl LeaderRoute {
             let Some(left) = retries.remaining(began) else {
                 return retries.time_out("no leader");
             };
-            match self.ask_once(request, left.min(attempt_timeout)).await {
+            let updated = retries.updated(request);
+            match self.ask_once(updated.as_deref().unwrap_or(request), left.min(attempt_timeout)).await {
                 Err(error @ (RequestError::Stopped(_) | RequestError::Refused(_))) => {
                     return retries.finish(Response::Failed(error));
                 }

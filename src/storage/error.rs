@@ -18,7 +18,7 @@ use crate::{codec::newest_version, types::NodeId};
 pub enum StorageError {
     /// The directory has files, but no file `identity`: no agent created it.
     #[error(
-        "{path:?} is not an agent's data directory: it contains {found} and no file \"identity\"; give an empty directory, or one that an agent created; if this one was an agent's, remove all of it and start the agent as a new member"
+        "{path:?} is not an agent's data directory: it contains {found} and no file \"identity\"; check the path: the data directory may be one inside of it; a new member needs an empty directory, also if this one was an agent's and has lost that file"
     )]
     NotADataDir {
         /// The directory.

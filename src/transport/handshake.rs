@@ -363,7 +363,13 @@ pub(super) fn check_reply(
     let Some(version) =
         u8::try_from(chosen).ok().filter(|version| is_offered && !codec::is_retired(*version))
     else {
-        return Err(failed(format!("it chose format version {chosen}, which was not offered")));
+        let is_old = u8::try_from(chosen).is_ok_and(codec::is_retired);
+        let advice = if is_old {
+            "; it is older than release 0.1.0, so its cluster needs `leasehold migrate`"
+        } else {
+            ""
+        };
+        return Err(failed(format!("it chose format version {chosen}, which was not offered{advice}")));
     };
     let fields = Fields::decode(body).map_err(|error| failed(error.0))?;
     let Some(agent) = fields.agent else { return Err(failed("the agent's name is missing".to_owned())) };

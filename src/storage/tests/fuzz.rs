@@ -16,7 +16,7 @@ use super::{
     snapshot_files,
 };
 use crate::{
-    codec::FORMAT_VERSION,
+    codec::OLDEST_FORMAT_VERSION,
     testing::fuzz::{Choices, with_checksum},
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn record(bytes: &[u8]) {
 fn log_file(bytes: &[u8]) {
     let decode = |bytes: &[u8]| FileHeader::decode(Path::new(PATH), bytes);
     let _ = decode(bytes);
-    let start = [&b"leaselog"[..], &[FORMAT_VERSION], bytes.get(..16).unwrap_or_default()].concat();
+    let start = [&b"leaselog"[..], &[OLDEST_FORMAT_VERSION], bytes.get(..16).unwrap_or_default()].concat();
     if let Ok(Some(header)) = decode(&[with_checksum(&start), vec![0; 3]].concat()) {
         assert_eq!(header.encode()[..25], start);
     }
@@ -55,7 +55,7 @@ fn encode_changes(changes: &[Change]) -> Vec<u8> {
 
 fn head_record(body: &[u8]) {
     let _ = HeadRecord::decode(body);
-    if let Ok(head) = HeadRecord::decode(&with_checksum(&[&[FORMAT_VERSION], body].concat())) {
+    if let Ok(head) = HeadRecord::decode(&with_checksum(&[&[OLDEST_FORMAT_VERSION], body].concat())) {
         assert_eq!(HeadRecord::decode(&head.encode()), Ok(head));
     }
 }
@@ -64,7 +64,7 @@ fn identity_file(body: &[u8]) {
     let decode = |bytes: &[u8]| IdentityFile::decode(Path::new(PATH), bytes);
     assert!(decode(body).is_err() || body.len() > 12);
     let _ = decode(&with_checksum(body));
-    if let Ok(file) = decode(&with_checksum(&[&b"leasehld"[..], &[FORMAT_VERSION], body].concat())) {
+    if let Ok(file) = decode(&with_checksum(&[&b"leasehld"[..], &[OLDEST_FORMAT_VERSION], body].concat())) {
         let decoded = decode(&file.encode());
         assert!(decoded.as_ref().is_ok_and(|decoded| *decoded == file), "{file:?} is decoded as {decoded:?}");
     }

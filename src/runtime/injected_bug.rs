@@ -42,8 +42,15 @@ mod switch {
             }
 
             impl InjectedBug {
-                /// All bugs.
-                pub const ALL: [Self; [$($doc),*].len()] = [$(Self::$bug),*];
+                /// All bugs. Later releases have more.
+                pub const KNOWN: &[Self] = &[$(Self::$bug),*];
+
+                /// The bugs of release 0.1.0. The length is a part of the type, so later ones are only in
+                /// [`KNOWN`](Self::KNOWN).
+                pub const ALL: [Self; 41] = match Self::KNOWN.first_chunk() {
+                    Some(released) => *released,
+                    None => unreachable!(),
+                };
             }
         };
     }

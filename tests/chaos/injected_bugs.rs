@@ -218,7 +218,7 @@ fn second_run_of_a_job_in_one_period_is_found() {
 #[cfg_attr(not(extended_tests), ignore = "an extended test")]
 fn every_bug_is_found() {
     let mut missed = Vec::new();
-    for bug in InjectedBug::ALL {
+    for &bug in InjectedBug::KNOWN {
         match find(bug) {
             Some((seed, how)) => println!("| {bug:?} | {} | {how} |", seed + 1),
             None => {

@@ -256,7 +256,7 @@ impl LeaseTable {
             if was_used {
                 self.end_run(ctx, name, &lease, exit_code);
             } else {
-                self.usage.remove_run();
+                self.cancel_run(ctx, name);
             }
         }
         let state = self.names.get(name)?;

@@ -209,9 +209,28 @@ impl LeaseTable {
         if self.runs.insert(name.clone(), run).is_some() {
             self.usage.remove_run();
         }
+        self.refuse_waiters(ctx, name, |_| true);
+    }
+
+    /// Forgets a run whose lease was cancelled. A waiter with an older tick may have waited for its result, and must not
+    /// repeat the run before it instead.
+    pub(super) fn cancel_run(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
+        self.usage.remove_run();
+        self.refuse_waiters(ctx, name, |options| options.tick_unix_ms > 0);
+    }
+
+    /// Removes those of the selected waiters that can't run after the last run.
+    fn refuse_waiters(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        name: &Name,
+        is_selected: fn(&RareOptions) -> bool,
+    ) {
         let Some(state) = self.names.get(name) else { return };
         let can_not_run = |(ticket, waiter): (Ticket, &super::Waiter)| {
-            self.run_in_the_way(now, name, &waiter.options).map(|_| ticket)
+            let is_refused = is_selected(&waiter.options)
+                && self.run_in_the_way(ctx.wall_unix_ms, name, &waiter.options).is_some();
+            is_refused.then_some(ticket)
         };
         let removed: Vec<Ticket> = state.queue.tickets().filter_map(can_not_run).collect();
         for ticket in removed {

@@ -199,7 +199,8 @@ impl ReferenceModel {
         out: &mut Vec<Event>,
     ) -> (Name, Option<LeaseId>) {
         let lease = self.take(id);
-        let is_run = lease.period_ms > 0 && reason != EndReason::Cancelled;
+        let has_period = lease.period_ms > 0;
+        let is_run = has_period && reason != EndReason::Cancelled;
         let run = is_run.then(|| self.run_of(&lease));
         let ModelLease { name, owner, revocation, delay_ms, .. } = lease;
         let has_delay = reason == EndReason::Expired && delay_ms > 0;
@@ -229,8 +230,10 @@ impl ReferenceModel {
             let duration = Some(wall.saturating_sub(run.start));
             self.runs.retain(|other| other.name != name);
             self.runs.push(ModelRun { duration, exit_code, ..run });
+        }
+        if has_period {
             let waiters: Vec<_> = self.waiters(&name).into_iter().cloned().collect();
-            for waiter in waiters {
+            for waiter in waiters.into_iter().filter(|waiter| is_run || waiter.tick.is_some()) {
                 if !self.can_run(&name, waiter.period_ms, waiter.retry_failed, waiter.tick.unwrap_or(wall)) {
                     self.remove_waiter(index, waiter.id, FinalState::Refused, out);
                 }

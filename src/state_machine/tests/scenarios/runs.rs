@@ -259,6 +259,19 @@ fn each_tick_runs_once_if_runs_take_longer_than_the_period() {
 }
 
 #[test]
+fn late_host_that_waited_for_a_cancelled_run_does_not_repeat_its_tick() {
+    let mut scenario = with_ticks();
+    scenario.acquire_at(START, run(1));
+    scenario.end_run_at(START, 1, Some(0));
+    assert_granted(&scenario.acquire_at(START + DAY, run(2)));
+    scenario.acquire_at(START + DAY, Acquire { late_ms: DAY, ..run_again(3) });
+    scenario.acquire_at(START + DAY, run_again(4));
+    scenario.apply_at(START + DAY, Command::Cancel { lease_id: id(2) });
+    assert_eq!(scenario.table.state(&id(3)), LeaseIdState::Ended(FinalState::Refused));
+    assert!(scenario.holds(4));
+}
+
+#[test]
 fn wrong_wall_clock_costs_one_tick_at_most() {
     let mut scenario = with_ticks();
     scenario.acquire_at(START + 1_000 * DAY, run(1));

@@ -2,8 +2,8 @@
 
 Arguments: a folder with `server.pem` and `server.key`, the port for HTTP, and the port for HTTPS.
 
-Two things that DynamoDB promises are added. Moto checks a condition and writes in separate steps, so it gets one request
-at a time. And it keeps its items in memory, so they are saved for the test that kills the server.
+Two things that DynamoDB promises are added. Moto checks a condition and writes in separate steps, so it gets one
+request at a time. And it keeps its items in memory, so they are saved for the test that kills the server.
 """
 
 import json

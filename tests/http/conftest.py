@@ -60,7 +60,8 @@ def agent(tmp_path: Path) -> Iterator[Agent]:
     (tmp_path / "token").write_text(token)
     with program(
         os.environ["LEASEHOLD_PROGRAM"], "agent", "--name", "a", "--listen", address, "--founder", address,
-        "--data-dir", tmp_path / "data", "--memory-ttl-max", "1ms", "--http", http, "--http-token-file", tmp_path / "token",
+        "--data-dir", tmp_path / "data", "--memory-ttl-max", "1ms",
+        "--http", http, "--http-token-file", tmp_path / "token",
     ) as process:  # fmt: skip
         assert process.stdout and process.stdout.readline().startswith("ready ")
         yield Agent(http, token)

@@ -21,7 +21,8 @@ def nginx(agent: Agent, tmp_path: Path) -> Iterator[str]:
     folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
     (tmp_path / "nginx.conf").write_text(
         "daemon off; master_process off; pid nginx.pid; events {}"
-        f"http {{ access_log off; {folders} server {{ listen {address}; location / {{ proxy_pass http://{agent.http}; }} }} }}"
+        f"http {{ access_log off; {folders} "
+        f"server {{ listen {address}; location / {{ proxy_pass http://{agent.http}; }} }} }}"
     )
     with program(tool("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr") as process:
         while True:

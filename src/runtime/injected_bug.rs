@@ -47,9 +47,10 @@ mod switch {
 
                 /// The bugs of release 0.1.0. The length is a part of the type, so later ones are only in
                 /// [`KNOWN`](Self::KNOWN).
-                pub const ALL: [Self; 41] = match Self::KNOWN.first_chunk() {
-                    Some(released) => *released,
-                    None => unreachable!(),
+                pub const ALL: [Self; 41] = {
+                    let mut released = [Self::KNOWN[0]; 41];
+                    released.copy_from_slice(Self::KNOWN.split_at(41).0);
+                    released
                 };
             }
         };

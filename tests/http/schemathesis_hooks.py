@@ -9,6 +9,7 @@ from schemathesis import Case, HookContext, Response
 from schemathesis.core.failures import Failure
 from schemathesis.openapi.checks import RejectedPositiveData
 
+WAIT_MS_MAX = 100
 DESCRIBED_IN_WORDS = {
     400: [
         r"the lease id must be random",
@@ -29,3 +30,11 @@ def filter_failure(context: HookContext, failure: Failure, case: Case, response:
     if re.search(r"has \d+ bytes", detail):
         return str([case.query, case.body]).isascii()
     return not any(re.search(rule, detail) for rule in DESCRIBED_IN_WORDS.get(response.status_code, []))
+
+
+@schemathesis.hook
+def before_call(context: HookContext, case: Case, kwargs: dict[str, object]) -> None:
+    """An acquire of a name that another case holds answers after its wait, and schemathesis gives up earlier."""
+    wait_ms = case.body.get("wait_ms") if isinstance(case.body, dict) else None
+    if isinstance(wait_ms, int | float) and wait_ms > WAIT_MS_MAX and wait_ms % 1 == 0:
+        case.body["wait_ms"] = WAIT_MS_MAX

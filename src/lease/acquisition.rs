@@ -203,6 +203,11 @@ impl Acquisition {
             Outcome::Queued { position } => {
                 self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, repeated, cancel).await
             }
+            // Only a copy of a refused request gets this answer although it waits. The reason for the refusal is over.
+            Outcome::Held(_) | Outcome::InLockDelay(_) if self.wait => {
+                cancel.disarm();
+                Ok(Attempt::Retry)
+            }
             Outcome::Held(holder) => {
                 cancel.disarm();
                 Err(AcquireError::Held { name: self.name.clone(), holder })

@@ -19,8 +19,16 @@ const PERIOD: Duration = Duration::from_secs(6);
 /// The time that a cluster needs for an answer after an outage.
 const RECOVERY: Duration = Duration::from_secs(2);
 
-/// One host's attempt to run the job for a tick. Notes the tick in `runs` if the job runs here.
-async fn try_to_run(sim: &Sim, host: usize, tick: u32, length: Duration, runs: Rc<RefCell<Vec<u32>>>) {
+#[derive(Default)]
+struct Runs {
+    /// The tick of each run.
+    ticks: Vec<u32>,
+    /// The runs whose release got no answer. They may count as failed, and be repeated.
+    unconfirmed: usize,
+}
+
+/// One host's attempt to run the job for a tick.
+async fn try_to_run(sim: &Sim, host: usize, tick: u32, length: Duration, runs: Rc<RefCell<Runs>>) {
     // The clocks of the hosts differ.
     sim.sleep(tick * PERIOD + sim.random_duration(Duration::ZERO, PERIOD / 50)).await;
     let (agent, host_sim) = (sim.ready(host).await, sim.clone());
@@ -32,9 +40,10 @@ async fn try_to_run(sim: &Sim, host: usize, tick: u32, length: Duration, runs: R
         }
         match request.acquire().await {
             Ok(lease) => {
-                runs.borrow_mut().push(tick);
+                runs.borrow_mut().ticks.push(tick);
                 host_sim.sleep(length).await;
-                lease.release().await.unwrap();
+                let is_unconfirmed = lease.release().await.is_err();
+                runs.borrow_mut().unconfirmed += usize::from(is_unconfirmed);
             }
             Err(error) => assert!(matches!(error, AcquireError::AlreadyRan { .. }), "{error}"),
         }
@@ -70,7 +79,7 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
         for host in 0..HOSTS {
             sim.ready(host).await;
         }
-        let (runs, mut attempts) = (Rc::new(RefCell::new(Vec::new())), Vec::new());
+        let (runs, mut attempts) = (Rc::new(RefCell::new(Runs::default())), Vec::new());
         for tick in 0..TICKS {
             let longest = if sim.random_below(3) == 0 { PERIOD * 5 / 2 } else { PERIOD / 10 };
             let length = sim.random_duration(Duration::ZERO, longest);
@@ -79,11 +88,12 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
         let outages = join(join_all(attempts), cause_outages(&sim)).await.1;
         (runs.take(), outages)
     };
-    let (runs, outages) = cluster.run(script).map_err(|error| error.to_string())?.value;
+    let (Runs { ticks: runs, unconfirmed }, outages) =
+        cluster.run(script).map_err(|error| error.to_string())?.value;
     for tick in 0..TICKS {
         let count = runs.iter().filter(|ran| **ran == tick).count();
         let is_healthy = !outages.iter().any(|outage| outage.contains(&(tick * PERIOD)));
-        if count > 1 || count == 0 && is_healthy {
+        if count > 1 + unconfirmed || count == 0 && is_healthy {
             return Err(format!("tick {tick} ran {count} times; runs: {runs:?}, outages: {outages:?}"));
         }
     }
@@ -93,6 +103,8 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
 #[test]
 fn each_tick_runs_once_with_outages_and_slow_jobs() {
     run_seeds(seeds(4, 500), |seed| run(seed, None));
+    // The answer to a refused request is lost, and its copy finds the name held.
+    run(49, None).unwrap();
 }
 
 #[test]

@@ -92,6 +92,7 @@ fn checkers_notice_clocks_that_differ_by_more_than_the_drift_bound() {
 ///   start either.
 /// - 3160: a wall clock jumped forward and back, and a job seemed to run too early. This was a bug of the checker.
 /// - 40: a host with an old tick waited for a run that was then cancelled, and repeated the run before that one.
+/// - 721: a wall clock jumped back while a job waited, and the next run seemed too early. This was a bug of the checker.
 /// - 6651: a volume was restored although no member could know that it was old. This was a bug of the simulation.
 #[test]
 #[ignore = "takes long without optimisation; .ci/run runs it"]
@@ -106,7 +107,7 @@ fn seeds_that_found_bugs() {
         let faults = faults.only(old_faults.map(|(number, _)| *number));
         cluster(seed, faults).fixed_membership().workload(workload::leases).run().unwrap();
     }
-    for seed in [40, 222, 228, 241, 554, 957, 1089, 2126, 2338, 2883, 3160, 3462, 6651] {
+    for seed in [40, 222, 228, 241, 554, 721, 957, 1089, 2126, 2338, 2883, 3160, 3462, 6651] {
         run(seed).unwrap();
     }
 }

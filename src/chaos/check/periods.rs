@@ -57,7 +57,9 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
                         let text = format!("entry {index}: {name} runs again {} ms too early", due - tick);
                         found.push(Violation::new("period", entry.at, text));
                     }
-                    let next = next_due(changed.tick_unix_ms, now, due, floor_ms(changed.period));
+                    // A clock went back while it waited. The cluster corrects such a tick.
+                    let past_tick = changed.tick_unix_ms.map(|tick| tick.min(now));
+                    let next = next_due(past_tick, now, due, floor_ms(changed.period));
                     // After a failure, the run may repeat the last one, and then the same tick stays due.
                     running.insert(
                         changed.lease_id,
@@ -136,6 +138,7 @@ mod tests {
     #[test]
     fn ticks_count_instead_of_starts() {
         assert_eq!(late_runs(&[(1_000, 1_090), (1_100, 1_100)]), 0, "the first run is late");
+        assert_eq!(late_runs(&[(5_000, 1_000), (1_100, 1_100)]), 0, "the clock went back after the tick");
         assert_eq!(late_runs(&[(1_000, 1_000), (1_001, 1_200)]), 1, "one tick runs twice");
         assert_eq!(late_runs(&[(1_000, 1_000), (1_140, 1_140), (1_200, 1_200)]), 0, "a tick is late");
         assert_eq!(

@@ -50,12 +50,15 @@ pub mod chaos;
 mod client;
 mod codec;
 mod config;
+pub mod environment;
 mod error;
 mod expiry;
 #[cfg(feature = "http")]
 pub mod http;
 mod interface;
 mod lease;
+#[cfg(feature = "tls")]
+pub mod local;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 #[cfg(not(feature = "metrics"))]
@@ -71,6 +74,7 @@ mod rpc;
 mod runtime;
 mod state_machine;
 mod storage;
+pub mod test_cluster;
 #[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]
 #[path = "tests/testing/mod.rs"]

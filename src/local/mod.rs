@@ -1,0 +1,1 @@
+//! Leases on one machine, without set-up.

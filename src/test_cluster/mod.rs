@@ -1,0 +1,1 @@
+//! A cluster for the tests of your program.

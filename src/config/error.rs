@@ -202,6 +202,14 @@ pub enum ConfigFault {
         "a list of allowed names needs TLS, because without it an agent can claim any name; set up certificates, or remove the names"
     )]
     AllowWithoutTls,
+    /// An environment variable has a wrong value, or contradicts another one.
+    #[error("{name} can't be used: {detail}")]
+    Variable {
+        /// The name of the variable.
+        name: String,
+        /// The reason, and the remedy.
+        detail: String,
+    },
     /// A certificate has a fault.
     #[error(transparent)]
     Tls(#[from] TlsFault),

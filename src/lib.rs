@@ -141,7 +141,7 @@ pub use crate::write_lease::conformance;
 
 #[cfg(feature = "tls")]
 #[doc(hidden)]
-pub use crate::transport::{Certificate, Tls};
+pub use crate::transport::{Certificate, Secret, Ticket, Tls};
 
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
 macro_rules! pages {

@@ -1,5 +1,8 @@
 //! Builds an agent: checks its settings, and starts it.
 
+#[cfg(feature = "tls")]
+mod secret;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
@@ -445,9 +448,10 @@ impl AgentBuilder {
         self.start_boxed().await
     }
 
-    fn start_boxed(self) -> BoxFuture<'static, Result<Agent, StartError>> {
+    fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
         Box::pin(runtime::run_start(async move {
             let within = self.start_within;
+            self.backends.security = self.backends.security.for_identity(&self.name);
             let tls_faults = self.backends.security.faults(Role::Member, &self.name).await;
             Agent::start(self.check(tls_faults)?, within).await
         }))

@@ -22,7 +22,7 @@ use crate::{
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
-/// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
+/// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
 #[must_use = "call connect() to connect"]
 pub struct ClientBuilder {
@@ -33,6 +33,15 @@ pub struct ClientBuilder {
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
+}
+
+#[cfg(feature = "tls")]
+impl Client {
+    /// Starts to configure a client with the name, the role and the addresses in a ticket.
+    pub fn from_ticket(ticket: crate::Ticket) -> ClientBuilder {
+        let builder = Self::builder(ticket.name().as_str()).agents(ticket.addresses());
+        builder.tls(crate::Tls::from_ticket(ticket))
+    }
 }
 
 impl ClientBuilder {
@@ -97,6 +106,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Encrypts all connections with the secret of the cluster. The client has the rights of a member, under any name;
+    /// [`Client::from_ticket`] makes one with fewer. Together with [`tls`](Self::tls) or
+    /// [`danger_plaintext`](Self::danger_plaintext), it works as [for an agent](crate::AgentBuilder::secret).
+    #[cfg(feature = "tls")]
+    pub fn secret(mut self, secret: crate::Secret) -> Self {
+        self.security.secret = Some(secret);
+        self
+    }
+
     /// **Danger.** Allows addresses beyond loopback without TLS. See
     /// [`AgentBuilder::danger_plaintext`](crate::AgentBuilder::danger_plaintext).
     pub fn danger_plaintext(mut self) -> Self {
@@ -135,8 +153,9 @@ impl ClientBuilder {
         self.connect_boxed().await
     }
 
-    fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
+    fn connect_boxed(mut self) -> BoxFuture<'static, Result<Client, ConnectError>> {
         Box::pin(runtime::run_start(async move {
+            self.security = self.security.for_identity(&self.name);
             let tls_faults = self.security.faults(Role::Reader, &self.name).await;
             let name = self.validate(tls_faults)?;
             // Without the certificate of a client, the agents accept it only as a reader.

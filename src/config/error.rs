@@ -307,6 +307,18 @@ pub enum TlsFault {
         /// The reason, and the remedy.
         detail: String,
     },
+    /// The secret is weak or damaged.
+    #[error("the secret can't be used: {detail}")]
+    Secret {
+        /// The reason, and the remedy. It never quotes the secret.
+        detail: String,
+    },
+    /// The ticket is damaged or has expired, or it can't be made with these arguments.
+    #[error("the ticket is invalid: {detail}")]
+    Ticket {
+        /// The reason, and the remedy. It never quotes the ticket.
+        detail: String,
+    },
 }
 
 /// All faults in the certificates.

@@ -16,6 +16,9 @@
 //! - Without either of them, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
 //!   name of the page. HTTP/2 has no `Host`: there, the authority of the request's URI counts.
 //!
+//! A person gives a browser the token as a password (`Authorization: Basic`). The browser then adds it to requests by
+//! itself, so it counts only for reading.
+//!
 //! The token or the certificate also decides which leases a request may use: [`HttpCaller::check`].
 
 use std::{net::IpAddr, sync::Arc};
@@ -23,13 +26,14 @@ use std::{net::IpAddr, sync::Arc};
 use axum::{
     extract::{Request, State},
     http::{
-        HeaderMap, Method, Uri,
-        header::{AUTHORIZATION, HOST, ORIGIN},
+        HeaderMap, HeaderValue, Method, StatusCode, Uri,
+        header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE},
         uri::Authority,
     },
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 use super::{Problem, Shared};
 use crate::{
@@ -40,7 +44,7 @@ use crate::{
 };
 
 /// The settings for access.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct AccessRules {
     /// A token that may use every lease.
     pub(super) token: Option<String>,
@@ -69,15 +73,29 @@ impl HttpCaller {
 pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let (method, headers) = (request.method().clone(), request.headers().clone());
     let host = host_of(&headers, request.uri()).to_owned();
-    // Only this library's listener adds it.
+    // Only this library's listener adds these.
+    let of_connection = request.extensions().get::<Arc<AccessRules>>().cloned();
+    let access = of_connection.as_deref().unwrap_or(&shared.access);
     let certified = request.extensions().get::<Arc<PeerIdentity>>().cloned();
-    let check = |permissions: &Permissions| {
-        shared.access.check(&method, &host, &headers, certified.as_deref(), permissions)
-    };
+    let check =
+        |permissions: &Permissions| access.check(&method, &host, &headers, certified.as_deref(), permissions);
     let permissions = &shared.agent.security().permissions;
     let caller = match check(&permissions.get()) {
         Ok(caller) => caller,
-        Err(problem) => return problem.into_response(),
+        Err(problem) => {
+            let mut response = problem.into_response();
+            let is_page = request.uri().path() == "/";
+            if is_page
+                && response.status() == StatusCode::UNAUTHORIZED
+                && access.has_tokens(&permissions.get())
+            {
+                // Makes a browser ask for a password.
+                let challenge =
+                    HeaderValue::from_static("Basic realm=\"leasehold: the password is the token\"");
+                response.headers_mut().append(WWW_AUTHENTICATE, challenge);
+            }
+            return response;
+        }
     };
     request.extensions_mut().insert(caller.clone());
     let changed = permissions.until(|present| check(present).ok().as_ref() != Some(&caller));
@@ -90,6 +108,10 @@ pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Reques
 }
 
 impl AccessRules {
+    pub(super) fn has_tokens(&self, permissions: &Permissions) -> bool {
+        self.token.is_some() || permissions.has_tokens()
+    }
+
     fn check(
         &self,
         method: &Method,
@@ -106,13 +128,15 @@ impl AccessRules {
             ));
         }
         let is_read = matches!(*method, Method::GET | Method::HEAD);
-        let has_tokens = self.token.is_some() || permissions.has_tokens();
+        let has_tokens = self.has_tokens(permissions);
         let (rights, agent) = match (headers.get(AUTHORIZATION), certified) {
             (Some(given), _) if has_tokens => {
-                let rights = bearer_token(given.as_bytes()).and_then(|given| {
-                    let is_own = self.token.as_ref().is_some_and(|token| is_same_secret(token, given));
-                    if is_own { Some(Rights::of_role(Role::Client)) } else { permissions.of_token(given) }
-                });
+                let password = basic_password(given.as_bytes()).filter(|_| is_read);
+                let rights =
+                    after_scheme(given.as_bytes(), b"Bearer ").or(password.as_deref()).and_then(|given| {
+                        let is_own = self.token.as_ref().is_some_and(|token| is_same_secret(token, given));
+                        if is_own { Some(Rights::of_role(Role::Client)) } else { permissions.of_token(given) }
+                    });
                 let wrong = "the token is wrong; send `Authorization: Bearer TOKEN`";
                 (rights.ok_or_else(|| Problem::unauthorized(wrong))?, None)
             }
@@ -171,11 +195,16 @@ fn is_same_origin(origin: &[u8], host: &str) -> bool {
     !host.is_empty() && page_host.is_some_and(|page_host| page_host.eq_ignore_ascii_case(host.as_bytes()))
 }
 
-/// The token in the header.
-fn bearer_token(header: &[u8]) -> Option<&[u8]> {
-    const SCHEME: &[u8] = b"Bearer ";
-    let (scheme, token) = header.split_at_checked(SCHEME.len())?;
-    scheme.eq_ignore_ascii_case(SCHEME).then_some(token)
+/// The rest of the header `Authorization`, if it begins with this scheme.
+fn after_scheme<'a>(header: &'a [u8], scheme: &[u8]) -> Option<&'a [u8]> {
+    let (start, rest) = header.split_at_checked(scheme.len())?;
+    start.eq_ignore_ascii_case(scheme).then_some(rest)
+}
+
+/// The password in the header. The name of the user doesn't matter.
+fn basic_password(header: &[u8]) -> Option<Vec<u8>> {
+    let user_and_password = STANDARD.decode(after_scheme(header, b"Basic ")?).ok()?;
+    user_and_password.splitn(2, |&byte| byte == b':').nth(1).map(<[u8]>::to_vec)
 }
 
 #[cfg(test)]

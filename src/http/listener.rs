@@ -2,8 +2,19 @@
 //!
 //! If the process has no open files left for clients, a few spare connections still get one short request each. So probes,
 //! operators and renewals get through.
+//!
+//! `kubectl port-forward` and `ssh -L` connect from and to localhost. An agent with a secret gives such a connection the
+//! rules of a port on loopback, because no browser can have a certificate of that secret. A sidecar of a service mesh, which
+//! connects for other machines, usually has another loopback address or connects to that of the pod. So only 127.0.0.1 and
+//! ::1 count, at both ends.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::{Extension, Router, http::header::CONTENT_TYPE, response::Response};
 use hyper::{
@@ -58,7 +69,7 @@ pub enum HttpError {
     },
     /// Other machines can reach the address, and there is no TLS.
     #[error(
-        "other machines can reach {address}, and the agent has no certificates; create them with `leasehold certs`, listen on 127.0.0.1, or permit plaintext in a fully trusted network"
+        "other machines can reach {address}, and the agent has no certificates and no secret; create one with `leasehold secret` or `leasehold certs`, listen on 127.0.0.1, or permit plaintext in a fully trusted network"
     )]
     Plaintext {
         /// The address.
@@ -81,6 +92,10 @@ pub struct HttpListener {
     listener: TcpListener,
     address: SocketAddr,
     router: Router,
+    /// For connections from localhost, if they have other rules than the rest.
+    localhost_router: Option<Router>,
+    /// Whether other callers may omit TLS, while the cluster moves from plaintext to a secret.
+    permits_plaintext: bool,
     /// Without certificates on loopback.
     security: Security,
 }
@@ -92,7 +107,7 @@ impl HttpListener {
         let address = listener.local_addr().map_err(failed)?;
         let mut security = api.agent.security().clone();
         let is_local = address.ip().to_canonical().is_loopback();
-        let has_token = api.access.token.is_some() || security.permissions.get().has_tokens();
+        let has_token = api.access.has_tokens(&security.permissions.get());
         if !is_local && !security.is_tls() {
             if !api.plaintext {
                 return Err(HttpError::Plaintext { address });
@@ -101,12 +116,16 @@ impl HttpListener {
                 return Err(HttpError::NoToken { address });
             }
         }
+        let localhost_rules = (!is_local && security.has_only_secret()).then(|| Arc::new(api.access.clone()));
+        let permits_plaintext = api.plaintext && security.also_speaks_plaintext();
         api.access.protects_reads |= !is_local;
         if is_local {
             security.tls = None;
         }
         let not_found = || async { Problem::not_found("see /v1/openapi.json for all paths") };
-        Ok(Self { listener, address, router: api.router().fallback(not_found), security })
+        let router = api.router().fallback(not_found);
+        let localhost_router = localhost_rules.map(|rules| router.clone().layer(Extension(rules)));
+        Ok(Self { listener, address, router, localhost_router, permits_plaintext, security })
     }
 
     /// The address, with the port that the system has chosen if that was 0.
@@ -132,10 +151,19 @@ impl HttpListener {
                         }
                     };
                     let connection = if is_spare { &spare_connections } else { &connections }.admit().await;
-                    let (router, security) = (self.router.clone(), self.security.clone());
+                    let (router, permits_plaintext) = match &self.localhost_router {
+                        Some(router)
+                            if is_localhost(remote) && stream.local_addr().is_ok_and(is_localhost) =>
+                        {
+                            (router.clone(), true)
+                        }
+                        _ => (self.router.clone(), self.permits_plaintext),
+                    };
+                    let security = self.security.clone();
                     tasks.0.spawn(async move {
                         let connection = Arc::new(connection);
-                        let serving = serve(&security, stream, router, connection.clone(), is_spare);
+                        let serving =
+                            serve(&security, permits_plaintext, stream, router, connection.clone(), is_spare);
                         if let Either::Second(Err(reason)) = select2(connection.evicted(), serving).await {
                             tracing::debug!(%remote, reason, "a connection for HTTP has ended");
                         }
@@ -150,6 +178,11 @@ impl HttpListener {
     }
 }
 
+fn is_localhost(address: SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
+}
+
 /// Ends the connections with the listener.
 struct StopOnDrop(Tasks);
 
@@ -162,12 +195,14 @@ impl Drop for StopOnDrop {
 /// Serves a connection. If the caller has a certificate, it needs no token. The error is for the log.
 async fn serve(
     security: &Security,
+    permits_plaintext: bool,
     stream: TcpStream,
     mut router: Router,
     connection: Arc<Connection>,
     is_spare: bool,
 ) -> Result<(), String> {
-    let accepted = runtime::timeout(HTTP_READ_TIMEOUT, accept_http(security, stream)).await;
+    let accepted =
+        runtime::timeout(HTTP_READ_TIMEOUT, accept_http(security, stream, permits_plaintext)).await;
     let (stream, certificate) = accepted.map_err(|_| "the TLS handshake took too long")??;
     let mut rights = Rights::of_role(Role::Reader);
     if let Some(identity) = certificate.identity() {

@@ -131,7 +131,7 @@ impl HttpApi {
     }
 
     /// Makes all requests need the token, except `/livez` and `/readyz`. A [listener](Self::listen) that other machines
-    /// can reach always does this.
+    /// can reach always does this for them.
     pub fn protect_reads(mut self) -> Self {
         self.access.protects_reads = true;
         self
@@ -186,7 +186,9 @@ impl HttpApi {
     /// Opens a port. [`HttpListener::run`] then answers the requests.
     ///
     /// On a loopback address, there is no TLS. On any other address, the port uses the certificates of the agent. Then each
-    /// request needs a certificate of the cluster or a token, except those for `/livez` and `/readyz`.
+    /// request needs a certificate of the cluster or a token, except those for `/livez` and `/readyz`. If the agent has
+    /// a secret instead of certificates, connections from and to localhost, such as those of a port-forward, are treated
+    /// as on a loopback address.
     ///
     /// # Errors
     /// [`HttpError`] if the port can't be opened, or if other machines can reach it and a setting for that is missing.

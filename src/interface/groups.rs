@@ -44,10 +44,10 @@ pub mod settings {
     };
 }
 
-/// Certificates, roles, and permissions for the names of leases.
+/// Secrets, tickets, certificates, roles, and permissions for the names of leases.
 pub mod security {
     #[cfg(feature = "tls")]
-    pub use crate::transport::{Certificate, Tls};
+    pub use crate::transport::{Certificate, Secret, Ticket, Tls};
     pub use crate::types::{LeasePermissions, NamePattern, Permissions, Role};
 }
 

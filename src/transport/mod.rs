@@ -58,7 +58,7 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 #[cfg(feature = "tls")]
-pub use self::tls::{Certificate, Tls};
+pub use self::tls::{Certificate, Secret, Ticket, Tls};
 pub use self::{error::BindError, in_process::InProcessNetwork};
 pub(crate) use self::{
     error::{CallError, NotSentReason, RequestRefusal},

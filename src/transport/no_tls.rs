@@ -8,7 +8,18 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) enum Tls {}
 
+#[derive(Debug, Clone)]
+pub(crate) enum Secret {}
+
 impl Tls {
+    pub(super) fn from_secret(secret: Secret, _: Option<Self>, _: AgentName) -> Self {
+        match secret {}
+    }
+
+    pub(super) fn is_only_secret(&self) -> bool {
+        match *self {}
+    }
+
     pub(super) fn covers(&self, _: Role) -> bool {
         match *self {}
     }

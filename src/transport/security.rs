@@ -2,18 +2,22 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-use super::tls::Tls;
+use super::tls::{Secret, Tls};
 use crate::{
     config::ConfigFault,
     runtime::{self, watch},
     types::{AgentName, Permissions, Rights, Role},
 };
 
+pub(super) const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does: give that agent the secret, or --tls-ca, --tls-cert and --tls-key, or give this side none";
+
 /// The certificates and access rules of a transport. Without TLS every peer can claim any name and role.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Security {
     /// `None` sends plaintext.
     pub(crate) tls: Option<Tls>,
+    /// The setting of a builder. [`for_identity`](Self::for_identity) makes it a part of `tls`.
+    pub(crate) secret: Option<Secret>,
     /// The names that may connect, and that this side connects to.
     pub(crate) permissions: CurrentPermissions,
     /// Dangerous: without TLS, also connect to other machines.
@@ -21,8 +25,38 @@ pub(crate) struct Security {
 }
 
 impl Security {
+    /// The settings for one agent or client with this name, which get its certificates from the secret. Changes of its
+    /// permissions don't affect `self`.
+    pub(crate) fn for_identity(&self, name: &str) -> Self {
+        let permissions = CurrentPermissions::new(Permissions::clone(&self.permissions.get()));
+        let mut own = Self { permissions, ..self.clone() };
+        // An invalid name is a fault of its own, which the caller reports.
+        if let Ok(name) = AgentName::new(name)
+            && own.secret.is_some()
+        {
+            own.tls = own.secret.take().map(|secret| Tls::from_secret(secret, self.tls.clone(), name));
+        }
+        if own.also_speaks_plaintext() {
+            tracing::warn!(
+                "this process has a secret, but also talks to peers without one, so anybody who reaches the cluster can do everything; remove --danger-plaintext (danger_plaintext()) when all have the secret"
+            );
+        }
+        own
+    }
+
     pub(crate) fn is_tls(&self) -> bool {
-        self.tls.is_some()
+        self.tls.is_some() || self.secret.is_some()
+    }
+
+    /// Whether this side has a secret, and no other certificates.
+    pub(crate) fn has_only_secret(&self) -> bool {
+        self.tls.as_ref().is_some_and(Tls::is_only_secret)
+    }
+
+    /// Whether this side uses plaintext with peers that have no TLS, while its cluster moves to a secret. Never with
+    /// lists of permitted names, which such a peer would evade.
+    pub(crate) fn also_speaks_plaintext(&self) -> bool {
+        self.plaintext_anywhere && self.has_only_secret() && !self.permissions.get().lists_certificates()
     }
 
     /// When this side's certificate expires, in seconds since 1970.

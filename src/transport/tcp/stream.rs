@@ -3,6 +3,8 @@
 //! If only one side uses TLS, the connection fails, and both sides must learn why. The first byte shows which protocol
 //! the caller speaks: 22 starts a TLS handshake, a letter starts a hello. The answering side then sends a plaintext
 //! rejection. A caller that uses TLS can't read it, but recognizes that it is not TLS.
+//!
+//! While a cluster moves from plaintext to a secret, a side can speak both. As a caller it tries TLS first.
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -14,7 +16,7 @@ use super::{
         error::{NotSentReason, RejectionCode},
         framed,
         handshake::HandshakeRejection,
-        security::{CurrentPermissions, PeerIdentity, Security},
+        security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, PeerIdentity, Security},
     },
     tls_handshake::{self, VerifiedCertificate},
 };
@@ -26,8 +28,8 @@ use crate::{
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
-const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not: give this agent --tls-ca, --tls-cert and --tls-key (AgentBuilder::tls), or give the caller none";
-const ONLY_AGENT_USES_TLS: &str = "this agent speaks TLS, the caller does not: give the caller --tls-ca, --tls-cert and --tls-key (ClientBuilder::tls, AgentBuilder::tls)";
+const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not: give this agent the secret (LEASEHOLD_SECRET, AgentBuilder::secret), or --tls-ca, --tls-cert and --tls-key (AgentBuilder::tls), or give the caller none";
+const ONLY_AGENT_USES_TLS: &str = "this agent speaks TLS, the caller does not: give the caller the secret (LEASEHOLD_SECRET), a ticket (LEASEHOLD_TICKET), or --tls-ca, --tls-cert and --tls-key (ClientBuilder::tls, AgentBuilder::tls)";
 
 pub(crate) type Stream = Box<dyn ByteStream>;
 pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
@@ -87,7 +89,7 @@ pub(super) async fn accept(
         return Err("it was closed before the first byte".to_owned());
     }
     if first[0] != TLS_HANDSHAKE {
-        if !security.is_tls() {
+        if !security.is_tls() || security.also_speaks_plaintext() {
             return Ok((Box::new(stream), PeerCertificate(None)));
         }
         // Other protocols than ours get no answer.
@@ -108,12 +110,16 @@ pub(super) async fn accept(
 pub(crate) async fn accept_http(
     security: &Security,
     mut stream: TcpStream,
+    permits_plaintext: bool,
 ) -> Result<(Stream, PeerCertificate), String> {
     const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                           this port uses TLS: write https:// instead of http://\n";
     let Some(tls) = &security.tls else { return Ok((Box::new(stream), PeerCertificate(None))) };
     let mut first = [0];
     if stream.peek(&mut first).await.map_err(|error| error.to_string())? == 1 && first[0] != TLS_HANDSHAKE {
+        if permits_plaintext {
+            return Ok((Box::new(stream), PeerCertificate(None)));
+        }
         // If bytes are left unread, the system resets the connection, and the caller may lose the answer.
         let _ = stream.read(&mut [0; 4096]).await;
         let _ = stream.write_all(NO_TLS.as_bytes()).await;
@@ -136,8 +142,23 @@ pub(super) async fn connect(
     security: &Security,
     stream: TcpStream,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
-    if let Some(tls) = &security.tls {
-        return tls_handshake::connect(tls, stream).await;
+    let Some(tls) = &security.tls else {
+        if security.is_tls() {
+            return Err(NotSentReason::Tls { detail: "no certificate was made from the secret".to_owned() });
+        }
+        return Ok((Box::new(stream), PeerCertificate(None)));
+    };
+    let host = stream.peer_addr();
+    match tls_handshake::connect(tls, stream).await {
+        Err(NotSentReason::Tls { detail })
+            if detail == ONLY_THIS_SIDE_USES_TLS && security.also_speaks_plaintext() =>
+        {
+            let unreachable =
+                |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
+            let stream = TcpStream::connect(host.map_err(unreachable)?).await.map_err(unreachable)?;
+            super::set_nodelay(&stream).map_err(unreachable)?;
+            Ok((Box::new(stream), PeerCertificate(None)))
+        }
+        result => result,
     }
-    Ok((Box::new(stream), PeerCertificate(None)))
 }

@@ -21,7 +21,7 @@ use crate::{
 
 const URI_PREFIX: &str = "leasehold://";
 /// The end of the year 9999, which is the latest date in X.509.
-const LATEST_UNIX: u64 = 253_402_300_799;
+pub(super) const LATEST_UNIX: u64 = 253_402_300_799;
 
 /// The properties of a certificate that matter to operators and to this library.
 #[derive(Debug, Clone, PartialEq, Eq)]

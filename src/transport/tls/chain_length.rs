@@ -17,7 +17,11 @@ use crate::types::limits::TLS_CHAIN_MAX;
 
 /// A verifier that refuses long chains, and asks another verifier about short ones.
 #[derive(Debug)]
-pub(super) struct ChainLengthVerifier<V: ?Sized>(pub(super) Arc<V>);
+pub(super) struct ChainLengthVerifier<V: ?Sized> {
+    pub(super) verifier: Arc<V>,
+    /// The authorities that this side names in the handshake.
+    pub(super) named: Vec<DistinguishedName>,
+}
 
 fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     if intermediates.len() > TLS_CHAIN_MAX {
@@ -35,7 +39,7 @@ macro_rules! delegate_signatures {
             end_entity: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.0.verify_tls12_signature(message, end_entity, signature)
+            self.verifier.verify_tls12_signature(message, end_entity, signature)
         }
 
         fn verify_tls13_signature(
@@ -44,26 +48,26 @@ macro_rules! delegate_signatures {
             end_entity: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.0.verify_tls13_signature(message, end_entity, signature)
+            self.verifier.verify_tls13_signature(message, end_entity, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.supported_verify_schemes()
+            self.verifier.supported_verify_schemes()
         }
     };
 }
 
 impl ClientCertVerifier for ChainLengthVerifier<dyn ClientCertVerifier> {
     fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
+        self.verifier.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.verifier.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        &self.named
     }
 
     fn verify_client_cert(
@@ -73,13 +77,18 @@ impl ClientCertVerifier for ChainLengthVerifier<dyn ClientCertVerifier> {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         check_length(intermediates)?;
-        self.0.verify_client_cert(end_entity, intermediates, now)
+        self.verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
     delegate_signatures!();
 }
 
 impl ServerCertVerifier for ChainLengthVerifier<dyn ServerCertVerifier> {
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        // TLS permits no empty list.
+        (!self.named.is_empty()).then_some(&self.named)
+    }
+
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -89,7 +98,7 @@ impl ServerCertVerifier for ChainLengthVerifier<dyn ServerCertVerifier> {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         check_length(intermediates)?;
-        self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        self.verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
     delegate_signatures!();

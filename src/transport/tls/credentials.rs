@@ -3,18 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use rustls::{
-    ClientConfig, InconsistentKeys, RootCertStore, ServerConfig,
+    ClientConfig, DistinguishedName, InconsistentKeys, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, IpAddr, PrivateKeyDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier},
+    sign::CertifiedKey,
     time_provider::TimeProvider,
     version::TLS13,
 };
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::{
+    authority::{self, Issued},
     certificate::{self, Certificate},
+    certificate_choice::CertificateChoice,
     chain_length::ChainLengthVerifier,
     pem,
     pem_source::{PemSource, PemTexts},
@@ -37,8 +40,9 @@ pub(in super::super) struct Credentials {
     pub(super) digest: Vec<u8>,
     pub(super) role: Role,
     pub(super) name: AgentName,
-    /// This side's own certificate.
+    /// The first of this side's own certificates, which also has this role and name.
     pub(super) certificate: CertificateDer<'static>,
+    pub(super) own: Arc<[OwnCertificate]>,
     authorities: RootCertStore,
     pub(in super::super) client_config: Arc<ClientConfig>,
     pub(in super::super) server_config: Arc<ServerConfig>,
@@ -54,26 +58,55 @@ pub(in super::super) enum ConnectionSide {
     Callee,
 }
 
-impl Credentials {
+/// A certificate of this side that was verified, with its key and the authorities that belong to it.
+#[derive(Debug, Clone)]
+pub(super) struct OwnCertificate {
+    role: Role,
+    name: AgentName,
+    pub(super) key: Arc<CertifiedKey>,
+    authorities: RootCertStore,
+    pub(super) authority_names: Vec<DistinguishedName>,
+    is_of_secret: bool,
+}
+
+impl OwnCertificate {
     /// Parses and verifies all three texts. Reports everything that is wrong.
-    pub(super) fn new(texts: &PemTexts, source: &PemSource, digest: Vec<u8>) -> Result<Self, TlsError> {
-        let [ca_file, cert_file, key_file] = source.names();
-        let authorities = certificate::parse_authorities(&ca_file, &texts.ca);
-        let chain = certificate::parse(&cert_file, &texts.certificate);
-        let (authorities, mut chain, key) = match (authorities, chain, pem::key(&key_file, &texts.key)) {
-            (Ok(authorities), Ok(chain), Ok(key)) => (authorities, chain, key),
+    pub(super) fn from_pem(texts: &PemTexts, source: &PemSource) -> Result<Self, TlsError> {
+        let files = source.names();
+        let [ca_file, cert_file, key_file] = &files;
+        let authorities = certificate::parse_authorities(ca_file, &texts.ca);
+        let chain = certificate::parse(cert_file, &texts.certificate);
+        match (authorities, chain, pem::key(key_file, &texts.key)) {
+            (Ok(authorities), Ok(chain), Ok(key)) => Self::new(authorities, chain, key, files),
             (authorities, chain, key) => {
                 let faults = [authorities.err(), chain.err(), key.err()];
-                return Err(TlsError { faults: faults.into_iter().flatten().collect() });
+                Err(TlsError { faults: faults.into_iter().flatten().collect() })
             }
-        };
+        }
+    }
+
+    /// Verifies a certificate that the authority of a secret has signed.
+    pub(super) fn from_secret(issued: &Issued) -> Result<Self, TlsError> {
+        let mut authorities = RootCertStore::empty();
+        authorities.add(issued.authority.clone()).map_err(authority::failed)?;
+        let names = ["of the secret"; 3].map(str::to_owned);
+        let own = Self::new(authorities, vec![issued.certificate.clone()], issued.key.clone_key(), names)?;
+        Ok(Self { is_of_secret: true, ..own })
+    }
+
+    fn new(
+        authorities: RootCertStore,
+        mut chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        [ca_file, cert_file, key_file]: [String; 3],
+    ) -> Result<Self, TlsError> {
         let found = chain.iter().enumerate().find_map(|(at, der)| Some((at, certificate::identity_of(der)?)));
         let Some((at, (role, name))) = found else {
             return Err(TlsError { faults: vec![TlsFault::NoIdentity { cert: cert_file }] });
         };
         // TLS needs this side's own certificate first. Some tools write the authority's before it.
         let own = chain.remove(at);
-        chain.insert(0, own.clone());
+        chain.insert(0, own);
         let sides: &[ConnectionSide] = match role {
             Role::Member => &[ConnectionSide::Caller, ConnectionSide::Callee],
             Role::Client | Role::Reader => &[ConnectionSide::Caller],
@@ -83,29 +116,11 @@ impl Credentials {
             Some(verification_fault(&error, side, &cert_file, &ca_file))
         });
         let mut faults = Vec::from_iter(invalid);
-        let configs = client_config(&authorities, chain.clone(), key.clone_key()).and_then(|client| {
-            #[cfg(feature = "http")]
-            let http = server_config(&authorities, chain.clone(), key.clone_key(), HTTP_ALPN, false)?;
-            let server = server_config(&authorities, chain, key, ALPN, true)?;
-            Ok((
-                client,
-                server,
-                #[cfg(feature = "http")]
-                http,
-            ))
-        });
-        match configs {
-            Ok(configs) if faults.is_empty() => Ok(Self {
-                digest,
-                role,
-                name,
-                certificate: own,
-                authorities,
-                client_config: configs.0,
-                server_config: configs.1,
-                #[cfg(feature = "http")]
-                http_config: configs.2,
-            }),
+        match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
+            Ok(key) if faults.is_empty() => {
+                let authority_names = authorities.subjects();
+                Ok(Self { role, name, key: Arc::new(key), authorities, authority_names, is_of_secret: false })
+            }
             Ok(_) => Err(TlsError { faults }),
             Err(error) => {
                 faults.push(match error {
@@ -118,6 +133,47 @@ impl Credentials {
             }
         }
     }
+}
+
+impl Credentials {
+    /// Trusts the authorities of all these certificates. There is at least one.
+    pub(super) fn new(own: Vec<OwnCertificate>, digest: Vec<u8>) -> Result<Self, TlsError> {
+        let own: Arc<[OwnCertificate]> = own.into();
+        let first = &own[0];
+        let unusable = |error: rustls::Error| {
+            let cert = format!("of {}", first.name);
+            TlsError { faults: vec![TlsFault::Unusable { cert, detail: error.to_string() }] }
+        };
+        let authorities: RootCertStore = own.iter().flat_map(|it| it.authorities.roots.clone()).collect();
+        let of_secrets = own.iter().filter(|it| it.is_of_secret).flat_map(|it| it.authority_names.clone());
+        let choice = |for_browsers| Arc::new(CertificateChoice { own: own.clone(), for_browsers });
+        #[cfg(feature = "http")]
+        let for_browsers = if first.is_of_secret && first.role == Role::Member {
+            let Issued { certificate, key, .. } = authority::self_signed(&first.name)?;
+            let key = CertifiedKey::from_der(vec![certificate], key, &ring::default_provider());
+            Some(Arc::new(key.map_err(unusable)?))
+        } else {
+            None
+        };
+        Ok(Self {
+            digest,
+            role: first.role,
+            name: first.name.clone(),
+            certificate: first.key.end_entity_cert().map_err(unusable)?.clone().into_owned(),
+            client_config: client_config(&authorities, of_secrets.collect(), choice(None))
+                .map_err(unusable)?,
+            server_config: server_config(&authorities, choice(None), ALPN, true).map_err(unusable)?,
+            #[cfg(feature = "http")]
+            http_config: server_config(&authorities, choice(for_browsers), HTTP_ALPN, false)
+                .map_err(unusable)?,
+            authorities,
+            own: own.clone(),
+        })
+    }
+
+    pub(super) fn permits(&self, role: Role, name: &AgentName) -> bool {
+        self.role.covers(role) && self.name == *name
+    }
 
     /// Checks that the certificate permits this role and name.
     pub(super) fn check_identity(
@@ -126,7 +182,7 @@ impl Credentials {
         name: &AgentName,
         source: &PemSource,
     ) -> Result<(), TlsError> {
-        if self.role.covers(role) && self.name == *name {
+        if self.permits(role, name) {
             return Ok(());
         }
         let [_, cert, _] = source.names();
@@ -250,8 +306,8 @@ fn now() -> UnixTime {
 /// program that embeds this library may have its own.
 fn client_config(
     authorities: &RootCertStore,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    named: Vec<DistinguishedName>,
+    choice: Arc<CertificateChoice>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
     let verifier =
@@ -260,8 +316,8 @@ fn client_config(
     let mut client = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ChainLengthVerifier(verifier)))
-        .with_client_auth_cert(chain, key)?;
+        .with_custom_certificate_verifier(Arc::new(ChainLengthVerifier { verifier, named }))
+        .with_client_cert_resolver(choice);
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = Resumption::disabled();
     // All members have the same host name, so the server has nothing to choose by it.
@@ -272,8 +328,7 @@ fn client_config(
 /// The configuration of the answering side.
 fn server_config(
     authorities: &RootCertStore,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    choice: Arc<CertificateChoice>,
     protocol: &[u8],
     needs_certificate: bool,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
@@ -284,8 +339,8 @@ fn server_config(
     let verifier = verifier.build().map_err(unusable)?;
     let mut server = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(ChainLengthVerifier(verifier)))
-        .with_single_cert(chain, key)?;
+        .with_client_cert_verifier(Arc::new(ChainLengthVerifier { verifier, named: authorities.subjects() }))
+        .with_cert_resolver(choice);
     server.alpn_protocols = vec![protocol.to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;

@@ -4,14 +4,12 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::Certificate;
+use super::{super::security::ONLY_THIS_SIDE_USES_TLS, Certificate};
 
 /// Describes an error of the caller.
 pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
     match rustls_error(error) {
-        Some(Error::InvalidMessage(_)) => {
-            "the other side does not use TLS, this side does: give that agent --tls-ca, --tls-cert and --tls-key, or give this side none".to_owned()
-        }
+        Some(Error::InvalidMessage(_)) => ONLY_THIS_SIDE_USES_TLS.to_owned(),
         Some(Error::InvalidCertificate(error)) => {
             format!("the certificate of the agent there {}", describe_invalid_certificate(error))
         }
@@ -30,7 +28,8 @@ pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
 pub(in super::super) fn describe_accept_error(error: &io::Error) -> String {
     match rustls_error(error) {
         Some(Error::NoCertificatesPresented) => {
-            "the caller has no certificate; give it --tls-cert and --tls-key".to_owned()
+            "the caller has no certificate; give it the secret, a ticket, or --tls-cert and --tls-key"
+                .to_owned()
         }
         Some(Error::InvalidCertificate(error)) => {
             format!("the caller's certificate {}", describe_invalid_certificate(error))
@@ -59,13 +58,13 @@ fn rustls_error(error: &io::Error) -> Option<&Error> {
 fn describe_invalid_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired (or a clock is wrong): issue a new one with `leasehold certs issue`".to_owned()
+            "has expired (or a clock is wrong): issue a new one with `leasehold certs issue`, or with `leasehold ticket`".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: a clock is wrong".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by an authority that this side trusts: it belongs to another cluster, or its authority is missing in the file of --tls-ca".to_owned()
+            "is not signed by an authority that this side trusts: the two sides have different secrets (or the ticket is of another secret), it belongs to another cluster, or its authority is missing in the file of --tls-ca".to_owned()
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("does not belong to a member: it lacks the DNS name {}", Certificate::MEMBER_HOST)
@@ -84,10 +83,10 @@ fn describe_invalid_certificate(error: &CertificateError) -> String {
 fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            "this side's certificate has expired (or a clock is wrong): issue a new one with `leasehold certs issue`".to_owned()
+            "this side's certificate has expired (or a clock is wrong): issue a new one with `leasehold certs issue`, or with `leasehold ticket`".to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it trusts another certificate authority: this side's certificate belongs to another cluster, or its authority is missing in the other side's file of --tls-ca".to_owned()
+            "it trusts another certificate authority: the two sides have different secrets (or the ticket is of another secret), this side's certificate belongs to another cluster, or its authority is missing in the other side's file of --tls-ca".to_owned()
         }
         AlertDescription::CertificateRequired => {
             "it requires a certificate: give --tls-cert and --tls-key".to_owned()

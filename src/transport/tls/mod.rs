@@ -1,8 +1,9 @@
-//! TLS 1.3 between agents, and between clients and agents. Both sides have a certificate, which is read from files.
+//! TLS 1.3 between agents, and between clients and agents. Both sides have a certificate. It is read from
+//! files, is part of a [`Ticket`], or is signed by the process itself with the authority of a [`Secret`].
 //!
 //! # Verification
 //!
-//! rustls and its webpki verify signatures and certificate chains on both sides, against the authorities in the CA file
+//! rustls and its webpki verify signatures and certificate chains on both sides, against their own authorities
 //! only. They also check the purpose (only a member's certificate may answer) and the validity period. This library
 //! adds two checks: the name and the role in the certificate must permit those in the handshake, and they must be among
 //! the allowed names ([`security`](super::security)).
@@ -19,12 +20,18 @@
 //! [`TLS_RELOAD_EVERY`]: crate::types::limits::TLS_RELOAD_EVERY
 //! [`TLS_RECHECK_EVERY`]: crate::types::limits::TLS_RECHECK_EVERY
 
+mod authority;
 mod certificate;
+mod certificate_choice;
 mod chain_length;
 mod credentials;
 mod handshake_errors;
 mod pem;
 mod pem_source;
+mod secret;
+mod secret_credentials;
+mod text_form;
+mod ticket;
 
 use std::{
     fmt,
@@ -33,12 +40,16 @@ use std::{
     time::Duration,
 };
 
-pub use self::certificate::Certificate;
-use self::pem_source::{PemSource, PemTexts};
+pub use self::{certificate::Certificate, secret::Secret, ticket::Ticket};
 pub(super) use self::{
     certificate::identity_of,
     credentials::{ALPN, ConnectionSide, Credentials, member_host},
     handshake_errors::{describe_accept_error, describe_connect_error},
+};
+use self::{
+    credentials::OwnCertificate,
+    pem_source::{PemSource, PemTexts},
+    secret_credentials::SecretCredentials,
 };
 use crate::{
     config::{TlsError, TlsFault},
@@ -73,8 +84,15 @@ pub struct Tls {
 }
 
 struct SharedTls {
-    source: PemSource,
+    source: Source,
     state: Mutex<TlsState>,
+}
+
+/// Programs get a [`Tls`] only with the first of these.
+enum Source {
+    Pem(PemSource),
+    Ticket(Ticket),
+    Secret(SecretCredentials),
 }
 
 #[derive(Default)]
@@ -97,7 +115,8 @@ impl Tls {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        Self::new(PemSource::Files { ca: ca.into(), certificate: certificate.into(), key: key.into() })
+        let files = PemSource::Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
+        Self::new(Source::Pem(files))
     }
 
     /// The same from PEM texts. They can't be replaced later.
@@ -107,10 +126,24 @@ impl Tls {
         key: impl Into<Vec<u8>>,
     ) -> Self {
         let texts = PemTexts { ca: ca.into(), certificate: certificate.into(), key: key.into() };
-        Self::new(PemSource::Texts(texts))
+        Self::new(Source::Pem(PemSource::Texts(texts)))
     }
 
-    fn new(source: PemSource) -> Self {
+    pub(crate) fn from_ticket(ticket: Ticket) -> Self {
+        Self::new(Source::Ticket(ticket))
+    }
+
+    /// A member's certificates for this name, besides those that the process may have.
+    pub(super) fn from_secret(secret: Secret, certificates: Option<Self>, name: AgentName) -> Self {
+        Self::new(Source::Secret(SecretCredentials::new(secret, certificates, name)))
+    }
+
+    /// Whether the process has a secret, and no other certificates.
+    pub(super) fn is_only_secret(&self) -> bool {
+        matches!(&self.shared.source, Source::Secret(source) if source.certificates.is_none())
+    }
+
+    fn new(source: Source) -> Self {
         Self { shared: Arc::new(SharedTls { source, state: Mutex::default() }) }
     }
 
@@ -120,14 +153,15 @@ impl Tls {
     /// # Errors
     /// [`TlsError`] if the files can't be used, or belong to another agent. The old certificates stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let source = &self.shared.source;
+        let Source::Pem(source) = &self.shared.source else { return Ok(false) };
         let texts = source.read()?;
         let digest = texts.digest();
         let old = self.credentials();
         if old.as_ref().is_some_and(|old| old.digest == digest) {
             return Ok(false);
         }
-        let new = Credentials::new(&texts, source, digest.clone());
+        let new = OwnCertificate::from_pem(&texts, source)
+            .and_then(|own| Credentials::new(vec![own], digest.clone()));
         let new = new.and_then(|new| match &old {
             Some(old) => new.check_identity(old.role, &old.name, source).map(|()| new),
             None => Ok(new),
@@ -156,16 +190,27 @@ impl Tls {
 
     /// The credentials in use. Reads them if they were not read yet.
     pub(super) fn load(&self) -> Result<Arc<Credentials>, TlsError> {
-        if let Some(credentials) = self.credentials() {
-            return Ok(credentials);
+        match &self.shared.source {
+            Source::Secret(source) => {
+                source.certificates.as_ref().map(Self::load).transpose()?;
+                return source.get();
+            }
+            _ if self.credentials().is_some() => {}
+            Source::Pem(_) => drop(self.reload()?),
+            Source::Ticket(ticket) => {
+                let credentials = Credentials::new(vec![ticket.own_certificate()?], Vec::new())?;
+                self.state().credentials = Some(Arc::new(credentials));
+            }
         }
-        self.reload()?;
         self.credentials().ok_or_else(|| TlsError { faults: Vec::new() })
     }
 
     /// The credentials in use, if they were read.
     pub(super) fn credentials(&self) -> Option<Arc<Credentials>> {
-        self.state().credentials.clone()
+        match &self.shared.source {
+            Source::Pem(_) | Source::Ticket(_) => self.state().credentials.clone(),
+            Source::Secret(source) => source.get().ok(),
+        }
     }
 
     /// Whether this side's certificate permits the role. True if it was not read yet.
@@ -175,17 +220,41 @@ impl Tls {
 
     /// Checks that this side's certificate permits this role and name. Returns all faults. Blocks while it reads.
     pub(super) fn faults(&self, role: Role, name: Option<&AgentName>) -> Vec<TlsFault> {
-        let checked = self.load().and_then(|credentials| match name {
-            Some(name) => credentials.check_identity(role, name, &self.shared.source),
-            None => Ok(()),
-        });
-        checked.err().map_or_else(Vec::new, |error| error.faults)
+        self.check_identity(role, name).err().map_or_else(Vec::new, |error| error.faults)
+    }
+
+    fn check_identity(&self, role: Role, name: Option<&AgentName>) -> Result<(), TlsError> {
+        let credentials = self.load()?;
+        match (&self.shared.source, name) {
+            (Source::Pem(source), Some(name)) => credentials.check_identity(role, name, source),
+            (Source::Ticket(ticket), Some(name)) if !credentials.permits(role, name) => {
+                Err(ticket.wrong_identity(name))
+            }
+            (Source::Secret(SecretCredentials { certificates: Some(certificates), .. }), _) => {
+                certificates.check_identity(role, name)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn has_files(&self) -> bool {
+        match &self.shared.source {
+            Source::Pem(source) => matches!(source, PemSource::Files { .. }),
+            Source::Ticket(_) => false,
+            Source::Secret(source) => {
+                source.secret.has_file() || source.certificates.as_ref().is_some_and(Self::has_files)
+            }
+        }
     }
 
     /// Reads the files again, and logs a change or an error. Blocks while it reads.
     pub(super) fn reload_and_log(&self) {
-        if matches!(self.shared.source, PemSource::Texts(_)) {
+        if !self.has_files() {
             return;
+        }
+        if let Source::Secret(source) = &self.shared.source {
+            source.secret.reload_and_log();
+            return source.certificates.iter().for_each(Self::reload_and_log);
         }
         let logged_digest = {
             let mut state = self.state();
@@ -215,7 +284,7 @@ impl Tls {
 
     /// Whether to read the files after a failed handshake. False if they were read a moment ago.
     pub(super) fn may_reload_after_failure(&self) -> bool {
-        if matches!(self.shared.source, PemSource::Texts(_)) {
+        if !self.has_files() {
             return false;
         }
         let (now, mut state) = (clock::wall_unix_ms(), self.state());
@@ -228,6 +297,13 @@ impl Tls {
 
     /// Logs a warning if this side's certificate expires soon. Returns whether it did.
     pub(super) fn warn_if_expiring(&self) -> bool {
+        match &self.shared.source {
+            Source::Pem(_) => {}
+            Source::Ticket(ticket) => return ticket.warn_if_expiring(),
+            Source::Secret(source) => {
+                return source.certificates.as_ref().is_some_and(Self::warn_if_expiring);
+            }
+        }
         let Some(credentials) = self.credentials() else { return false };
         let expires = certificate::expires_unix(&credentials.certificate);
         let left = Duration::from_secs(expires.saturating_sub(clock::wall_unix_ms() / 1_000));
@@ -255,7 +331,13 @@ fn is_unreadable(error: &TlsError) -> bool {
 /// Prints file names only, and never the private key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [ca, certificate, key] = self.shared.source.names();
+        let [ca, certificate, key] = match &self.shared.source {
+            Source::Pem(source) => source.names(),
+            Source::Ticket(ticket) => return ticket.fmt(f),
+            Source::Secret(source) => {
+                return f.debug_tuple("Tls").field(&source.secret).field(&source.certificates).finish();
+            }
+        };
         f.debug_struct("Tls").field("ca", &ca).field("certificate", &certificate).field("key", &key).finish()
     }
 }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::certificate::sha256;
+use super::{certificate::sha256, text_form::TextForm};
 use crate::{
     config::{TlsError, TlsFault},
     types::limits::TLS_FILE_BYTES_MAX,
@@ -44,7 +44,7 @@ impl PemSource {
         let mut read = |what, path: &Path| {
             let mut file = path.display().to_string();
             // The error must not print a key.
-            let is_content = file.contains("-----BEGIN");
+            let is_content = file.contains("-----BEGIN") || TextForm::occurs_in(&file);
             read_file(path).unwrap_or_else(|mut detail| {
                 if is_content {
                     file = "(given as text)".to_owned();
@@ -70,7 +70,7 @@ impl PemTexts {
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if metadata.is_dir() {
         return Err("it is not a file, but a directory".to_owned());

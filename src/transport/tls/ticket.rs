@@ -1,0 +1,198 @@
+//! [`Ticket`]: one text with everything that a client needs.
+
+use std::{fmt, str::FromStr, sync::Arc, time::Duration};
+
+use chrono::{DateTime, Utc};
+use rustls::pki_types::PrivateKeyDer;
+
+use super::{
+    Certificate,
+    authority::{Authority, Issued},
+    credentials::OwnCertificate,
+    text_form::{TextForm, TextMistake},
+};
+use crate::{
+    config::{self, ConfigFault, TlsError, TlsFault},
+    runtime::clock,
+    types::{AgentName, Role, limits::TLS_EXPIRY_WARNING},
+};
+
+/// Admits one client or reader to a cluster that has a [`Secret`](crate::Secret): under one name, with one role, and for
+/// a limited time.
+///
+/// [`Secret::ticket`](crate::Secret::ticket) and `leasehold ticket` make one, and
+/// [`Client::from_ticket`](crate::Client::from_ticket) uses it. It contains the addresses of agents, the authority, and a
+/// certificate with its key, but not the secret. `Debug` and errors never show the key.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use leasehold::{Role, Secret, Ticket};
+///
+/// let day = Duration::from_secs(24 * 60 * 60);
+/// let text = Secret::generate().ticket("backup", Role::Client, ["app:7100"], day)?.reveal();
+/// let ticket: Ticket = text.parse()?;
+/// assert_eq!(ticket.name().as_str(), "backup");
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+#[derive(Clone)]
+pub struct Ticket {
+    issued: Arc<Issued>,
+    role: Role,
+    name: AgentName,
+    addresses: Vec<String>,
+    expires: DateTime<Utc>,
+    /// For how many seconds it was issued.
+    valid_secs: u64,
+}
+
+impl Ticket {
+    pub(super) fn issue(
+        authority: &Authority,
+        name: &str,
+        role: Role,
+        addresses: &[String],
+        valid_for: Duration,
+    ) -> Result<Self, TlsError> {
+        if TextForm::occurs_in(name) || addresses.iter().any(|address| TextForm::occurs_in(address)) {
+            return Err(invalid(
+                "its name or an address is a secret or a ticket; check the order of the arguments",
+            ));
+        }
+        let name = AgentName::new(name).map_err(invalid)?;
+        if role == Role::Member {
+            return Err(invalid("its role must be client or reader; give a member the secret"));
+        }
+        let valid_secs = valid_for.as_secs();
+        if valid_secs == 0 {
+            return Err(invalid("it must be valid for at least 1 s"));
+        }
+        let normalize = |address: &String| {
+            let fault = || ConfigFault::Address { what: "the agent's address", address: address.clone() };
+            config::normalize_address(address, false).ok_or_else(|| invalid(fault()))
+        };
+        let addresses = addresses.iter().map(normalize).collect::<Result<_, _>>()?;
+        let expires = (clock::wall_unix_ms() / 1_000).saturating_add(valid_secs);
+        Self::new(authority.issue(role, &name, expires)?, addresses, valid_secs).ok_or_else(damaged)
+    }
+
+    fn new(issued: Issued, addresses: Vec<String>, valid_secs: u64) -> Option<Self> {
+        let Certificate { identity, expires, .. } = Certificate::from_der(&issued.certificate);
+        let (role, name) = identity?;
+        Some(Self { issued: Arc::new(issued), role, name, addresses, expires, valid_secs })
+    }
+
+    /// The text, to keep like a password.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        let Issued { authority, certificate, key } = &*self.issued;
+        let (addresses, valid_secs) = (self.addresses.join(","), self.valid_secs.to_be_bytes());
+        TextForm::Ticket.encode(&[
+            authority,
+            certificate,
+            key.secret_der(),
+            addresses.as_bytes(),
+            &valid_secs,
+        ])
+    }
+
+    /// The name of its client.
+    #[must_use]
+    pub fn name(&self) -> &AgentName {
+        &self.name
+    }
+
+    /// What its client may do.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// The addresses of agents. There may be none.
+    #[must_use]
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// The last second in which it is valid.
+    #[must_use]
+    pub fn expires(&self) -> DateTime<Utc> {
+        self.expires
+    }
+
+    /// Its certificate, if that is valid now.
+    pub(super) fn own_certificate(&self) -> Result<OwnCertificate, TlsError> {
+        OwnCertificate::from_secret(&self.issued).map_err(|error| match error.faults.first() {
+            Some(TlsFault::Expired { .. }) => {
+                invalid(format!("it has expired at {}; make a new one with `leasehold ticket`", self.expires))
+            }
+            _ => damaged(),
+        })
+    }
+
+    /// The fault of a process that has another name or role than this ticket.
+    pub(super) fn wrong_identity(&self, name: &AgentName) -> TlsError {
+        invalid(format!(
+            "it belongs to the {} {}, but this is {name}; use the name in the ticket, or make another one with `leasehold ticket`",
+            self.role, self.name
+        ))
+    }
+
+    /// Logs a warning if it expires soon, for the time that it was made for. Returns whether it did.
+    pub(super) fn warn_if_expiring(&self) -> bool {
+        let left = (self.expires - clock::wall_now()).to_std().unwrap_or_default();
+        let is_expiring = left < TLS_EXPIRY_WARNING.min(Duration::from_secs(self.valid_secs / 10));
+        if is_expiring {
+            tracing::warn!(
+                agent = %self.name,
+                expires = %self.expires,
+                "the ticket expires soon, and agents will refuse it then; make a new one with `leasehold ticket`"
+            );
+        }
+        is_expiring
+    }
+}
+
+impl FromStr for Ticket {
+    type Err = TlsError;
+
+    fn from_str(text: &str) -> Result<Self, TlsError> {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let fields = TextForm::Ticket.decode(text).map_err(|mistake| match mistake {
+            TextMistake::Empty => invalid("it is empty; make one with `leasehold ticket`"),
+            TextMistake::OtherForm => {
+                invalid("it is a secret; give that as LEASEHOLD_SECRET or with --secret-file (secret(…))")
+            }
+            TextMistake::NoPrefix => {
+                invalid("it doesn't begin like a ticket; make one with `leasehold ticket`")
+            }
+            TextMistake::Damaged => damaged(),
+        })?;
+        let [authority, certificate, key, addresses, valid_secs] = fields;
+        let key = PrivateKeyDer::Pkcs8(key.into());
+        let issued = Issued { authority: authority.into(), certificate: certificate.into(), key };
+        let addresses = config::address_list(String::from_utf8(addresses).map_err(|_| damaged())?.split(','));
+        let valid_secs = u64::from_be_bytes(valid_secs.try_into().map_err(|_| damaged())?);
+        Self::new(issued, addresses, valid_secs).ok_or_else(damaged)
+    }
+}
+
+/// Never prints the key.
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ticket")
+            .field("name", &self.name)
+            .field("role", &self.role)
+            .field("addresses", &self.addresses)
+            .field("expires", &self.expires)
+            .finish_non_exhaustive()
+    }
+}
+
+fn damaged() -> TlsError {
+    invalid("it is incomplete or was changed; copy the whole text again, without quotes")
+}
+
+fn invalid(detail: impl ToString) -> TlsError {
+    TlsError { faults: vec![TlsFault::Ticket { detail: detail.to_string() }] }
+}

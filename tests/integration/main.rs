@@ -13,6 +13,7 @@
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `power_loss` | acknowledged writes survive a power loss |
 //! | `released` | the files that released libraries wrote |
+//! | `secret` | clusters with a secret, tickets, and moving to a secret or to another one |
 //! | `stores` | write leases from files and from servers such as Redis |
 //! | `tls` | clusters over TLS, roles, and renewed certificates |
 //! | `write_lease_provider` | the interface `WriteLeaseProvider`, and the tests that every provider must pass |
@@ -39,6 +40,7 @@ mod metrics;
 #[cfg(target_os = "linux")]
 mod power_loss;
 mod released;
+mod secret;
 mod stores;
 mod tls;
 mod write_lease_provider;

@@ -2,7 +2,7 @@
 //! are held.
 
 #[path = "../common/certificates.rs"]
-mod certificates;
+pub(crate) mod certificates;
 
 use std::{path::Path, time::Duration};
 

@@ -69,6 +69,8 @@ pub(crate) struct Backends {
     pub(crate) security: Security,
     /// For TCP. `None` is that of the operating system.
     pub(crate) resolver: Option<Arc<dyn Resolver>>,
+    /// For TCP.
+    pub(crate) wrap_transport: Option<super::hooks::WrapTransport>,
 }
 
 /// The opened storage of a member, with its decoded bootstrap plan.
@@ -142,7 +144,8 @@ impl Backends {
             transport.shutdown().await;
             return Err(error);
         }
-        Ok(Arc::new(transport))
+        let transport: Arc<dyn Transport> = Arc::new(transport);
+        Ok(self.wrap_transport.iter().fold(transport, |transport, wrap| wrap(transport)))
     }
 
     /// Opens the storage of the agent with this name.

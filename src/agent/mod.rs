@@ -13,6 +13,7 @@
 //! | `events/` | listeners for applied entries, watches, the history |
 //! | `status_report.rs` | the answer to `status` |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
+//! | `hooks.rs` | additions for the test cluster and the local cluster |
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
 mod backends;
@@ -21,6 +22,7 @@ mod context;
 mod current_node;
 pub mod disaster_recovery;
 mod events;
+mod hooks;
 mod lessor;
 mod lifecycle;
 #[cfg(feature = "metrics")]

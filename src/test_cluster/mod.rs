@@ -1,1 +1,288 @@
-//! A cluster for the tests of your program.
+//! A cluster for the tests of your program: it starts at once, and you can break it.
+//!
+//! [The guide](crate::guide::testing_your_program) has examples.
+
+// # Why it needs no wait
+//
+// The agents have new data directories, which live as long as the cluster. So no earlier cluster has granted a lease, and no
+// kill or restart forms a second one.
+
+mod error;
+mod faults;
+mod resources;
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::future::{join_all, try_join_all};
+
+pub use self::error::TestClusterError;
+use self::{
+    faults::{Faults, Process},
+    resources::Resources,
+};
+use crate::{
+    agent::Agent,
+    client::Client,
+    error::StartError,
+    rpc::MemberRole,
+    runtime::{self, BoxFuture, lock},
+    types::limits::FOUNDERS_MAX,
+};
+
+/// How long a start or an election may take. Only a machine that is very busy needs more than a second or two.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two searches for the leader.
+const LEADER_PAUSE: Duration = Duration::from_millis(10);
+
+/// Agents in this process, on free ports of the loopback interface. Clients and other processes connect over TCP, without
+/// TLS.
+///
+/// The agents are named `agent-0`, `agent-1` and so on. All of them vote. They have the default [`Timing`](crate::Timing) of
+/// elections and leases, and accept long ttls. Their data is in a temporary directory.
+///
+/// Dropping the cluster kills the agents and deletes the directory. [`shutdown`](Self::shutdown) also waits for their end.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
+/// use leasehold::test_cluster::TestCluster;
+///
+/// let cluster = TestCluster::start(3).await?;
+/// let client = cluster.client("worker").await?;
+/// let lease = client.acquire("orders.db").await?;
+/// cluster.kill(cluster.leader().await?).await?;
+/// cluster.leader().await?;
+/// assert!(lease.check().is_ok());
+/// # client.close().await; cluster.shutdown().await; Ok(()) }
+/// ```
+pub struct TestCluster {
+    /// The latest start of each agent. It may have been killed.
+    agents: Mutex<Vec<Started>>,
+    /// Locked during a restart or a shutdown. True from the shutdown on.
+    is_shut_down: tokio::sync::Mutex<bool>,
+    faults: Arc<Faults>,
+    resources: Resources,
+}
+
+/// One start of an agent.
+#[derive(Clone)]
+struct Started {
+    agent: Agent,
+    process: Arc<Process>,
+}
+
+impl Started {
+    /// From here on, the agent sends and answers nothing.
+    fn kill(&self) {
+        self.process.kill();
+        self.agent.abandon();
+    }
+}
+
+impl TestCluster {
+    /// Starts a cluster of 1 to 9 agents, and returns when each of them can acquire leases.
+    ///
+    /// # Errors
+    /// [`TestClusterError`] if the size is wrong, or if there are no ports or no temporary directory.
+    pub async fn start(size: usize) -> Result<Self, TestClusterError> {
+        Self::start_boxed(size).await
+    }
+
+    fn start_boxed(size: usize) -> BoxFuture<'static, Result<Self, TestClusterError>> {
+        Box::pin(async move {
+            if !(1..=FOUNDERS_MAX).contains(&size) {
+                return Err(TestClusterError::Size { size });
+            }
+            let resources = Resources::new(size)
+                .map_err(|error| TestClusterError::Setup { detail: error.to_string() })?;
+            let cluster = Self {
+                agents: Mutex::default(),
+                is_shut_down: tokio::sync::Mutex::new(false),
+                faults: Faults::new(resources.addresses().to_vec()),
+                resources,
+            };
+            let agents = try_join_all((0..size).map(|index| cluster.start_agent(index))).await?;
+            lock(&cluster.agents).clone_from(&agents);
+            try_join_all(agents.iter().map(wait_until_ready)).await?;
+            Ok(cluster)
+        })
+    }
+
+    async fn start_agent(&self, index: usize) -> Result<Started, StartError> {
+        let addresses = self.resources.addresses();
+        let process = Process::new(self.faults.clone(), index);
+        let wrapping = process.clone();
+        let builder = Agent::builder(format!("agent-{index}"))
+            .listen(&addresses[index])
+            .founders(addresses)
+            .voters_max(addresses.len())
+            .data_dir(self.resources.data_dir(index))
+            .memory_ttl_max(Duration::ZERO)
+            .wrap_transport(Arc::new(move |transport| wrapping.wrap(transport)));
+        Ok(Started { agent: builder.start_in_background().await?, process })
+    }
+
+    fn started(&self, index: usize) -> Result<Started, TestClusterError> {
+        let agents = lock(&self.agents);
+        agents.get(index).cloned().ok_or(TestClusterError::NoSuchAgent { index, size: agents.len() })
+    }
+
+    /// The agent with this index, from 0. A killed agent fails all calls, and stays so: after a
+    /// [`restart`](Self::restart), ask for the new one.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`].
+    pub fn agent(&self, index: usize) -> Result<Agent, TestClusterError> {
+        Ok(self.started(index)?.agent)
+    }
+
+    /// The addresses of the agents, by their index. A restart doesn't change them.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        self.resources.addresses().to_vec()
+    }
+
+    /// Connects a client with this name to all agents.
+    ///
+    /// # Errors
+    /// [`TestClusterError::Connect`] if the name is invalid, or no agent answers.
+    pub async fn client(&self, name: impl Into<String>) -> Result<Client, TestClusterError> {
+        Ok(Client::builder(name).agents(self.addresses()).connect().await?)
+    }
+
+    /// Waits until an agent leads that reaches a majority, and returns its index. It is never an agent that was killed, or
+    /// is cut off from the majority. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoLeader`], at once if kills and partitions have left no majority.
+    pub async fn leader(&self) -> Result<usize, TestClusterError> {
+        let search = async {
+            loop {
+                let majority = self.majority();
+                if majority.is_empty() {
+                    let detail = "no majority of the agents runs and is connected; restart agents, or heal the network";
+                    return Err(TestClusterError::NoLeader { detail: detail.to_owned() });
+                }
+                let statuses = majority.iter().map(|(index, agent)| (*index, agent.status()));
+                let term = statuses.clone().map(|(_, status)| status.term).max();
+                let mut leaders = statuses.filter(|(_, status)| status.role == MemberRole::Leader);
+                match leaders.find(|(_, status)| status.has_quorum && Some(status.term) == term) {
+                    Some((index, _)) => return Ok(index),
+                    None => runtime::sleep(LEADER_PAUSE).await,
+                }
+            }
+        };
+        runtime::timeout(TIMEOUT, search).await.unwrap_or_else(|runtime::TimedOut| {
+            let detail = format!("none was elected within {TIMEOUT:?}; see the log of the agents");
+            Err(TestClusterError::NoLeader { detail })
+        })
+    }
+
+    /// The agents that run and reach each other, if they are more than half of all.
+    fn majority(&self) -> Vec<(usize, Agent)> {
+        let agents = lock(&self.agents);
+        let running = || agents.iter().enumerate().filter(|(_, started)| !started.process.is_killed());
+        let reached_by = |from| running().filter(move |(to, _)| self.faults.are_connected(from, *to));
+        running()
+            .filter(|(index, _)| reached_by(*index).count() * 2 > agents.len())
+            .map(|(index, started)| (index, started.agent.clone()))
+            .collect()
+    }
+
+    /// Cuts these agents off from all others, until [`heal`](Self::heal). They still reach each other, and clients still
+    /// reach them. Messages get no answer, as in a broken network. Earlier partitions stay for the other agents.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`]. Then nothing has changed.
+    pub fn partition(&self, agents: &[usize]) -> Result<(), TestClusterError> {
+        agents.iter().try_for_each(|index| self.started(*index).map(drop))?;
+        self.faults.partition(agents);
+        Ok(())
+    }
+
+    /// Cuts the clients with this name off from all agents, until [`heal`](Self::heal). They may be in other processes, and
+    /// may connect later.
+    pub fn partition_client(&self, name: &str) {
+        self.faults.partition_client(name);
+    }
+
+    /// Ends all partitions. Killed agents stay dead.
+    pub fn heal(&self) {
+        self.faults.heal();
+    }
+
+    /// Ends an agent as `kill -9` would: its connections close, and it neither releases its leases nor hands its leadership
+    /// over. Its leases are lost at once for your code, and expire in the cluster. Does nothing if it was killed already.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`].
+    pub async fn kill(&self, index: usize) -> Result<(), TestClusterError> {
+        let started = self.started(index)?;
+        started.kill();
+        started.process.close_connections().await;
+        Ok(())
+    }
+
+    /// Starts an agent again with its data, and returns the new one. If it still runs, it is killed first. The leases of the
+    /// killed agent end as soon as the new one is ready.
+    ///
+    /// Waits until the agent is ready, if it reaches a majority. Otherwise it returns the agent while that is starting, so
+    /// you can restart all agents one after the other.
+    ///
+    /// # Errors
+    /// [`TestClusterError`] if there is no such agent, it doesn't start, or the cluster was shut down.
+    pub async fn restart(&self, index: usize) -> Result<Agent, TestClusterError> {
+        self.restart_boxed(index).await
+    }
+
+    fn restart_boxed(&self, index: usize) -> BoxFuture<'_, Result<Agent, TestClusterError>> {
+        Box::pin(async move {
+            let is_shut_down = self.is_shut_down.lock().await;
+            if *is_shut_down {
+                return Err(TestClusterError::ShutDown);
+            }
+            self.kill(index).await?;
+            self.agent(index)?.shutdown().await;
+            let started = self.start_agent(index).await?;
+            lock(&self.agents)[index] = started.clone();
+            drop(is_shut_down);
+            if self.majority().iter().any(|(member, _)| *member == index) {
+                wait_until_ready(&started).await?;
+            }
+            Ok(started.agent)
+        })
+    }
+
+    /// Kills all agents, waits for their end, and deletes their data. May be called more than once. Close your clients
+    /// first, or they try for a while to release their leases.
+    pub async fn shutdown(&self) {
+        let mut is_shut_down = self.is_shut_down.lock().await;
+        *is_shut_down = true;
+        let agents = lock(&self.agents).clone();
+        agents.iter().for_each(Started::kill);
+        join_all(agents.iter().map(|started| started.agent.shutdown())).await;
+        self.resources.delete_data();
+    }
+}
+
+async fn wait_until_ready(started: &Started) -> Result<(), StartError> {
+    runtime::timeout(TIMEOUT, started.agent.ready()).await.unwrap_or_else(|runtime::TimedOut| {
+        Err(StartError::NotReady { within: TIMEOUT, waiting_for: "waiting for the other agents".to_owned() })
+    })
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        lock(&self.agents).iter().for_each(Started::kill);
+        self.resources.delete_data();
+    }
+}
+
+impl fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestCluster").field("addresses", &self.resources.addresses()).finish_non_exhaustive()
+    }
+}

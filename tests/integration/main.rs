@@ -15,6 +15,7 @@
 //! | `released` | the files that released libraries wrote |
 //! | `secret` | clusters with a secret, tickets, and moving to a secret or to another one |
 //! | `stores` | write leases from files and from servers such as Redis |
+//! | `test_cluster` | the cluster for the tests of users: partitions, kills and restarts |
 //! | `tls` | clusters over TLS, roles, and renewed certificates |
 //! | `write_lease_provider` | the interface `WriteLeaseProvider`, and the tests that every provider must pass |
 
@@ -42,5 +43,6 @@ mod power_loss;
 mod released;
 mod secret;
 mod stores;
+mod test_cluster;
 mod tls;
 mod write_lease_provider;

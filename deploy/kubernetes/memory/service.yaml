@@ -1,0 +1,17 @@
+# The DNS name `leasehold`, with the address of each pod. Agents find each other by it, and clients find the agents.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold
+spec:
+  clusterIP: None
+  # No agent is ready before the cluster has formed. And the name must list every agent that runs: otherwise new agents could
+  # form a second cluster.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+  ports:
+    - name: agent
+      port: 7100
+    - name: https
+      port: 7180

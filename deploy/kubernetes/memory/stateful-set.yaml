@@ -1,0 +1,86 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: leasehold
+spec:
+  serviceName: leasehold
+  replicas: 3
+  # By default, the second pod starts when the first is ready. But the first one waits for the others.
+  podManagementPolicy: Parallel
+  # In a rolling update, a new agent gets time to become a voter before the next one stops.
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: leasehold
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: leasehold
+    spec:
+      # Otherwise each service whose name begins with `leasehold` adds variables that look like settings.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      # An agent hands its vote over before it exits.
+      terminationGracePeriodSeconds: 30
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: leasehold
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: leasehold
+          image: leasehold
+          imagePullPolicy: IfNotPresent
+          args: [agent]
+          env:
+            - name: LEASEHOLD_DISCOVER
+              value: leasehold:7100
+            - name: LEASEHOLD_EXPECT
+              value: "3"
+            # Unlike a variable, a file follows changes of the secret.
+            - name: LEASEHOLD_SECRET_FILE
+              value: /etc/leasehold/secret
+            - name: LEASEHOLD_HTTP
+              value: 0.0.0.0:7180
+          ports:
+            - name: agent
+              containerPort: 7100
+            - name: https
+              containerPort: 7180
+          # Also succeeds while the agent waits for the others, so no startup probe is needed.
+          livenessProbe:
+            httpGet: { path: /livez, port: https, scheme: HTTPS }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: https, scheme: HTTPS }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # No limit for the CPU: a throttled agent misses heartbeats.
+          resources:
+            requests: { cpu: 100m, memory: 128Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: secret
+              mountPath: /etc/leasehold
+              readOnly: true
+      volumes:
+        - name: secret
+          secret:
+            secretName: leasehold
+            defaultMode: 0440

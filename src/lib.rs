@@ -171,7 +171,9 @@ pub mod operations {
     pages! {
         clocks: "clocks.md",
         configuration: "configuration.md",
+        containers: "containers.md",
         deployment: "deployment.md",
+        kubernetes: "kubernetes.md",
         membership: "membership.md",
         migrate_format_3: "migrate-format-3.md",
         monitoring: "monitoring.md",

@@ -173,6 +173,7 @@ pub mod operations {
         configuration: "configuration.md",
         containers: "containers.md",
         deployment: "deployment.md",
+        fleet: "fleet.md",
         kubernetes: "kubernetes.md",
         membership: "membership.md",
         migrate_format_3: "migrate-format-3.md",

@@ -32,6 +32,9 @@ pub(crate) trait Backend: Send + Sync {
         identity: watch::Receiver<LocalIdentity>,
     ) -> Result<Arc<dyn Transport>, BindError>;
 
+    /// A transport of the same agent that doesn't listen.
+    fn caller(&self, name: &str, identity: watch::Receiver<LocalIdentity>) -> Arc<dyn Transport>;
+
     /// Opens the storage of the agent with this name. New storage gets this node id.
     fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError>;
 
@@ -54,7 +57,7 @@ pub(crate) struct Storage {
 }
 
 /// The settings for network and storage.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Backends {
     /// A simulated network and storage. The settings below are ignored then.
     pub(crate) backend: Option<Arc<dyn Backend>>,
@@ -128,6 +131,32 @@ impl Backends {
         if let Some(network) = &self.network {
             return Ok(Arc::new(network.bind(listen, identity)?));
         }
+        let transport = TcpTransport::bind(listen, identity, self.tcp_settings(timing)).await?;
+        if let Some(others) = others
+            && let Err(error) = transport.check_reachable(listen, others).await
+        {
+            transport.shutdown().await;
+            return Err(error);
+        }
+        let transport: Arc<dyn Transport> = Arc::new(transport);
+        Ok(self.wrap_transport.iter().fold(transport, |transport, wrap| wrap(transport)))
+    }
+
+    /// A second transport of the agent that listens on this address. It only calls.
+    pub(crate) fn caller(
+        &self,
+        listen: &str,
+        timing: &Timing,
+        identity: watch::Receiver<LocalIdentity>,
+    ) -> Arc<dyn Transport> {
+        match (&self.backend, &self.network) {
+            (Some(backend), _) => backend.caller(listen, identity),
+            (None, Some(network)) => Arc::new(network.caller(listen, identity)),
+            (None, None) => Arc::new(TcpTransport::caller(identity, self.tcp_settings(timing))),
+        }
+    }
+
+    fn tcp_settings(&self, timing: &Timing) -> TcpSettings {
         let mut tcp = TcpSettings {
             quotas: self.quotas,
             security: self.security.clone(),
@@ -137,15 +166,7 @@ impl Backends {
         if let Some(resolver) = &self.resolver {
             tcp.resolver = resolver.clone();
         }
-        let transport = TcpTransport::bind(listen, identity, tcp).await?;
-        if let Some(others) = others
-            && let Err(error) = transport.check_reachable(listen, others).await
-        {
-            transport.shutdown().await;
-            return Err(error);
-        }
-        let transport: Arc<dyn Transport> = Arc::new(transport);
-        Ok(self.wrap_transport.iter().fold(transport, |transport, wrap| wrap(transport)))
+        tcp
     }
 
     /// Opens the storage of the agent with this name.

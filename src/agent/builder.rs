@@ -1,29 +1,22 @@
 //! Builds an agent: checks its settings, and starts it.
 
+mod check;
+mod defaults;
 #[cfg(feature = "tls")]
 mod secret;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use super::{
-    Agent,
-    backends::Backends,
-    membership::planner::MembershipPolicy,
-    settings::{AgentSettings, StartMode},
-};
+use super::{Agent, backends::Backends};
 use crate::{
-    config::{self, ConfigError, ConfigFault, Quotas, Timing},
+    config::{self, Quotas, Timing},
     error::StartError,
-    lease::Renewer,
     runtime::{
         self, BoxFuture,
         clock::{Clock, SystemClock},
     },
-    transport::InProcessNetwork,
-    types::{
-        AgentName, LeasePermissions, Permissions, Role,
-        limits::{FOUNDERS_MAX, VOTERS_MAX},
-    },
+    transport::{BindError, InProcessNetwork},
+    types::{Permissions, Role},
 };
 
 /// The default of [`AgentBuilder::voters_max`].
@@ -32,19 +25,20 @@ const DEFAULT_VOTERS_MAX: usize = 5;
 const DEFAULT_DEAD_AFTER: Duration = Duration::from_secs(30);
 /// The default of [`AgentBuilder::forget_after`].
 const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
-/// The shortest allowed `dead_after`, in multiples of the longest election timeout.
-const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
 
-/// Configures an [`Agent`]. [`Agent::builder`] creates it.
+/// Configures an [`Agent`]. [`Agent::builder`] creates it with a name, and [`default`](Self::default) without one.
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
-/// | [`listen`](Self::listen) | required | the address to listen on |
+/// | [`name`](Self::name) | that of the certificate, or of the host | the holder of the agent's leases, as others see it |
+/// | [`discover`](Self::discover) | none | DNS names or addresses that list all agents |
+/// | [`expect`](Self::expect) | none: wait for [`Agent::init`] | with how many discovered agents a cluster forms by itself |
+/// | [`listen`](Self::listen) | with `discover`, its port; otherwise required | the address to listen on |
 /// | [`founders`](Self::founders) | none | the agents that form a new cluster |
 /// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
-/// | [`join`](Self::join) | none | members of an existing cluster; set either this or `founders` |
+/// | [`join`](Self::join) | none | members of an existing cluster; set one of `discover`, `founders` and this |
 /// | [`learner_only`](Self::learner_only) | `false` | whether the agent never votes |
-/// | [`advertise`](Self::advertise) | the listening address | the address at which the others reach the agent |
+/// | [`advertise`](Self::advertise) | the discovered or listening address | the address at which the others reach the agent |
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
 /// | [`voters_max`](Self::voters_max) | 5 | the largest number of voters |
@@ -53,6 +47,8 @@ const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
 /// | [`ttl`](Self::ttl) | 10 s | the default ttl of leases |
 /// | [`memory_ttl_max`](Self::memory_ttl_max) | 10 s | the longest ttl without data directories |
+/// | [`ttl_max`](Self::ttl_max) | with `expect`, 10 s | the longest ttl, and the wait of a new cluster |
+/// | [`leave_on_stop`](Self::leave_on_stop) | `false` | whether a shutdown leaves the cluster |
 /// | [`start_within`](Self::start_within) | unlimited | the timeout of `start` |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
@@ -60,11 +56,17 @@ const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
 /// | [`permissions`](Self::permissions) | everything that the role permits | the leases that each caller may use |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
 ///
-/// Give all agents of a cluster the same `founders`, `timing`, `voters_max`, `dead_after`, `forget_after`, `allow` and
+/// Give all agents of a cluster the same `discover`, `expect`, `founders`, `timing`,
+/// `voters_max`, `dead_after`, `forget_after`, `allow` and
 /// `permissions`.
 #[must_use = "call start() to start the agent"]
+#[derive(Clone)]
 pub struct AgentBuilder {
-    name: String,
+    name: Option<String>,
+    discover: Vec<String>,
+    expect: Option<usize>,
+    ttl_max: Option<Duration>,
+    leaves_on_stop: bool,
     listen: Option<String>,
     advertise: Option<String>,
     founders: Vec<String>,
@@ -87,10 +89,14 @@ pub struct AgentBuilder {
     pub(crate) backends: Backends,
 }
 
-impl AgentBuilder {
-    pub(crate) fn new(name: String) -> Self {
+impl Default for AgentBuilder {
+    fn default() -> Self {
         Self {
-            name,
+            name: None,
+            discover: Vec::new(),
+            expect: None,
+            ttl_max: None,
+            leaves_on_stop: false,
             listen: None,
             advertise: None,
             founders: Vec::new(),
@@ -111,6 +117,61 @@ impl AgentBuilder {
             backends: Backends::default(),
         }
     }
+}
+
+impl AgentBuilder {
+    /// The agent's name, 1 to 128 bytes. Others see it as the holder of the agent's leases.
+    ///
+    /// Without one, the agent has the name in its certificate, or that of its host. If several agents could share the host, its
+    /// port or address is added: `laptop/127.0.0.1:7101`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// DNS names or addresses, as `host:port`, that list all agents of the cluster, including this one. The agent asks every host
+    /// behind them, and joins their cluster. If there is none, it waits for [`expect`](Self::expect) agents, or for
+    /// [`Agent::init`]. [`Agent::shutdown`] gives its vote to the others, so the cluster grows and shrinks with its agents. See
+    /// [the manual](crate::operations::fleet).
+    ///
+    /// The agent listens on the first of these ports that is free, and has the address at which it meets itself. It waits until
+    /// it is listed, unless it is [`learner_only`](Self::learner_only).
+    ///
+    /// Hazard: if the names hide running agents of a cluster, new agents can form a second one. Tokens still fence.
+    pub fn discover<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
+        // With an empty item, the agent doesn't start. If a variable is unset, a shorter list would hide agents.
+        self.discover = config::address_items(addresses);
+        self
+    }
+
+    /// Forms a cluster without an operator, when [discovery](Self::discover) lists at least this many agents, all listed ones
+    /// answer, and none of them knows a cluster. Use three or five. The first grant comes [`ttl_max`](Self::ttl_max) later.
+    pub fn expect(mut self, agents: usize) -> Self {
+        self.expect = Some(agents);
+        self
+    }
+
+    /// The longest ttl of a lease, with or without data directories. A cluster that forms by itself grants nothing for this long,
+    /// so no lease of a cluster whose data is lost is still held then. The shortest setting among the members applies. It also
+    /// limits the default ttl.
+    ///
+    /// With [`expect`](Self::expect) the default is [`memory_ttl_max`](Self::memory_ttl_max), 10 s. Otherwise there is none.
+    ///
+    /// Hazard: longer leases that are held already go on. The agent logs when the last of them has ended.
+    pub fn ttl_max(mut self, ttl: Duration) -> Self {
+        self.ttl_max = Some(ttl);
+        self
+    }
+
+    /// Makes [`Agent::shutdown`] leave the cluster, as [`Agent::leave`] does, however few voters remain. An agent with
+    /// [discovery](Self::discover) and without a data directory always does.
+    ///
+    /// Hazard: if all agents stop in turn, only the last one has the data. If [founders](Self::founders) without data directories
+    /// leave while other members go on, they form a second cluster at their next start.
+    pub fn leave_on_stop(mut self, leaves: bool) -> Self {
+        self.leaves_on_stop = leaves;
+        self
+    }
 
     /// The address to listen on, `host:port`. With port 0 the system chooses a free port; then set
     /// [`advertise`](Self::advertise) too.
@@ -128,7 +189,9 @@ impl AgentBuilder {
     /// The addresses of the agents that form the cluster, including this one. Use three or five: the cluster works
     /// while more than half of its voters run and are connected.
     ///
-    /// An agent that lost its data joins the others again. Hazard: if *all* founders lost their data, they form a new
+    /// An agent that is not among the founders joins their cluster. An agent that lost its data joins the others again.
+    ///
+    /// Hazard: if *all* founders lost their data, they form a new
     /// cluster, even if agents that joined later still run the old one. Then a name can have two holders, so stop those
     /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
     /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
@@ -286,137 +349,6 @@ impl AgentBuilder {
         self
     }
 
-    /// Checks all settings. The error also contains `tls_faults`.
-    fn check(mut self, tls_faults: Vec<ConfigFault>) -> Result<AgentSettings, ConfigError> {
-        let mut faults = Vec::new();
-        let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
-        faults.extend(tls_faults);
-        crate::types::look_alike::log_warning(&self.name);
-        if !self.backends.security.is_tls() && self.backends.is_tcp() {
-            if !self.backends.security.plaintext_anywhere {
-                let own = self.listen.iter().chain(&self.advertise);
-                let addresses = own.chain(&self.founders).chain(&self.join);
-                faults.extend(config::plaintext_fault(addresses));
-            }
-            if !self.allowed.is_empty() || self.permissions.lists_certificates() {
-                faults.push(ConfigFault::AllowWithoutTls);
-            }
-        }
-        for (role, name) in std::mem::take(&mut self.allowed) {
-            match AgentName::new(&name) {
-                Ok(name) => {
-                    self.permissions = self.permissions.certificate(role, name, LeasePermissions::all());
-                }
-                Err(error) => faults.push(error.into()),
-            }
-        }
-        self.backends.security.permissions.replace(std::mem::take(&mut self.permissions));
-        let mut normalize = |what: &'static str, address: String, allow_port_0| {
-            config::normalize_address(&address, allow_port_0).unwrap_or_else(|| {
-                faults.push(ConfigFault::Address { what, address: address.clone() });
-                address
-            })
-        };
-        let listen = self.listen.map(|address| normalize("the listening address", address, true));
-        let advertise = self.advertise.map(|address| normalize("the advertised address", address, false));
-        let mut normalize_all = |what, addresses: Vec<String>| {
-            let mut addresses: Vec<String> =
-                addresses.into_iter().map(|address| normalize(what, address, false)).collect();
-            addresses.sort();
-            addresses
-        };
-        let founders = normalize_all("the founder", self.founders);
-        let mut missing_founders = normalize_all("the missing founder", self.missing_founders);
-        missing_founders.dedup();
-        let mut join = normalize_all("the member to join", self.join);
-        join.dedup();
-        if listen.is_none() {
-            faults.push(ConfigFault::NoListenAddress);
-        }
-        let listen = listen.unwrap_or_default();
-        let address = advertise.unwrap_or_else(|| listen.clone());
-        for pair in founders.windows(2).filter(|pair| pair[0] == pair[1]) {
-            faults.push(ConfigFault::DuplicateFounder { address: pair[0].clone() });
-        }
-        // Then any two groups of founders that could form a cluster have a founder in common.
-        if missing_founders.iter().any(|missing| !founders.contains(missing))
-            || !missing_founders.is_empty() && missing_founders.len() * 2 >= founders.len()
-        {
-            faults.push(ConfigFault::MissingFounders {
-                missing: missing_founders.clone(),
-                founders: founders.clone(),
-            });
-        }
-        match (founders.is_empty(), join.is_empty()) {
-            (true, true) => faults.push(ConfigFault::NoFounders),
-            (false, false) => faults.push(ConfigFault::FoundersAndJoin),
-            _ if config::is_unspecified(&address) => {
-                faults.push(ConfigFault::NoAdvertisedAddress { listen: listen.clone() });
-            }
-            (true, false) => {}
-            (false, true) if founders.len() > FOUNDERS_MAX => {
-                faults.push(ConfigFault::TooManyFounders { count: founders.len() });
-            }
-            // An invalid address is reported above.
-            (false, true)
-                if config::normalize_address(&address, true).is_some() && !founders.contains(&address) =>
-            {
-                faults.push(ConfigFault::NotAFounder {
-                    advertise: address.clone(),
-                    founders: founders.clone(),
-                });
-            }
-            (false, true) if self.learner_only => faults.push(ConfigFault::LearnerAmongFounders),
-            (false, true) => {}
-        }
-        if !(1..=VOTERS_MAX).contains(&self.voters_max) {
-            faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
-        }
-        let timing = Timing {
-            ttl: self.ttl.unwrap_or(self.timing.ttl),
-            memory_ttl_max: self.memory_ttl_max.unwrap_or(self.timing.memory_ttl_max),
-            ..self.timing
-        };
-        let election = timing.election_timeout_max;
-        let (dead_after, forget_after) = (self.dead_after, self.forget_after);
-        let min = election.saturating_mul(DEAD_AFTER_ELECTION_TIMEOUTS_MIN);
-        if dead_after < min || dead_after > forget_after {
-            faults.push(ConfigFault::DeadAfter { dead_after, min, forget_after });
-        }
-        timing.faults(&mut faults);
-        self.backends.quotas.faults(&mut faults);
-        let in_memory = !self.backends.is_durable() && !self.backends.is_in_process();
-        if in_memory && timing.ttl > timing.memory_ttl_max {
-            faults.push(ConfigFault::MemoryTtl { ttl: timing.ttl, max: timing.memory_ttl_max });
-        }
-        match name {
-            Some(name) if faults.is_empty() => Ok(AgentSettings {
-                name,
-                listen,
-                address,
-                start_mode: if join.is_empty() {
-                    StartMode::Bootstrap(founders)
-                } else {
-                    StartMode::Join(join)
-                },
-                missing_founders,
-                learner_only: self.learner_only,
-                membership_policy: MembershipPolicy {
-                    voters_max: self.voters_max,
-                    reachable_within: timing.reachable_within(),
-                    dead_after,
-                    forget_after,
-                },
-                fixed_membership: self.fixed_membership,
-                timing,
-                renewer: Renewer::new(self.clock.clone()),
-                clock: self.clock,
-                backends: self.backends,
-            }),
-            _ => Err(ConfigError { faults }),
-        }
-    }
-
     /// Starts the agent. Returns when it has formed or joined the cluster, there is a leader, and the agent can acquire
     /// leases. The other founders must be started too; until then, a `warn` event names the missing ones and the reason. To do
     /// something else meanwhile, use [`start_in_background`](Self::start_in_background).
@@ -448,12 +380,25 @@ impl AgentBuilder {
         self.start_boxed().await
     }
 
-    fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
+    fn start_boxed(self) -> BoxFuture<'static, Result<Agent, StartError>> {
         Box::pin(runtime::run_start(async move {
-            let within = self.start_within;
-            self.backends.security = self.backends.security.for_identity(&self.name);
-            let tls_faults = self.backends.security.faults(Role::Member, &self.name).await;
-            Agent::start(self.check(tls_faults)?, within).await
+            // Other replicas on this machine may have taken the first ports.
+            let mut addresses = self.listen_candidates().into_iter().peekable();
+            loop {
+                match self.clone().start_at(addresses.next()).await {
+                    Err(StartError::Bind(BindError::AddressInUse { .. })) if addresses.peek().is_some() => {}
+                    started => return started,
+                }
+            }
         }))
+    }
+
+    async fn start_at(mut self, listen: Option<String>) -> Result<Agent, StartError> {
+        self.listen = listen;
+        let name = self.name.take().unwrap_or_else(|| self.default_name());
+        let within = self.start_within;
+        self.backends.security = self.backends.security.for_identity(&name);
+        let tls_faults = self.backends.security.faults(Role::Member, &name).await;
+        Agent::start(self.check(&name, tls_faults)?, within).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{lifecycle::Lifecycle, settings::AgentSettings};
+use super::{fleet::meetings::Meetings, lifecycle::Lifecycle, settings::AgentSettings};
 use crate::{
     raft::{Consensus, Replica},
     runtime::Tasks,
@@ -22,6 +22,7 @@ pub(crate) struct NodeContext {
     pub(super) consensus: Consensus,
     pub(super) replica: Arc<Replica>,
     pub(super) transport: Arc<dyn Transport>,
+    pub(super) meetings: Arc<Meetings>,
     pub(super) journal: Arc<dyn Journal>,
     pub(super) tasks: Tasks,
     /// Releases, cancellations and other requests of leases in the background. A shutdown lets them finish for a while.

@@ -1,15 +1,22 @@
 //! [`CurrentNode`]: leads the calls of an agent's handles to its present node. There is none while the agent starts for the
 //! first time. `lifecycle/restart_loop.rs` sets the node, and replaces it when its cluster is lost.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use super::{lifecycle::ShutdownCause, node::Node, settings::AgentSettings, status_report};
+use super::{
+    lifecycle::ShutdownCause, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
+};
 use crate::{
     config::Timing,
     error::StartError,
     lease::{FinalResponse, Requester},
     rpc::{Request, RequestError, Response, StatusReport},
-    runtime::{self, BoxFuture, Tasks, clock::Clock, watch},
+    runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, NodeId},
 };
 
@@ -21,6 +28,8 @@ pub(crate) struct CurrentNode {
     settings: Arc<AgentSettings>,
     /// Wakes its receivers only for a new node.
     slot: watch::Sender<Slot>,
+    /// The latest start of a node. It may have ended.
+    start: Mutex<StartHandle>,
     /// Tasks that continue when the node changes.
     tasks: Tasks,
 }
@@ -36,8 +45,23 @@ enum Slot {
 }
 
 impl CurrentNode {
-    pub(super) fn new(settings: Arc<AgentSettings>) -> Arc<Self> {
-        Arc::new(Self { settings, slot: watch::Sender::new(Slot::Empty(None)), tasks: Tasks::new() })
+    pub(super) fn new(settings: Arc<AgentSettings>, start: StartHandle) -> Arc<Self> {
+        let slot = watch::Sender::new(Slot::Empty(None));
+        Arc::new(Self { settings, slot, start: Mutex::new(start), tasks: Tasks::new() })
+    }
+
+    pub(super) fn set_start(&self, start: StartHandle) {
+        *lock(&self.start) = start;
+    }
+
+    pub(super) fn start(&self) -> StartHandle {
+        lock(&self.start).clone()
+    }
+
+    /// What the start of a node is waiting for. `None` while there is a node, and after the agent has stopped.
+    pub(super) fn waiting_for(&self) -> Option<String> {
+        let has_node = matches!(*self.slot.borrow(), Slot::Node(_));
+        (!has_node && !self.is_stopping()).then(|| self.start().progress.description_with_remedy())
     }
 
     pub(super) fn settings(&self) -> &Arc<AgentSettings> {
@@ -107,6 +131,10 @@ impl CurrentNode {
             Ok(Ok(node)) => Ok(node),
             Ok(Err(error)) => Err(RequestError::Stopped(error.to_string())),
             Err(runtime::TimedOut) if self.get().is_some() => Err(lost("there is no new one yet")),
+            Err(runtime::TimedOut) if self.settings.discovery().is_some() => {
+                let wait = self.start().progress.description();
+                Err(RequestError::Unavailable(format!("this agent is still starting: {wait}")))
+            }
             Err(runtime::TimedOut) => Err(RequestError::Unavailable(STARTING.to_owned())),
         }
     }

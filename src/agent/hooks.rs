@@ -9,7 +9,7 @@ use crate::{expiry::holder::LossReason, transport::Transport};
 pub(crate) type WrapTransport = Arc<dyn Fn(Arc<dyn Transport>) -> Arc<dyn Transport> + Send + Sync>;
 
 impl AgentBuilder {
-    /// Calls this function for each TCP transport that the agent opens, and uses its result instead.
+    /// Calls this function for each TCP transport that the agent listens with, and uses its result instead.
     pub(crate) fn wrap_transport(mut self, wrap: WrapTransport) -> Self {
         self.backends.wrap_transport = Some(wrap);
         self

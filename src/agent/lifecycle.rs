@@ -52,7 +52,8 @@ pub(super) enum ShutdownCause {
     /// The program has shut the agent down, or has dropped it.
     Requested,
     Left,
-    /// Its cluster was in memory, and a majority of the voters has ended. The agent starts again as a new member.
+    /// Its cluster was in memory and a majority of the voters has ended, or a newer cluster has replaced it. The agent
+    /// starts again as a new member.
     ClusterLost,
 }
 

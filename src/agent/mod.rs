@@ -10,6 +10,7 @@
 //! | `requests/` | the way of a request: to the leader, or to the local replica |
 //! | `lessor.rs` | renewals and expiry of leases, on the leader |
 //! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
+//! | `fleet/` | discovery; forming a cluster of identical replicas; the leases of the cluster before |
 //! | `events/` | listeners for applied entries, watches, the history |
 //! | `status_report.rs` | the answer to `status` |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
@@ -22,6 +23,7 @@ mod context;
 mod current_node;
 pub mod disaster_recovery;
 mod events;
+mod fleet;
 mod hooks;
 mod lessor;
 mod lifecycle;
@@ -39,7 +41,7 @@ mod status_report;
 #[cfg(any(test, feature = "test-support"))]
 mod tests;
 
-use std::{fmt, ops::Deref, sync::Arc, time::Duration};
+use std::{fmt, net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
 
 pub use self::builder::AgentBuilder;
 #[cfg(feature = "test-support")]
@@ -53,13 +55,13 @@ use self::{
 };
 use crate::{
     config::{ConfigError, ConfigFault},
-    error::{MemberError, ReadError, StartError},
+    error::{InitError, MemberError, ReadError, StartError},
     lease::ClusterHandle,
     rpc::StatusReport,
     runtime::BoxFuture,
     state_machine::HolderInfo,
     transport::Security,
-    types::{LeaseId, Name, Permissions},
+    types::{ClusterId, LeaseId, Name, Permissions},
 };
 #[cfg(feature = "http")]
 use crate::{
@@ -72,6 +74,9 @@ use crate::{
 
 /// How long this replica may take to catch up with the leader before a linearizable read fails.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long [`Agent::init`] tries to form a cluster.
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An embedded agent: a Raft node in this process, which grants and holds leases together with the other agents.
 ///
@@ -129,14 +134,14 @@ impl Deref for Agent {
 impl Agent {
     /// Configures an agent with this name, 1 to 128 bytes. Others see the name as the holder of the agent's leases.
     pub fn builder(name: impl Into<String>) -> AgentBuilder {
-        AgentBuilder::new(name.into())
+        AgentBuilder::default().name(name)
     }
 
     /// Opens the port and the storage, and starts the rest in the background. `within` is the timeout.
     async fn start(settings: AgentSettings, within: Option<Duration>) -> Result<Self, StartError> {
         let settings = Arc::new(settings);
         let startup = Startup::open(settings.clone(), &settings.listen).await?;
-        let current = CurrentNode::new(settings.clone());
+        let current = CurrentNode::new(settings.clone(), startup.handle());
         current.tasks().spawn_with_cleanup(restart_loop::run(current.clone(), startup, within));
         let cluster = ClusterHandle::new(current.clone(), settings.renewer.clone());
         Ok(Self { shared: Arc::new(Shared { current, cluster }) })
@@ -154,6 +159,41 @@ impl Agent {
     /// Why the agent did not start. Then nothing keeps running.
     pub async fn ready(&self) -> Result<(), StartError> {
         self.shared.current.ready().await.map(drop)
+    }
+
+    /// For whom the agent waits before it can acquire leases, why, and what an operator can do. `None` when it is
+    /// [ready](Self::ready), or has stopped. Immediate, without network traffic.
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<String> {
+        self.shared.current.waiting_for()
+    }
+
+    /// The address on which the agent accepts other agents and clients. `None` on an in-process network.
+    #[must_use]
+    pub fn listen_address(&self) -> Option<SocketAddr> {
+        let current = &self.shared.current;
+        current.start().listen_address.parse().ok().filter(|_| current.settings().backends.is_tcp())
+    }
+
+    /// Forms a new cluster of this agent and those that it has [discovered](AgentBuilder::discover), which grants at once. Call it
+    /// once, after [`AgentBuilder::start_in_background`]; then [`ready`](Self::ready) returns.
+    ///
+    /// Hazard: you vouch that there is no cluster which these agents can't reach, and that the leases of an older one have ended.
+    /// So never call it at every start: use [`AgentBuilder::expect`] for that.
+    ///
+    /// # Errors
+    /// [`InitError`] if an agent knows a cluster already, or if none was formed within 10 s.
+    pub async fn init(&self) -> Result<ClusterId, InitError> {
+        self.init_boxed().await
+    }
+
+    fn init_boxed(&self) -> BoxFuture<'_, Result<ClusterId, InitError>> {
+        let current = &self.shared.current;
+        Box::pin(crate::lease::repeat_init(
+            current.settings().clock.as_ref(),
+            INIT_TIMEOUT,
+            move |within| async move { InitError::check(current.start().init(within).await) },
+        ))
     }
 
     /// Whether a majority of the voters is connected, as far as this agent knows. Immediate, without network traffic. For
@@ -344,6 +384,9 @@ impl Agent {
     /// Stops the agent: releases its leases, transfers leadership, ends every task, closes the storage and frees the
     /// port. May be called more than once; every call waits for the end. Dropping the future leaves this to finish in
     /// the background.
+    ///
+    /// With [discovery](AgentBuilder::discover) it first gives its vote to the others, which takes up to about 7 s. Call it before
+    /// the process ends, also if the agent is still starting: otherwise the others see a crash.
     pub async fn shutdown(&self) {
         self.shutdown_boxed().await;
     }

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     context::NodeContext,
     events::history::HistoryLog,
+    fleet::{other_clusters::OtherClusters, ttl_limit::TtlLimit},
     lessor::{
         Lessor,
         leadership::{self, FirstGrant},
@@ -21,7 +22,7 @@ use crate::{
     expiry::holder::LossReason,
     raft::{Consensus, Replica},
     rpc::{Call, RequestError},
-    runtime,
+    runtime::{self, Either},
     types::{LeaseId, NodeId},
 };
 
@@ -37,6 +38,7 @@ pub(crate) struct Node {
     manager: Arc<MembershipManager>,
     registration: Registration,
     lost_cluster: LostClusterDetector,
+    other_clusters: Arc<OtherClusters>,
 }
 
 /// Reports the end of the shutdown when it is dropped. So callers don't wait forever if the runtime ends before the
@@ -59,7 +61,17 @@ impl Node {
         registration: Registration,
         lost_cluster: LostClusterDetector,
     ) -> Arc<Self> {
-        Arc::new(Self { context, router, lessor, history, manager, registration, lost_cluster })
+        let other_clusters = Arc::new(OtherClusters::new(&context));
+        Arc::new(Self {
+            context,
+            router,
+            lessor,
+            history,
+            manager,
+            registration,
+            lost_cluster,
+            other_clusters,
+        })
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -102,6 +114,8 @@ impl Node {
         }
         tasks.spawn(self.lessor.clone().run_timer());
         tasks.spawn(settings.renewer.clone().run(self.router.clone()));
+        tasks.spawn(self.other_clusters.clone().pass_on_older_leases());
+        tasks.spawn(TtlLimit::new(&self.context).report_adoption());
         let node = self.clone();
         tasks.spawn(async move {
             leadership::follow(&node.lessor, &node.context.settings, first_grant).await;
@@ -117,9 +131,35 @@ impl Node {
         self.consensus().shutdown().await;
     }
 
-    /// Never resolves for an agent with a data directory. Cancel-safe.
+    /// Waits until the node must give up its cluster, and logs why. The agent then remembers how long its leases are. Cancel-safe.
     pub(super) async fn wait_until_cluster_is_lost(&self) {
-        self.lost_cluster.wait_until_lost().await;
+        let settings = &self.context.settings;
+        match runtime::select2(self.lost_cluster.wait_until_lost(), self.other_clusters.wait_until_replaced())
+            .await
+        {
+            Either::First(()) if !self.consensus().has_commands() => {}
+            Either::First(()) => tracing::warn!(
+                agent = %settings.name,
+                "a majority of the voters has ended, and they had no data directories; \
+                 the leases are lost, and this agent joins or forms a new cluster"
+            ),
+            Either::Second(newer) => tracing::error!(
+                agent = %settings.name,
+                older = %self.context.cluster,
+                %newer,
+                "other agents have formed a newer cluster, whose tokens are larger; the leases of this one are lost, and this \
+                 agent joins the newer one; make sure that discovery lists every agent that runs"
+            ),
+        }
+        settings.older_leases.exit();
+        settings.older_leases.note(settings, self.other_clusters.leases());
+    }
+
+    /// Gives up the node's vote or its membership, if the settings say so. For a node that is being stopped.
+    pub(super) async fn depart(&self) {
+        if self.lifecycle().stop_reason().is_none() && !self.lifecycle().has_left() {
+            departure::depart(&self.context, &self.router, &self.manager).await;
+        }
     }
 
     /// Stops the node after a fatal error: its leases are lost, and it refuses all requests.
@@ -201,6 +241,7 @@ impl Node {
             .await;
         }
         lease_tasks.stop();
+        self.depart().await;
         if consensus.leadership().is_leader {
             consensus.transfer_leadership(settings.timing.election_timeout_max).await;
         }
@@ -210,6 +251,7 @@ impl Node {
         // Ends the leases of acquires that were already running.
         settings.renewer.end_all(&LossReason::AgentStopped);
         transport.shutdown().await;
+        self.context.meetings.shutdown().await;
         consensus.shutdown().await;
         if let Err(error) = journal.close().await {
             tracing::warn!(%error, "the storage was not closed cleanly; no acknowledged change is lost");

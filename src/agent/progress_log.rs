@@ -26,11 +26,13 @@ struct Progress {
     logged: Option<Vec<String>>,
     /// The present wait.
     description: Option<String>,
+    /// What an operator can do about it.
+    remedy: Option<String>,
 }
 
 impl ProgressLog {
     pub(crate) fn new(clock: &dyn Clock) -> Self {
-        Self(Mutex::new(Progress { last: clock.now(), logged: None, description: None }))
+        Self(Mutex::new(Progress { last: clock.now(), logged: None, description: None, remedy: None }))
     }
 
     /// Reports the present wait, and what an operator can do. Call it again and again: it logs a line after a few seconds,
@@ -56,6 +58,7 @@ impl ProgressLog {
                 tracing::warn!(agents = ?reasons, "{wait}; {remedy}");
             }
         }
+        progress.remedy = Some(remedy.to_owned());
         progress.description = Some(if reasons.is_empty() {
             wait.to_owned()
         } else {
@@ -65,7 +68,14 @@ impl ProgressLog {
 
     /// Notes the present wait without logging it, because it is ordinary.
     pub(crate) fn note(&self, wait: String) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).description = Some(wait);
+        let mut progress = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (progress.description, progress.remedy) = (Some(wait), None);
+    }
+
+    /// The [`description`](Self::description), and what an operator can do.
+    pub(crate) fn description_with_remedy(&self) -> String {
+        let remedy = self.0.lock().unwrap_or_else(PoisonError::into_inner).remedy.clone();
+        remedy.map_or_else(|| self.description(), |remedy| format!("{}; {remedy}", self.description()))
     }
 
     /// Describes the present wait of the agent.

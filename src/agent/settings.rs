@@ -1,34 +1,50 @@
 //! The settings of an agent, after `builder.rs` has checked them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use super::{backends::Backends, membership::planner::MembershipPolicy};
+use super::{
+    backends::Backends,
+    fleet::{discovery::Discovery, older_leases::OlderLeaseWait},
+    membership::{departure::Departure, planner::MembershipPolicy},
+};
 use crate::{
+    codec,
     config::Timing,
     lease::Renewer,
-    runtime::clock::Clock,
-    types::{AgentName, limits::TTL_MAX},
+    raft::Member,
+    runtime::{clock::Clock, lock},
+    types::{AgentName, floor_ms, limits::TTL_MAX},
 };
 
 /// The timeout of an expiry, and of one attempt at a request, in multiples of the longest election timeout.
 const ATTEMPT_ELECTIONS: u32 = 2;
 
+/// With discovery and data directories, stops don't make the voters fewer than this, unless a number of agents is expected.
+const VOTERS_MIN: usize = 3;
+
 /// The valid settings of an agent.
 pub(crate) struct AgentSettings {
     pub(super) name: AgentName,
     pub(super) listen: String,
-    /// The address at which the others reach this agent.
-    pub(super) address: String,
+    pub(super) address: OwnAddress,
     pub(super) start_mode: StartMode,
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
     pub(super) membership_policy: MembershipPolicy,
     pub(super) fixed_membership: bool,
+    pub(super) leaves_on_stop: bool,
     pub(super) timing: Timing,
+    /// The longest ttl that this agent allows in its cluster, and waits for in a new one.
+    pub(super) ttl_max: Option<Duration>,
     pub(super) clock: Arc<dyn Clock>,
     /// All nodes of the agent share it, one after the other.
     pub(super) renewer: Arc<Renewer>,
+    /// The same.
+    pub(super) older_leases: OlderLeaseWait,
     pub(super) backends: Backends,
 }
 
@@ -44,14 +60,80 @@ impl AgentSettings {
         if self.backends.is_in_process() { TTL_MAX } else { self.timing.memory_ttl_max }
     }
 
-    /// How long a new cluster grants nothing. Its founders may have lost their data, and clients may still hold leases of the
-    /// cluster before. There is none inside one process.
-    pub(super) fn wait_for_older_leases(&self) -> Duration {
-        if self.backends.is_in_process() {
+    /// The longest ttl of an older cluster that a new one waits for. Its founders may have lost their data, and clients may
+    /// still hold leases of the cluster before. There is none inside one process, and an operator who forms a cluster by command
+    /// knows that there is none.
+    pub(super) fn awaited_ttl(&self) -> Duration {
+        if self.backends.is_in_process() || self.is_formed_by_command() {
             Duration::ZERO
         } else {
-            self.timing.clock_drift_max.lengthen(self.timing.memory_ttl_max)
+            self.ttl_max.unwrap_or(self.timing.memory_ttl_max)
         }
+    }
+
+    /// How long a new cluster grants nothing.
+    pub(super) fn wait_for_older_leases(&self) -> Duration {
+        self.timing.clock_drift_max.lengthen(self.awaited_ttl())
+    }
+
+    fn is_formed_by_command(&self) -> bool {
+        self.discovery().is_some_and(|discovery| discovery.expect.is_none())
+    }
+
+    pub(super) fn discovery(&self) -> Option<&Discovery> {
+        match &self.start_mode {
+            StartMode::Discover(discovery) => Some(discovery),
+            _ => None,
+        }
+    }
+
+    /// The entry of this agent in a membership, without a start number.
+    pub(super) fn member(&self) -> Member {
+        // An agent that never forms a cluster by itself needs no limit, not even in memory.
+        let ttl_max = self.ttl_max.or(self.is_formed_by_command().then_some(TTL_MAX));
+        Member {
+            agent: self.name.as_str().to_owned(),
+            addr: self.address.get(),
+            learner_only: self.learner_only,
+            in_memory: !self.backends.is_durable(),
+            start_number: 0,
+            version: codec::newest_version(),
+            ttl_max_ms: ttl_max.map_or(0, floor_ms),
+        }
+    }
+
+    /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
+    pub(super) fn departure_on_stop(&self) -> Option<Departure> {
+        match self.discovery() {
+            Some(_) if !self.backends.is_durable() => Some(Departure::ForGood),
+            _ if self.leaves_on_stop => Some(Departure::Leave),
+            Some(discovery) => {
+                Some(Departure::MayReturn { voters_min: discovery.expect.unwrap_or(VOTERS_MIN) })
+            }
+            None => None,
+        }
+    }
+}
+
+/// The address at which the others reach an agent. Discovery can change it. Clones are the same address.
+#[derive(Clone)]
+pub(crate) struct OwnAddress {
+    present: Arc<Mutex<String>>,
+    /// Whether the settings name it.
+    pub(super) is_advertised: bool,
+}
+
+impl OwnAddress {
+    pub(super) fn new(address: String, is_advertised: bool) -> Self {
+        Self { present: Arc::new(Mutex::new(address)), is_advertised }
+    }
+
+    pub(super) fn get(&self) -> String {
+        lock(&self.present).clone()
+    }
+
+    pub(super) fn set(&self, address: String) {
+        *lock(&self.present) = address;
     }
 }
 
@@ -61,12 +143,20 @@ pub(crate) enum StartMode {
     Bootstrap(Vec<String>),
     /// Joins the cluster of these members.
     Join(Vec<String>),
+    /// Joins the cluster of these founders. The agent is not one of them.
+    JoinFounders(Vec<String>),
+    /// Joins or forms a cluster with the agents that it discovers.
+    Discover(Discovery),
 }
 
 impl StartMode {
-    /// The other agents in the settings, and this agent if it is a founder.
-    pub(super) fn addresses(&self) -> &[String] {
-        let (Self::Bootstrap(addresses) | Self::Join(addresses)) = self;
-        addresses
+    /// The other agents in the settings, or those that were discovered last. This agent may be one of them.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        match self {
+            Self::Bootstrap(addresses) | Self::Join(addresses) | Self::JoinFounders(addresses) => {
+                addresses.clone()
+            }
+            Self::Discover(discovery) => discovery.last_hosts(),
+        }
     }
 }

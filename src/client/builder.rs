@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use super::{Client, connection::Connector, failover::FailoverClient};
 use crate::{
     config::{self, ConfigError, ConfigFault},
-    error::ConnectError,
+    error::{ConnectError, InitError},
     runtime::{
         self, BoxFuture, Tasks,
         clock::{Clock, SystemClock},
     },
     transport::{InProcessNetwork, Role, Security},
-    types::AgentName,
+    types::{AgentName, ClusterId},
 };
 
 /// Configures a [`Client`]. Made by [`Client::builder`].
@@ -153,18 +153,40 @@ impl ClientBuilder {
         self.connect_boxed().await
     }
 
-    fn connect_boxed(mut self) -> BoxFuture<'static, Result<Client, ConnectError>> {
+    /// Instead of connecting, tells agents with [discovery](crate::AgentBuilder::discover) to form a new cluster, as
+    /// [`Agent::init`](crate::Agent::init) does, with the same hazard. Needs the rights of a member. Tries for
+    /// [`connect_within`](Self::connect_within).
+    ///
+    /// # Errors
+    /// [`InitError`] if an agent knows a cluster already, or if none was formed in time.
+    pub async fn init(self) -> Result<ClusterId, InitError> {
+        self.init_boxed().await
+    }
+
+    fn init_boxed(self) -> BoxFuture<'static, Result<ClusterId, InitError>> {
+        Box::pin(async move {
+            let (clock, within) = (self.clock.clone(), self.connect_within);
+            self.connector().await?.init(clock.as_ref(), within).await
+        })
+    }
+
+    async fn connector(mut self) -> Result<Connector, ConfigError> {
+        self.security = self.security.for_identity(&self.name);
+        let tls_faults = self.security.faults(Role::Reader, &self.name).await;
+        let name = self.validate(tls_faults)?;
+        // Without the certificate of a client, the agents accept it only as a reader.
+        let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
+        let Self { addresses, network, security, is_short_lived, .. } = self;
+        Ok(Connector { addresses, name, role, network, security, is_short_lived })
+    }
+
+    fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
         Box::pin(runtime::run_start(async move {
-            self.security = self.security.for_identity(&self.name);
-            let tls_faults = self.security.faults(Role::Reader, &self.name).await;
-            let name = self.validate(tls_faults)?;
-            // Without the certificate of a client, the agents accept it only as a reader.
-            let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
-            let Self { addresses, network, security, clock, connect_within, is_short_lived, .. } = self;
-            let connector = Connector { addresses, name, role, network, security, is_short_lived };
-            let (current, connection) = connector.connect(clock.as_ref(), connect_within).await?;
+            let (clock, within) = (self.clock.clone(), self.connect_within);
+            let connector = self.connector().await?;
+            let (hosts, connection) = connector.connect(clock.as_ref(), within).await?;
             let tasks = Tasks::new();
-            let requester = FailoverClient::new(connector, current, connection, clock, tasks.clone());
+            let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
             Ok(Client::new(requester, tasks))
         }))
     }

@@ -14,18 +14,21 @@
 //! - **The new cluster is a later generation of the old one.** An operator has declared the old one lost. A single
 //!   agent is enough to show that.
 //! - **More than half of the client's addresses belong to the new cluster, and none to the old one.** Then the old one
-//!   has lost its majority. An address that doesn't answer belongs to neither.
+//!   has lost its majority. An address that doesn't answer belongs to neither. A DNS name counts with each of its hosts.
+//!
+//! Either way the client tells the new cluster its longest ttl. Other clients may hold such leases, and be cut off.
 
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
+use super::hosts::{self, Hosts};
 use crate::{
     codec,
     config::Timing,
-    error::ConnectError,
-    lease::{call_once, try_call_once},
-    rpc::{Call, MemberRole, RequestError, StatusReport},
+    error::{ConnectError, InitError},
+    lease::{call_once, repeat_init, try_call_once},
+    rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
     types::{AgentName, ClusterId, NodeId},
@@ -85,15 +88,15 @@ impl Connector {
         (transport, identity)
     }
 
-    /// Connects to the first agent that answers. Also returns the index of its address.
+    /// Connects to the first agent that answers. Also returns all agents, with that one as the current one.
     pub(super) async fn connect(
         &self,
         clock: &dyn Clock,
         within: Duration,
-    ) -> Result<(usize, ClusterConnection), ConnectError> {
+    ) -> Result<(Hosts, ClusterConnection), ConnectError> {
         let (transport, identity) = self.transport();
         match self.find_agent(transport.as_ref(), clock, within).await {
-            Ok((at, status)) => Ok((at, ClusterConnection::new(transport, &identity, &status))),
+            Ok((hosts, status)) => Ok((hosts, ClusterConnection::new(transport, &identity, &status))),
             Err(error) => {
                 transport.shutdown().await;
                 Err(error)
@@ -106,7 +109,7 @@ impl Connector {
         transport: &dyn Transport,
         clock: &dyn Clock,
         within: Duration,
-    ) -> Result<(usize, StatusReport), ConnectError> {
+    ) -> Result<(Hosts, StatusReport), ConnectError> {
         let start = clock.now();
         let mut failure = self.unreachable("the time was over before the first attempt".to_owned());
         loop {
@@ -114,9 +117,10 @@ impl Connector {
             if remaining.is_zero() {
                 return Err(failure);
             }
-            match self.ask_agents(transport, remaining.min(ATTEMPT_TIMEOUT)).await {
+            let hosts = hosts::expand(transport, &self.addresses).await;
+            match self.ask_agents(transport, &hosts, remaining.min(ATTEMPT_TIMEOUT)).await {
                 Err(error) if error.is_retryable() => failure = error,
-                result => return result,
+                result => return result.map(|(at, status)| (Hosts::new(hosts, at), status)),
             }
             runtime::sleep(PAUSE).await;
         }
@@ -131,15 +135,16 @@ impl Connector {
     async fn ask_agents(
         &self,
         transport: &dyn Transport,
+        hosts: &[String],
         timeout: Duration,
     ) -> Result<(usize, StatusReport), ConnectError> {
-        let mut others = 0..self.addresses.len();
+        let mut others = 0..hosts.len();
         let mut attempts = FuturesUnordered::new();
         // An agent without a leader may belong to an older generation, so it is only the second choice.
         let mut without_leader: Option<(usize, StatusReport)> = None;
         let mut failure = None;
         loop {
-            attempts.extend(others.next().map(|at| self.ask_agent(transport, at, timeout)));
+            attempts.extend(others.next().map(|at| self.ask_agent(transport, hosts, at, timeout)));
             let has_more = !others.is_empty();
             let delay =
                 async { if has_more { runtime::sleep(NEXT_AGENT_DELAY).await } else { pending().await } };
@@ -170,13 +175,14 @@ impl Connector {
     async fn ask_agent(
         &self,
         transport: &dyn Transport,
+        hosts: &[String],
         at: usize,
         timeout: Duration,
     ) -> Result<(usize, StatusReport, bool), ConnectError> {
-        let address = &self.addresses[at];
+        let address = &hosts[at];
         match try_call_once(transport, address, &Call::status(), timeout).await {
             Ok(Ok(status)) => {
-                let is_found = self.addresses.len() == 1 || has_leader(transport, address, &status).await;
+                let is_found = hosts.len() == 1 || has_leader(transport, address, &status).await;
                 Ok((at, status, is_found))
             }
             Ok(Err(failure)) => Err(self.unreachable(failure.to_string())),
@@ -199,11 +205,51 @@ impl Connector {
         status
     }
 
-    /// Connects to the cluster that has replaced the old one. `None` if there is none.
-    pub(super) async fn find_successor(&self, old: ClusterId) -> Option<(usize, ClusterConnection)> {
+    /// Tells the first agent that answers to form a cluster.
+    pub(super) async fn init(&self, clock: &dyn Clock, within: Duration) -> Result<ClusterId, InitError> {
+        let (transport, _identity) = self.transport();
+        let caller = transport.as_ref();
+        let result = repeat_init(clock, within, |timeout| async move {
+            // Sorted, so that two commands at the same time reach the same agent.
+            let mut hosts = hosts::expand(caller, &self.addresses).await;
+            hosts.sort();
+            let mut result = Err(InitError::Unavailable { detail: "there is no address".to_owned() });
+            for host in hosts {
+                result = match try_call_once(caller, &host, &Call::init(), timeout).await {
+                    Ok(reply) => InitError::check(reply),
+                    Err(error) if error.is_certificate_refusal() => {
+                        Err(InitError::Refused { detail: error.to_string() })
+                    }
+                    Err(error) => Err(InitError::Unavailable { detail: error.to_string() }),
+                };
+                if !result.as_ref().is_err_and(InitError::is_retryable) {
+                    break;
+                }
+            }
+            result
+        })
+        .await;
+        transport.shutdown().await;
+        result
+    }
+
+    /// Connects to the cluster that has replaced the old one. `None` if there is none. `ttl` is the longest that the client has had.
+    pub(super) async fn find_successor(
+        &self,
+        old: ClusterId,
+        ttl: Duration,
+    ) -> Option<(Hosts, ClusterConnection)> {
         let (transport, identity) = self.transport();
-        let agents = join_all(self.addresses.iter().map(|address| async {
-            call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()
+        let hosts = hosts::expand(transport.as_ref(), &self.addresses).await;
+        let leases = Call::older_leases(OlderLeases { cluster: old, ttl, since: LeasesSince::Formation });
+        let agents = join_all(hosts.iter().map(|address| async {
+            let status =
+                call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()?;
+            if status.cluster != old && !ttl.is_zero() {
+                // An agent of release 0.1.0 refuses it.
+                let _ = call_once(transport.as_ref(), address, &leases, ATTEMPT_TIMEOUT).await;
+            }
+            Some(status)
         }))
         .await;
         let clusters: Vec<_> = agents.iter().map(|agent| Some(agent.as_ref()?.cluster)).collect();
@@ -211,7 +257,9 @@ impl Connector {
             .and_then(|cluster| clusters.iter().position(|found| *found == Some(cluster)))
             .and_then(|at| Some((at, agents[at].as_ref()?)));
         match found {
-            Some((at, status)) => Some((at, ClusterConnection::new(transport, &identity, status))),
+            Some((at, status)) => {
+                Some((Hosts::new(hosts, at), ClusterConnection::new(transport, &identity, status)))
+            }
             None => {
                 transport.shutdown().await;
                 None

@@ -1,7 +1,8 @@
 //! [`FailoverClient`]: sends the requests of a client to one agent after another, until one answers.
 //!
 //! The client stays with one agent while that one answers. If it is unreachable, silent, stopped or without a leader,
-//! the client moves on to the next address. This applies to all requests, and the failed request is sent again.
+//! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
+//! also looks its DNS names up again (`hosts.rs`).
 //!
 //! An attempt takes at most half of the remaining time. An agent can be silent although the connection is not broken,
 //! for example after a SIGSTOP. Then a renewal must have time left for another agent.
@@ -27,7 +28,10 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::connection::{ClusterConnection, Connector};
+use super::{
+    connection::{ClusterConnection, Connector},
+    hosts::{self, Hosts},
+};
 use crate::{
     config::Timing,
     expiry::holder::LossReason,
@@ -52,6 +56,8 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
 /// The pause before and after looking for another cluster.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+/// How often a client with long leases asks an agent, in the time that a new cluster waits.
+const LOOKS_PER_WAIT: u32 = 4;
 
 /// See the module's documentation.
 pub(super) struct FailoverClient {
@@ -60,8 +66,10 @@ pub(super) struct FailoverClient {
     connection: watch::Sender<Arc<ClusterConnection>>,
     /// Notified when an agent belongs to another cluster.
     found_other_cluster: Notify,
-    /// The index of the current agent's address.
-    current: watch::Sender<usize>,
+    /// Wakes its receivers when the current agent changes.
+    hosts: watch::Sender<Hosts>,
+    /// Notified when an agent has failed.
+    agent_failed: Notify,
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
@@ -74,7 +82,7 @@ pub(super) struct FailoverClient {
 impl FailoverClient {
     pub(super) fn new(
         connector: Connector,
-        current: usize,
+        hosts: Hosts,
         connection: ClusterConnection,
         clock: Arc<dyn Clock>,
         tasks: Tasks,
@@ -83,7 +91,8 @@ impl FailoverClient {
             connector,
             connection: watch::Sender::new(Arc::new(connection)),
             found_other_cluster: Notify::new(),
-            current: watch::channel(current).0,
+            hosts: watch::Sender::new(hosts),
+            agent_failed: Notify::new(),
             clock,
             tasks,
             lease_tasks: Tasks::new(),
@@ -155,7 +164,9 @@ impl FailoverClient {
         runtime::select2(self.found_other_cluster.notified(), runtime::sleep(FOLLOW_PAUSE)).await;
         loop {
             let old = self.connection();
-            if let Some((current, new)) = self.connector.find_successor(old.cluster).await {
+            if let Some((hosts, new)) =
+                self.connector.find_successor(old.cluster, renewer.longest_ttl()).await
+            {
                 tracing::warn!(
                     client = %self.connector.name, old = %old.cluster, new = %new.cluster,
                     "another cluster has replaced the one of this client; its leases are lost"
@@ -164,7 +175,7 @@ impl FailoverClient {
                 // later.
                 renewer.end_all(&LossReason::ClusterLost);
                 self.connection.send_replace(Arc::new(new));
-                self.current.send_replace(current);
+                self.hosts.send_replace(hosts);
                 renewer.resume();
                 if self.closing.load(Ordering::Acquire) {
                     renewer.end_all(&LossReason::ClientClosed);
@@ -174,7 +185,30 @@ impl FailoverClient {
                 old.transport.shutdown().await;
             }
             runtime::sleep(FOLLOW_PAUSE).await;
-            self.found_other_cluster.notified().await;
+            runtime::select2(self.found_other_cluster.notified(), self.watch_over_long_leases(&renewer))
+                .await;
+        }
+    }
+
+    /// Asks an agent from time to time while the client has leases that are longer than a new cluster waits. Their renewals are
+    /// too rare to meet such a cluster before its first grant. Runs until it is dropped.
+    async fn watch_over_long_leases(&self, renewer: &Renewer) {
+        loop {
+            let wait = self.timing().memory_ttl_max;
+            runtime::sleep((wait / LOOKS_PER_WAIT).max(FOLLOW_PAUSE)).await;
+            if !wait.is_zero() && renewer.longest_ttl() > wait && renewer.has_entries() {
+                let _ = Call::applied_index().send(self, FOLLOW_PAUSE).await;
+            }
+        }
+    }
+
+    /// Looks the names up again when an agent has failed. Runs until it is dropped.
+    pub(super) async fn follow_names(self: Arc<Self>) {
+        loop {
+            self.agent_failed.notified().await;
+            let found = hosts::expand(&*self.connection().transport, &self.connector.addresses).await;
+            self.hosts.send_if_modified(|hosts| hosts.update(found));
+            runtime::sleep(hosts::LOOKUP_PAUSE).await;
         }
     }
 
@@ -183,20 +217,19 @@ impl FailoverClient {
         if let Some(wait_time) = request.wait_time() {
             return remaining.min(wait_time + ATTEMPT_MAX);
         }
-        if self.connector.addresses.len() == 1 {
+        if self.hosts.borrow().count() == 1 {
             return remaining.min(ONLY_ATTEMPT_MAX);
         }
         (remaining / 2).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
-    fn move_on(&self, failed: usize, failure: &RequestError) {
-        let next = (failed + 1) % self.connector.addresses.len().max(1);
-        self.current.send_if_modified(|current| {
-            let moves = *current == failed && next != failed;
+    fn move_on(&self, failed: &str, failure: &RequestError) {
+        self.agent_failed.notify_one();
+        self.hosts.send_if_modified(|hosts| {
+            let moves = hosts.move_on(failed);
             if moves {
-                tracing::debug!(to = self.connector.addresses[next], %failure, "an agent did not answer; switching to the next one");
-                *current = next;
+                tracing::debug!(to = hosts.current(), %failure, "an agent did not answer; switching to the next one");
             }
             moves
         });
@@ -208,17 +241,17 @@ impl FailoverClient {
         &self,
         connection: &ClusterConnection,
         request: &Request,
-        at: usize,
+        at: &str,
         timeout: Duration,
     ) -> Option<Response> {
-        let response = self.ask_over(connection, &self.connector.addresses[at], request, timeout);
+        let response = self.ask_over(connection, at, request, timeout);
         if request.wait_time().is_none() {
             return Some(response.await);
         }
         // This request waits for an event, so it could take long to notice a silent agent by itself.
-        let mut current = self.current.subscribe();
+        let mut hosts = self.hosts.subscribe();
         let moved_on = async {
-            if current.wait_for(|current| *current != at).await.is_err() {
+            if hosts.wait_for(|hosts| hosts.current() != at).await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
@@ -245,11 +278,11 @@ impl FailoverClient {
             let Some(remaining) = retries.remaining(self.clock.now()) else {
                 return retries.time_out(&format!("no agent at {}", self.connector.addresses.join(", ")));
             };
-            let at = *self.current.borrow();
+            let at = self.hosts.borrow().current().to_owned();
             let timeout = self.attempt_timeout(request, remaining);
             let updated = retries.updated(request);
             let request = updated.as_deref().unwrap_or(request);
-            let failure = match self.attempt(&connection, request, at, timeout).await {
+            let failure = match self.attempt(&connection, request, &at, timeout).await {
                 None => continue,
                 Some(Response::Failed(failure)) => failure,
                 Some(response) => return retries.finish(response),
@@ -258,10 +291,11 @@ impl FailoverClient {
                 return retries.finish(Response::Failed(failure));
             }
             retries.note_failure(&failure);
-            self.move_on(at, &failure);
+            self.move_on(&at, &failure);
             failures += 1;
             // Pause only after each address was tried once.
-            if failures % self.connector.addresses.len() == 0 {
+            let agents = self.hosts.borrow().count();
+            if failures % agents == 0 {
                 retries.pause(remaining).await;
             }
         }

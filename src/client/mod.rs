@@ -10,12 +10,14 @@
 //! | `builder.rs` | settings |
 //! | `connection.rs` | the connection to a cluster, and to the one that replaces it |
 //! | `history.rs` | the history of a name, from all agents |
+//! | `hosts.rs` | the agents behind a DNS name |
 //! | `failover.rs` | requests, with failover between agents |
 
 mod builder;
 mod connection;
 mod failover;
 mod history;
+mod hosts;
 #[cfg(test)]
 mod tests;
 
@@ -109,6 +111,7 @@ impl Client {
         let renewer = Renewer::new(requester.clock().clone());
         tasks.spawn(renewer.clone().run(requester.clone()));
         tasks.spawn(requester.clone().follow_cluster(renewer.clone()));
+        tasks.spawn(requester.clone().follow_names());
         let cluster = ClusterHandle::new(requester.clone(), renewer.clone());
         Self { shared: Arc::new(Shared { requester, renewer, cluster, tasks }) }
     }

@@ -108,7 +108,7 @@ pub(crate) fn plaintext_fault<'a>(addresses: impl IntoIterator<Item = &'a String
 }
 
 /// Whether only this machine can reach the host. Of all names, this is certain only for `localhost`.
-fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     match host.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().is_loopback(),
         Err(_) => host.eq_ignore_ascii_case("localhost"),

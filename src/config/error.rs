@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use super::address::address_mistake;
 use crate::types::{
     AgentName, NameError, Role,
-    limits::{FOUNDERS_MAX, VOTERS_MAX},
+    limits::{FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX},
 };
 
 /// A ttl that is too short or too long.
@@ -60,7 +60,7 @@ pub enum ConfigFault {
     },
     /// There are neither founders nor members to join.
     #[error(
-        "neither founders nor members to join; to create a cluster, give all its first agents the same founders, with their own addresses among them; to join one, give addresses of its members"
+        "neither founders nor members to join, and nothing to discover; give all agents a name that lists them (--discover, AgentBuilder::discover), or the same founders, with their own addresses among them, or give addresses of members to join"
     )]
     NoFounders,
     /// There are both founders and members to join.
@@ -68,6 +68,37 @@ pub enum ConfigFault {
         "both founders and members to join; an agent either creates a cluster or joins one, so give one of the two"
     )]
     FoundersAndJoin,
+    /// There are addresses to discover, and also founders or members to join.
+    #[error(
+        "both addresses to discover, and founders or members to join; discovery finds the others by itself, so give only one of the three"
+    )]
+    DiscoverAndList,
+    /// A number of agents is expected, and nothing says where they are.
+    #[error(
+        "a number of agents is expected, and there is nothing to discover them with; add a name or addresses (--discover, AgentBuilder::discover)"
+    )]
+    ExpectWithoutDiscover,
+    /// The expected number of agents is out of range.
+    #[error("{expect} agents are expected; it must be from 1 to {MEMBERS_MAX}, and should be 3 or 5")]
+    Expect {
+        /// The expected number.
+        expect: usize,
+    },
+    /// The membership is fixed, and a setting needs it to change.
+    #[error(
+        "a fixed membership allows neither discovery nor leaving at a stop; remove one of these settings"
+    )]
+    FixedMembership,
+    /// The default ttl is longer than the longest.
+    #[error(
+        "the default ttl is {ttl:?}, and the longest is {max:?}; set a shorter ttl, or allow a longer one (--ttl-max, AgentBuilder::ttl_max)"
+    )]
+    TtlMax {
+        /// The default ttl.
+        ttl: Duration,
+        /// The longest ttl.
+        max: Duration,
+    },
     /// A learner is among the founders.
     #[error("a learner can't be a founder, because founders vote; let it join the founders instead")]
     LearnerAmongFounders,

@@ -4,6 +4,7 @@
 //! variants contains a lease.
 
 mod access;
+mod init;
 mod lease;
 mod members;
 mod recover;
@@ -15,6 +16,7 @@ mod store;
 pub(crate) use self::retryable::never_retryable;
 pub use self::{
     access::{AccessError, WriteLost},
+    init::InitError,
     lease::{AcquireError, ReadError, ReleaseError, RenewError, RevokeError},
     members::MemberError,
     recover::RecoverError,

@@ -34,7 +34,8 @@ pub(super) async fn livez(State(shared): State<Arc<Shared>>) -> Response {
 pub(super) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
     let expires = shared.agent.security().certificate_expires();
     let has_expired = expires.is_some_and(|expires| expires < clock::wall_now().timestamp());
-    let fault = find_fault(&shared.agent.status()).map(|fault| match has_expired {
+    let fault = shared.agent.waiting_for().or_else(|| find_fault(&shared.agent.status()));
+    let fault = fault.map(|fault| match has_expired {
         true => "this agent's certificate has expired, so the others refuse it; issue a new one with `leasehold certs \
                  issue`, and replace the files"
             .to_owned(),
@@ -50,11 +51,9 @@ fn find_fault(status: &StatusReport) -> Option<String> {
     }
     Some(match &status.stopped {
         Some(reason) => format!("the agent has stopped: {reason}"),
-        None if !status.has_quorum => {
-            "a new cluster waits for about 10 s; if this one isn't new, no majority of the voters is connected: start the \
+        None if !status.has_quorum => "no majority of the voters is connected: start the \
              missing agents with their data, or check the network between them"
-                .to_owned()
-        }
+            .to_owned(),
         None => format!("the agent lacks {} log entries; wait until it has caught up", status.behind),
     })
 }

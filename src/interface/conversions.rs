@@ -16,7 +16,6 @@ impl From<StorageError> for Error {
     }
 }
 
-#[cfg(any(feature = "chaos", feature = "conformance", feature = "http"))]
 macro_rules! convert_to_other {
     ($($error:ty),+) => {
         $(impl From<$error> for crate::lease::Error {
@@ -26,6 +25,8 @@ macro_rules! convert_to_other {
         })+
     };
 }
+
+convert_to_other!(crate::error::InitError);
 
 #[cfg(feature = "http")]
 mod http {

@@ -73,8 +73,8 @@ pub mod errors {
         codec::CodecError,
         config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
         error::{
-            AccessError, AcquireError, ConnectError, MemberError, ReadError, RecoverError, ReleaseError,
-            RenewError, RevokeError, StartError, StoreError, WriteLost,
+            AccessError, AcquireError, ConnectError, InitError, MemberError, ReadError, RecoverError,
+            ReleaseError, RenewError, RevokeError, StartError, StoreError, WriteLost,
         },
         expiry::holder::{LeaseLost, LossReason},
         lease::{FenceError, TransferError},

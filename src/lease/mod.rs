@@ -46,7 +46,7 @@ pub(crate) use self::{
     call_batcher::CallBatcher,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
-    retry::{RetryState, call_once, classify_call_error, try_ask_once, try_call_once},
+    retry::{RetryState, call_once, classify_call_error, repeat_init, try_ask_once, try_call_once},
     state::LeaseState,
 };
 pub use self::{

@@ -62,6 +62,8 @@ struct RenewerState {
     to_release: Vec<(LeaseId, Duration)>,
     /// Set when the agent or client stops. Every new lease then ends at once, for this reason.
     stop_reason: Option<LossReason>,
+    /// The longest ttl of all entries since the last [`Renewer::end_all`].
+    longest_ttl: Duration,
 }
 
 /// A lease or a waiter. It is small, because an agent may have 100,000 of them.
@@ -319,13 +321,25 @@ impl Renewer {
         if let Some(reason) = &state.stop_reason {
             return Err(reason.clone());
         }
-        state.entries.insert(id, RenewalEntry { subject, next: NextRenewal::None });
+        let entry = RenewalEntry { subject, next: NextRenewal::None };
+        state.longest_ttl = state.longest_ttl.max(entry.ttl());
+        state.entries.insert(id, entry);
         state.reschedule(id);
         if state.schedule.first().is_some_and(|at| at < state.wakes_at) {
             drop(state);
             self.wake.notify_one();
         }
         Ok(())
+    }
+
+    /// The longest ttl of the leases and waiters that this agent or client has had in its present cluster.
+    pub(crate) fn longest_ttl(&self) -> Duration {
+        self.lock().longest_ttl
+    }
+
+    /// Whether there are leases or waiters.
+    pub(crate) fn has_entries(&self) -> bool {
+        self.lock().entries.iter().next().is_some()
     }
 
     /// Removes a lease or waiter. Returns false if there was no such entry.

@@ -21,10 +21,13 @@ use bytes::Bytes;
 use super::requester::FinalResponse;
 use crate::{
     codec,
+    error::InitError,
     rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime,
+    runtime::clock::Clock,
     state_machine::Acquire,
     transport::{CallError, ConnectionClass, Payload, Peer, Transport},
+    types::ClusterId,
     types::{Moment, floor_ms, round_to_ms},
 };
 
@@ -122,6 +125,26 @@ pub(crate) fn classify_call_error(error: &CallError) -> RequestError {
         CallError::TooLarge { .. } => RequestError::Refused(error.to_string()),
         // A refusal comes from the peer's handler, before the request had an effect.
         CallError::NotSent { .. } | CallError::Refused { .. } => RequestError::Unavailable(error.to_string()),
+    }
+}
+
+/// Repeats an attempt to form a cluster until its result is final, or the time is over. The attempt gets its own timeout.
+pub(crate) async fn repeat_init<F: Future<Output = Result<ClusterId, InitError>>>(
+    clock: &dyn Clock,
+    within: Duration,
+    attempt: impl Fn(Duration) -> F,
+) -> Result<ClusterId, InitError> {
+    /// One round of discovery and the promises fit into it.
+    const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+    const PAUSE: Duration = Duration::from_millis(200);
+    let began = clock.now();
+    loop {
+        match attempt(ATTEMPT_TIMEOUT).await {
+            Err(error) if error.is_retryable() && clock.now().since(began) < within => {
+                runtime::sleep(PAUSE).await
+            }
+            result => return result,
+        }
     }
 }
 

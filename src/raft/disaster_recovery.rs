@@ -39,6 +39,8 @@ pub(crate) struct JournalSummary {
     pub(crate) last_index: u64,
     /// The latest term that the member has seen.
     pub(crate) term: u64,
+    /// See [`Consensus::has_commands`](super::Consensus::has_commands).
+    pub(crate) has_commands: bool,
 }
 
 impl JournalSummary {
@@ -60,7 +62,14 @@ impl JournalSummary {
         let purged = recovered.purged.as_ref().map_or(0, |(index, _)| *index);
         let last_index =
             recovered.entries.last().map_or(purged, |(index, _)| *index).max(covered.unwrap_or(0));
+        let may_be_command = |(_, bytes): &(u64, bytes::Bytes)| {
+            let entry = decoded::<Entry>("an entry of the log", bytes);
+            !matches!(entry.map(|entry| entry.payload), Ok(EntryPayload::Blank | EntryPayload::Membership(_)))
+        };
         Ok(Self {
+            has_commands: covered.is_some()
+                || recovered.purged.is_some()
+                || recovered.entries.iter().any(may_be_command),
             members: membership.nodes().map(|(node, member)| (*node, member.clone())).collect(),
             voters: membership.voter_ids().collect(),
             last_index,

@@ -215,6 +215,15 @@ impl Log {
         !cache.entries.is_empty() || cache.purged.is_some()
     }
 
+    /// Whether the log has an entry for the lease table, or may have had one before it was purged.
+    pub(super) fn has_commands(&self) -> bool {
+        use openraft::EntryPayload::{Blank, Membership};
+        let cache = self.read();
+        let may_be_command =
+            |entry: io::Result<Entry>| !matches!(entry.map(|entry| entry.payload), Ok(Blank | Membership(_)));
+        cache.purged.is_some() || cache.range(&..).any(may_be_command)
+    }
+
     /// Whether the entry with this id is in the log.
     pub(super) fn entry_status(&self, id: &LogId) -> EntryStatus {
         let cache = self.read();

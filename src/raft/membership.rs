@@ -115,6 +115,21 @@ impl Consensus {
         metrics.committed_membership_config.membership().get_joint_config().first().cloned()
     }
 
+    /// The sets of voters of which the cluster needs a majority: two during a change, and none before the first entry.
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().clone()
+    }
+
+    /// The shortest [`ttl_max_ms`](Member::ttl_max_ms) of all members that have one, and whether all have one.
+    pub(crate) fn ttl_max(&self) -> (Option<Duration>, bool) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let limits = || metrics.membership_config.membership().nodes().map(|(_, member)| member.ttl_max_ms);
+        (limits().filter(|ms| *ms > 0).min().map(Duration::from_millis), limits().all(|ms| ms > 0))
+    }
+
     /// Whether a majority of the voters has no data directory. Then a restart of all agents can lose the cluster.
     pub(crate) fn is_in_memory(&self) -> bool {
         let metrics = self.raft.metrics();

@@ -50,7 +50,7 @@ pub(crate) use self::{
     membership::{ConfigChange, Membership},
     network::{ReceiveError, Receiver},
     settings::Compaction,
-    types::Member,
+    types::{FLEET_VERSION, Member},
 };
 use self::{
     leader_contact::LeaderContact,
@@ -238,6 +238,17 @@ impl Consensus {
         self.raft.is_initialized().await.map_err(|error| ConsensusError::Stopped(error.to_string()))
     }
 
+    /// Whether this node has stored an entry for the lease table. If not, it has helped to grant nothing.
+    pub(crate) fn has_commands(&self) -> bool {
+        self.log.has_commands()
+    }
+
+    /// Makes this leader send a heartbeat now.
+    pub(crate) async fn send_heartbeat(&self) {
+        // It fails only if the node has stopped.
+        let _ = self.raft.trigger().heartbeat().await;
+    }
+
     /// Confirms that this node is still the leader: a quorum acknowledged it *after* this call began.
     ///
     /// This uses `ReadIndex`. `LeaseRead` would be unsafe, because a restarted follower forgets the leader lease that
@@ -385,7 +396,13 @@ impl Consensus {
     /// If no voter answered, this does nothing. A leader that waits for a dead successor stops leading, and the cluster
     /// would have no leader.
     pub(crate) async fn transfer_leadership(&self, within: Duration) {
-        let (replication, _) = self.replication();
+        self.transfer_leadership_except(&BTreeSet::new(), within).await;
+    }
+
+    /// The same, but not to these voters.
+    pub(crate) async fn transfer_leadership_except(&self, excluded: &BTreeSet<NodeId>, within: Duration) {
+        let (mut replication, _) = self.replication();
+        replication.retain(|node, _| !excluded.contains(node));
         let targets = membership::transfer_targets(&self.membership(), &replication, self.leader_lease);
         let within_each = within / u32::try_from(targets.len()).unwrap_or(1).clamp(1, TRANSFER_TARGETS_MAX);
         for target in targets.into_iter().take(TRANSFER_TARGETS_MAX as usize) {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::runtime_adapter::Runtime;
 use crate::{
+    codec::Since,
     state_machine::{Entry as TableEntry, Outcome},
     types::NodeId,
 };
@@ -41,7 +42,13 @@ pub(crate) struct Member {
     pub(crate) start_number: u64,
     /// The newest format version that its program knows.
     pub(crate) version: u8,
+    /// The longest ttl that it allows in its cluster, or 0 if it has no such setting.
+    #[serde(with = "Since::<FLEET_VERSION>")]
+    pub(crate) ttl_max_ms: u64,
 }
+
+/// The format version from which members can limit the ttl, step down, and meet by discovery.
+pub(crate) const FLEET_VERSION: u8 = 4;
 
 /// The newest format version that all members know.
 pub(super) fn common_version(membership: &openraft::Membership<NodeId, Member>) -> u8 {

@@ -4,14 +4,15 @@
 //! response belongs to which request. So a caller gets the value that it has asked for, or a [`RequestError`].
 
 use super::{
-    BatchedRequest, Changes, DirectoryEvidence, DirectoryState, Filter, MemberReport, PastEvent, QueueStatus,
-    RenewResult, Request, RequestError, Response, StatusReport,
+    BatchedRequest, Changes, DirectoryEvidence, DirectoryState, Filter, InitReply, Introduction,
+    MemberReport, OlderLeases, PastEvent, QueueStatus, RenewResult, Request, RequestError, Response,
+    StatusReport,
 };
 use crate::{
     config::Timing,
     raft::Member,
     state_machine::{Acquire, HolderInfo, NameReport, Outcome, Revocation, TransferTo},
-    types::{AgentName, LeaseId, Name, NodeId, Token},
+    types::{AgentName, ClusterId, LeaseId, Name, NodeId, Token},
 };
 
 /// A request whose reply has the type `R`. [`Request`] describes each of them.
@@ -154,10 +155,10 @@ impl Call<()> {
     }
 
     pub(crate) fn join(agent: AgentName, node: NodeId, member: &Member, timing: Timing) -> Call<JoinReply> {
-        let Member { learner_only, in_memory, start_number, version, .. } = *member;
+        let Member { learner_only, in_memory, start_number, version, ttl_max_ms, .. } = *member;
         let address = member.addr.clone();
         call!(
-            Request::Join { node, agent, address, learner_only, in_memory, timing, start_number, version },
+            Request::Join { node, agent, address, learner_only, in_memory, timing, start_number, version, ttl_max_ms },
             Response::Done => JoinReply::Registered,
             Response::DirectoryChecked(_) => JoinReply::Superseded
         )
@@ -169,6 +170,26 @@ impl Call<()> {
 
     pub(crate) fn remove_self(node: NodeId) -> Self {
         Self::without_reply(Request::RemoveSelf { node })
+    }
+
+    pub(crate) fn step_down(node: NodeId, voters_min: usize) -> Self {
+        Self::without_reply(Request::StepDown { node, voters_min: voters_min as u64 })
+    }
+
+    pub(crate) fn meet(
+        address: String,
+        cluster: Option<ClusterId>,
+        discover: Vec<String>,
+    ) -> Call<Introduction> {
+        call!(Request::Meet { address, cluster, discover }, Response::Met(introduction) => *introduction)
+    }
+
+    pub(crate) fn init() -> Call<InitReply> {
+        call!(Request::Init, Response::Init(reply) => reply)
+    }
+
+    pub(crate) fn older_leases(leases: OlderLeases) -> Self {
+        Self::without_reply(Request::OlderLeases(leases))
     }
 
     pub(crate) fn leave(node: NodeId) -> Self {

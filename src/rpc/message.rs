@@ -6,8 +6,10 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    codec::Since,
     config::Timing,
-    rpc::{Changes, Filter, PastEvent},
+    raft::FLEET_VERSION,
+    rpc::{Changes, Filter, InitReply, Introduction, OlderLeases, PastEvent},
     state_machine::{
         Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
         TransferTo,
@@ -127,6 +129,9 @@ pub(crate) enum Request {
         start_number: u64,
         /// The newest format version that its program knows. It must not be older than the one that the cluster uses.
         version: u8,
+        /// See [`Member::ttl_max_ms`](crate::raft::Member::ttl_max_ms).
+        #[serde(with = "Since::<FLEET_VERSION>")]
+        ttl_max_ms: u64,
     },
     /// Removes the sender from the members. Needs the role `member`.
     RemoveSelf { node: NodeId },
@@ -162,6 +167,22 @@ pub(crate) enum Request {
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
     /// Requests that a follower forwards together. Each has its own log entry and its own result.
     Batch(Vec<BatchedRequest>),
+    /// The sender stops, and gives up its vote. In memory it leaves. With a data directory it becomes a learner, unless fewer
+    /// voters than these would remain. Needs the role `member`.
+    StepDown { node: NodeId, voters_min: u64 },
+    /// Asks any agent who it is, also one that has no cluster, or another one. Needs the role `member`.
+    Meet {
+        /// The sender's address.
+        address: String,
+        /// The sender's cluster.
+        cluster: Option<ClusterId>,
+        /// The addresses that the sender discovers agents with.
+        discover: Vec<String>,
+    },
+    /// Tells an agent with discovery to form a cluster now. Needs the role `member`.
+    Init,
+    /// Tells any agent of the leases of an older cluster.
+    OlderLeases(OlderLeases),
 }
 
 /// A [`Request`] in a batch. It is a type of its own, so that a batch can't contain batches.
@@ -207,8 +228,12 @@ impl Request {
             | Self::TimeLeft { .. }
             | Self::RenewInTerm { .. }
             | Self::Batch(_)
+            | Self::StepDown { .. }
+            | Self::Meet { .. }
+            | Self::Init
             | Self::SetMemoryBudget { .. } => Role::Member,
             Self::Acquire(_)
+            | Self::OlderLeases(_)
             | Self::Release { .. }
             | Self::Cancel { .. }
             | Self::Renew { .. }
@@ -256,8 +281,12 @@ impl Request {
             | Self::ExpireNow { .. }
             | Self::TimeLeft { .. }
             | Self::SetMemoryBudget { .. }
+            | Self::StepDown { .. }
             | Self::ReadIndex => true,
             Self::AwaitGrant { .. }
+            | Self::Meet { .. }
+            | Self::Init
+            | Self::OlderLeases(_)
             | Self::Holder { .. }
             | Self::Leases { .. }
             | Self::Status
@@ -310,7 +339,8 @@ pub(crate) enum Response {
     Changes(Changes),
     /// The response to `NameReport`.
     NameReport(Box<NameReport>),
-    /// The response to a successful `Join`, `RemoveSelf`, `Leave`, `Promote`, `Remove` or `ExpireNow`.
+    /// The response to a successful `Join`, `RemoveSelf`, `Leave`, `Promote`, `Remove`, `ExpireNow`, `StepDown` or
+    /// `OlderLeases`.
     Done,
     /// The response to `Members`.
     Members(Vec<MemberReport>),
@@ -326,6 +356,10 @@ pub(crate) enum Response {
     TimeLeft(Vec<Option<Duration>>),
     /// The result of each request in a batch.
     Batch(Vec<Result<Outcome, RequestError>>),
+    /// The response to `Meet`.
+    Met(Box<Introduction>),
+    /// The response to `Init`.
+    Init(InitReply),
 }
 
 /// The state of a member according to its data directory.

@@ -2,6 +2,7 @@
 
 mod call;
 mod cluster_history;
+mod fleet;
 mod message;
 mod past_event;
 mod permission;
@@ -12,6 +13,7 @@ mod watch_event;
 pub(crate) use self::{
     call::{Call, JoinReply, Page},
     cluster_history::ClusterHistory,
+    fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
     message::{
         BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
         RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,

@@ -73,6 +73,10 @@ impl Request {
             | Self::Promote { .. }
             | Self::Remove { .. }
             | Self::CheckDirectory(_)
+            | Self::StepDown { .. }
+            | Self::Meet { .. }
+            | Self::Init
+            | Self::OlderLeases(_)
             | Self::SetMemoryBudget { .. } => None,
         }
     }

@@ -141,6 +141,20 @@ mod switch {
         MemoryBudgetIgnored,
         /// The period of a job begins with its run, however late that is.
         RunsWithoutTicks,
+        /// Agents with discovery form a cluster with those that answer, when they have waited for 5 s.
+        FormsAfterTimeout,
+        /// Agents with discovery form a cluster although one listed agent is silent.
+        FormsWithoutListedAgent,
+        /// A cluster that forms by itself doesn't wait for the leases of an earlier one.
+        FleetSkipsWait,
+        /// Leases may be longer than a new cluster waits.
+        TtlMaxNotEnforced,
+        /// An agent with discovery keeps its vote when it is shut down.
+        StopsWithoutLeaving,
+        /// A new cluster ignores what it is told about the leases of an older one.
+        OlderLeasesIgnored,
+        /// A cluster goes on when it meets a newer one.
+        OlderClusterGoesOn,
     }
 
     thread_local! {

@@ -131,6 +131,15 @@ impl LeaseTable {
         })
     }
 
+    /// The longest ttl of all leases and waiters, or 0. It reads the whole table.
+    pub(crate) fn longest_ttl_ms(&self) -> u64 {
+        let of_name = |state: &std::sync::Arc<NameState>| {
+            let leases = state.holders.iter().map(|lease| lease.ttl_ms);
+            leases.chain(state.queue.iter().map(|waiter| waiter.ttl_ms)).max()
+        };
+        self.names.values().filter_map(of_name).max().unwrap_or(0)
+    }
+
     /// The ids of all leases and waiters of a node.
     pub(crate) fn lease_ids_of(&self, node: NodeId) -> impl Iterator<Item = LeaseId> + '_ {
         self.names.values().flat_map(move |state| {

@@ -95,6 +95,10 @@ fn format_remedy(path: &Path, found: u8, supported: u8) -> String {
         Some(dir) => format!(
             "which this program must convert first; stop all agents of the cluster, and run `leasehold migrate --data-dir {dir:?}` for each of them (in a program, call `leasehold::migrate`)"
         ),
+        None if crate::codec::is_retired(found) => format!(
+            "which is older than release 0.1.0; this program reads version {supported}, and `leasehold migrate` converts only a \
+             whole data directory of format 3"
+        ),
         None => format!(
             "this program reads version {supported}; use the program version that wrote it, or upgrade this one"
         ),

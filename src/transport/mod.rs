@@ -262,6 +262,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
         self.call_versioned(to, class, method, payload.into(), within).await
     }
 
+    /// The addresses of the hosts behind an address, as the name service lists them now. There is at least one.
+    async fn resolve(&self, address: &str) -> std::io::Result<Vec<String>> {
+        Ok(vec![address.to_owned()])
+    }
+
     /// Waits until this side may work on a request of this caller that costs `units`. The work counts until the
     /// returned permit is dropped. `None` if the caller has no limit, as inside the same process. Cancel-safe.
     async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {

@@ -259,6 +259,15 @@ impl Transport for TcpTransport {
         complete_call(to, within, &self.shared.stop, &progress, call).await
     }
 
+    async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        let mut hosts = self.shared.settings.resolve(address).await?;
+        // A host with both kinds of address would be listed twice, and an agent may listen on only one of them.
+        if hosts.iter().any(SocketAddr::is_ipv4) {
+            hosts.retain(SocketAddr::is_ipv4);
+        }
+        Ok(hosts.iter().map(ToString::to_string).collect())
+    }
+
     async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
         self.shared.limiter.admit_work(caller, units).await
     }

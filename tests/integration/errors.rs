@@ -26,7 +26,7 @@ macro_rules! convertible_with_is_retryable {
 fn every_error_type_converts_and_has_is_retryable() {
     let checked = convertible_with_is_retryable! {
         AccessError, AcquireError, BindError, CodecError, ConfigError, ConfigFault, ConnectError, DriftError,
-        FenceError, IdError, LeaseLost, LossReason, MemberError, NameError, ReadError, RecoverError, ReleaseError,
+        FenceError, IdError, InitError, LeaseLost, LossReason, MemberError, NameError, ReadError, RecoverError, ReleaseError,
         RenewError, RevokeError, RoleError, StartError, StorageError, StoreError, TlsError, TlsFault,
         TransferError, TtlError, WriteLost,
         ClientTaskEnded, ConformanceError, Failure, HttpError, SimError, SimErrorKind

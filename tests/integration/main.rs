@@ -12,6 +12,7 @@
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `power_loss` | acknowledged writes survive a power loss |
+//! | `readme` | the first example of the README, in three processes |
 //! | `released` | the files that released libraries wrote |
 //! | `secret` | clusters with a secret, tickets, and moving to a secret or to another one |
 //! | `stores` | write leases from files and from servers such as Redis |

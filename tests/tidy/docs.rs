@@ -217,31 +217,3 @@ fn links_work_in_rustdoc() {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
     assert!(count > 15, "only {count} pages were found: the search is broken");
 }
-
-/// Runs the example of the README. It uses a fixed port, so this test waits while another process has the port. A
-/// documentation test could not.
-mod readme_example {
-    use leasehold::{Error, StartError};
-
-    include!("readme_example.rs");
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "waits for another process")]
-    fn example_in_the_readme_works() {
-        let readme = std::fs::read_to_string(super::repository_root().join("README.md")).unwrap();
-        assert!(readme.contains(include_str!("readme_example.rs")), "README.md and readme_example.rs differ");
-        // The example creates its data directory here. Other tests use absolute paths.
-        let folder = tempfile::tempdir().unwrap();
-        std::env::set_current_dir(folder.path()).unwrap();
-        let mut result = main();
-        for _ in 0..300 {
-            if !matches!(&result, Err(Error::Start(StartError::Bind(_)))) {
-                break;
-            }
-            std::thread::sleep(std::time::Duration::from_millis(100));
-            result = main();
-        }
-        result.unwrap();
-        std::env::set_current_dir(super::repository_root()).unwrap();
-    }
-}

@@ -1,11 +1,13 @@
 //! Starts the nodes of an agent, one after the other. This is the only place where an agent starts again.
 //!
-//! A running process gives up its node, and becomes a new member with a new node id, for two reasons:
+//! A running process gives up its node, and becomes a new member with a new node id, for these reasons:
 //!
 //! | reason | noticed in |
 //! | --- | --- |
 //! | its data directory is an old copy | `membership/directory_check.rs`, or the registration |
 //! | it has no data directory, and its cluster is lost | `membership/lost_cluster.rs`, or `startup/find_cluster.rs` |
+//! | it has discovery, and its cluster never got going | the same, or `startup/find_address.rs` |
+//! | it has discovery, and has met a newer cluster | `fleet/other_clusters.rs` |
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
 
@@ -24,7 +26,7 @@ use crate::{
 /// The pause after a failed start.
 const START_PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs until the agent stops, or has a node that is never replaced. `within` is the time until the first node must be ready.
+/// Runs until the agent stops. `within` is the time until the first node must be ready.
 ///
 /// The program learns of an error only before that. Later, the agent tries again.
 pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, within: Option<Duration>) {
@@ -36,9 +38,14 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
     loop {
         let was_ready = agent.get().is_some();
         let started = match opened {
-            Ok(startup) => startup.start(tasks, limit.filter(|_| !was_ready)).await,
+            Ok(startup) => {
+                agent.set_start(startup.handle());
+                startup.start(tasks, limit.filter(|_| !was_ready)).await
+            }
             Err(error) => Err(StartFailure::Error(error)),
         };
+        // The old content of a data directory is kept beside the new one.
+        let mut is_new_member = settings.backends.is_durable();
         match started {
             Ok(node) => {
                 if was_ready {
@@ -54,39 +61,33 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
             Err(StartFailure::ClusterLost) => {
                 tracing::info!(agent = %settings.name, "the cluster that this agent was joining is lost; starting again");
             }
-            Err(StartFailure::OldCopy) => {
-                if let Err(error) = settings.backends.begin_new_member(&settings.name).await {
-                    opened = Err(error);
-                    continue;
-                }
-            }
+            Err(StartFailure::OldCopy) => {}
             Err(StartFailure::Error(error)) if !was_ready => return agent.stop_without_node(error),
             Err(StartFailure::Error(_)) if tasks.is_stopping() => return,
             Err(StartFailure::Error(error)) => {
                 tracing::error!(agent = %settings.name, %error, "can't join a new cluster; trying again");
                 runtime::select2(tasks.stopping(), runtime::sleep(START_PAUSE)).await;
+                is_new_member = false;
             }
         }
-        opened = Startup::open(settings.clone(), &listen).await;
+        settings.older_leases.exit();
+        let emptied =
+            if is_new_member { settings.backends.begin_new_member(&settings.name).await } else { Ok(()) };
+        opened = match emptied {
+            Ok(()) => Startup::open(settings.clone(), &listen).await,
+            Err(error) => Err(error),
+        };
     }
 }
 
-/// Waits until the node's cluster is lost. Returns false if it can't be, or if the agent stops first.
+/// Waits until the node's cluster is lost. Returns false if the agent stops first.
 async fn loses_cluster(agent: &CurrentNode, node: &Node) -> bool {
-    if agent.settings().backends.is_durable() {
-        return false;
-    }
     let stopped = runtime::select2(agent.tasks().stopping(), node.lifecycle().wait_until_stopped());
     matches!(runtime::select2(stopped, node.wait_until_cluster_is_lost()).await, Either::Second(()))
 }
 
-/// Ends the node's leases, its vote and its connections. After that, its cluster is forgotten, because it was in memory.
+/// Ends the node's leases, its vote and its connections.
 async fn give_up_cluster(agent: &CurrentNode, node: Arc<Node>) {
-    tracing::warn!(
-        agent = %agent.settings().name,
-        "a majority of the voters has ended, and they had no data directories; \
-         the leases are lost, and this agent joins or forms a new cluster"
-    );
     // First, so that a request that this node refuses waits for the next one.
     agent.mark_lost(node.clone());
     node.shut_down(ShutdownCause::ClusterLost).await;

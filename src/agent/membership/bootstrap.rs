@@ -3,6 +3,8 @@
 //! All founders have the same list of addresses. The founder with the smallest address is the *coordinator*.
 //! `bootstrap/agreement.rs` contacts the others, and this file answers them.
 //!
+//! Agents with discovery choose their founders in another way (`fleet/forming.rs`), and share the promises of steps 2 and 3.
+//!
 //! 1. Each founder contacts the others until all of them have answered with the same list.
 //! 2. The coordinator creates a plan: the id of the cluster, and the node ids and addresses of its members. It stores
 //!    the plan, and asks each founder to promise to join it. A founder stores its promise before it answers. It
@@ -44,8 +46,9 @@
 //! its leases. Their last renewal was before a majority ended, so before the founders promised. So the new cluster grants
 //! nothing until `memory_ttl_max`, and the drift of the clocks, has passed since the promise: only then does its leader
 //! propose the bootstrap entry (`src/agent/lessor/leadership.rs`).
-//! Without data directories no ttl is longer. With them a ttl can be, and such a lease is only safe while not all
-//! members lose their directories.
+//! With `ttl_max`, it waits for that time instead, and no ttl is longer (`fleet/ttl_limit.rs`). Without it, none is longer in memory.
+//! With data directories a ttl can be, and such a lease is only safe while not all members lose their directories, or if the new
+//! cluster is told of it (`fleet/older_leases.rs`).
 //!
 //! # Clusters in memory
 //!
@@ -81,7 +84,7 @@
 pub(crate) mod agreement;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -93,9 +96,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec,
+    codec::{self, Since},
     error::StartError,
-    raft::Member,
+    raft::{FLEET_VERSION, Member},
     rpc::BOOTSTRAP,
     runtime::{self, watch},
     storage::StorageError,
@@ -119,10 +122,35 @@ pub(crate) struct BootstrapPlan {
     pub(crate) created_unix_ms: u64,
     /// The founder that created the plan, and forms the cluster.
     pub(crate) coordinator: NodeId,
-    /// The founders. All of them vote.
+    /// The founders.
     pub(crate) members: BTreeMap<NodeId, Member>,
     /// The addresses of founders that were missing. They join later.
     pub(crate) missing: Vec<String>,
+    /// If the founders have discovered each other.
+    #[serde(with = "Since::<FLEET_VERSION>")]
+    pub(crate) fleet: Option<FleetPlan>,
+}
+
+/// The part of a plan that only agents with discovery have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FleetPlan {
+    /// The founders that vote. The others join the cluster when it is formed.
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// How long the cluster grants nothing.
+    pub(crate) grants_in: Duration,
+}
+
+impl BootstrapPlan {
+    /// Whether the first log entry has this founder.
+    pub(crate) fn has_voter(&self, node: &NodeId) -> bool {
+        self.fleet.as_ref().map_or(self.members.contains_key(node), |fleet| fleet.voters.contains(node))
+    }
+
+    /// The members in the first log entry.
+    pub(crate) fn voters(&self) -> BTreeMap<NodeId, Member> {
+        let voters = self.members.iter().filter(|(node, _)| self.has_voter(node));
+        voters.map(|(node, member)| (*node, member.clone())).collect()
+    }
 }
 
 /// A request from one founder to another. Part of the wire format.
@@ -156,7 +184,7 @@ pub(crate) enum BootstrapResponse {
         includes_sender: bool,
         /// Whether it has no data directory.
         in_memory: bool,
-        /// Whether it may forget that cluster, because it keeps it in memory and hears no leader.
+        /// Whether it may forget that cluster, because it hears no leader, and has nothing of it on a disk.
         may_forget: bool,
         /// The founders that may be missing according to its settings.
         missing: Vec<String>,
@@ -207,8 +235,8 @@ pub(crate) struct Bootstrapper {
     missing: Vec<String>,
     save_cluster: SaveCluster,
     in_memory: bool,
-    /// Whether this agent heard a leader of its cluster a moment ago.
-    hears_leader: AtomicBool,
+    /// See [`BootstrapResponse::Hello`].
+    may_forget: AtomicBool,
     /// The existing cluster that this agent joins or has joined. Locked while this, or a promise, is being stored.
     joined: Mutex<Option<ClusterId>>,
     /// The plan that this founder promised to join.
@@ -249,7 +277,7 @@ impl Bootstrapper {
             missing,
             save_cluster,
             in_memory,
-            hears_leader: AtomicBool::new(false),
+            may_forget: AtomicBool::new(in_memory),
             joined: Mutex::new(joined),
             plan: watch::channel(plan).0,
             conflict: watch::channel(None).0,
@@ -296,14 +324,29 @@ impl Bootstrapper {
             cluster: plan.as_ref().map(|plan| plan.cluster).or(*joined),
             includes_sender: plan.is_some_and(|plan| to.is_some_and(|node| plan.members.contains_key(&node))),
             in_memory: self.in_memory,
-            may_forget: self.in_memory && !self.hears_leader.load(Ordering::Acquire),
+            may_forget: self.may_forget(),
             missing: self.missing.clone(),
         }
     }
 
-    /// Notes whether this agent heard a leader of its cluster a moment ago.
-    pub(crate) fn set_hears_leader(&self, hears_leader: bool) {
-        self.hears_leader.store(hears_leader, Ordering::Release);
+    pub(crate) fn may_forget(&self) -> bool {
+        self.may_forget.load(Ordering::Acquire)
+    }
+
+    /// Notes whether this agent may forget its cluster. See [`BootstrapResponse::Hello`].
+    pub(crate) fn set_may_forget(&self, may_forget: bool) {
+        self.may_forget.store(may_forget, Ordering::Release);
+    }
+
+    /// The cluster that this agent belongs to, or has promised to join. Blocks while that is being stored.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        let joined = self.joined.lock().unwrap_or_else(PoisonError::into_inner);
+        self.plan.borrow().as_ref().map(|plan| plan.cluster).or(*joined)
+    }
+
+    /// Waits until this agent has promised to join a plan. Cancel-safe.
+    pub(crate) async fn wait_for_promise(&self) -> Option<BootstrapPlan> {
+        self.plan.subscribe().wait_for(Option::is_some).await.ok().and_then(|plan| plan.clone())
     }
 
     /// Stores the promise to join this plan.
@@ -318,7 +361,11 @@ impl Bootstrapper {
             None => {}
         }
         // A founder that lost its data is a new node, and can't keep the promise of the old one.
-        if plan.members.get(&self.node).is_none_or(|member| member.addr != self.address) {
+        if plan
+            .members
+            .get(&self.node)
+            .is_none_or(|member| member.addr != self.address && plan.fleet.is_none())
+        {
             return Err(PromiseError::NotInPlan);
         }
         if let Some(founder) = plan.missing.iter().find(|founder| !self.missing.contains(founder)) {

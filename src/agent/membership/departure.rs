@@ -1,16 +1,18 @@
-//! Takes this agent out of the membership.
+//! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
-    manager::MembershipManager,
+    bootstrap::{REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, sleep_between},
+    manager::{Handover, MembershipManager},
 };
 use crate::{
+    agent::{context::NodeContext, requests::router::Router},
+    config::Timing,
     lease::Requester,
-    raft::Consensus,
+    raft::{Consensus, FLEET_VERSION},
     rpc::{Call, RequestError},
-    runtime,
+    runtime::{self, injected_bug::injected},
 };
 
 /// How long an agent tries to leave.
@@ -19,6 +21,115 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// before it can change the membership.
 const LEAVE_ELECTIONS: u32 = 5;
 
+fn leave_timeout(timing: &Timing) -> Duration {
+    LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS
+}
+
+/// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// It leaves, because the settings say so.
+    Leave,
+    /// It leaves, because it is in memory, and never returns under its id.
+    ForGood,
+    /// It has a data directory, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all agents
+    /// in turn would leave all data on the last disk.
+    MayReturn { voters_min: usize },
+}
+
+/// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
+/// that fails to do so looks like one that has crashed.
+pub(crate) async fn depart(context: &NodeContext, router: &Router, manager: &Arc<MembershipManager>) {
+    let NodeContext { settings, node_id, consensus, replica, .. } = context;
+    let Some(departure) = settings.departure_on_stop() else { return };
+    injected!(StopsWithoutLeaving => return);
+    // A node that no leader has contacted has no vote, and gets none.
+    if consensus.membership().members.is_empty() {
+        return;
+    }
+    let is_bootstrapped = || replica.read().table().is_bootstrapped();
+    if !is_bootstrapped() {
+        // Before its first grant, a cluster changes no members, and has nothing to lose.
+        let _ = router.leader().catch_up(settings.timing.election_timeout_max).await;
+        if !is_bootstrapped() {
+            return;
+        }
+    }
+    let timeout = leave_timeout(&settings.timing);
+    let mut failure = None;
+    let stepping_down = async {
+        // Other agents may have got their signals at the same moment, and none of them should take over.
+        if consensus.leadership().is_leader && consensus.membership().members.len() > 1 {
+            runtime::sleep(settings.timing.heartbeat).await;
+        }
+        loop {
+            match step_down(context, router, manager, departure).await {
+                Ok(true) => return true,
+                Ok(false) => {}
+                Err(RequestError::Stopped(_)) => return false,
+                Err(error) => failure = Some(error),
+            }
+            sleep_between(RETRY_PAUSE).await;
+        }
+    };
+    if runtime::timeout(timeout, stepping_down).await != Ok(true) {
+        let reason = failure.map(|error| error.to_string());
+        tracing::warn!(agent = %settings.name, reason, "this agent stops without having given up its vote");
+    }
+    let members = consensus.membership().members;
+    if settings.backends.is_durable() {
+        let voters = members
+            .iter()
+            .filter(|(node, (_, is_voter))| *is_voter && (*node != node_id || departure != Departure::Leave));
+        let voters: Vec<&str> = voters.map(|(_, (member, _))| member.agent.as_str()).collect();
+        tracing::info!(
+            ?voters,
+            "after a stop of all agents, a majority of the last voters must return with their data"
+        );
+    }
+}
+
+/// Makes one attempt. Returns whether the node may stop now.
+async fn step_down(
+    context: &NodeContext,
+    router: &Router,
+    manager: &Arc<MembershipManager>,
+    departure: Departure,
+) -> Result<bool, RequestError> {
+    let NodeContext { settings, node_id, consensus, replica, .. } = context;
+    let members = consensus.membership().members;
+    let votes = members.get(node_id).is_some_and(|(_, is_voter)| *is_voter);
+    let is_known = replica.read().table().version() >= FLEET_VERSION;
+    let silence = consensus.replica_age();
+    let voters_min = match departure {
+        // The last leader may have ended before its answer came.
+        _ if !votes && silence >= settings.timing.reachable_within() * 2 => return Ok(true),
+        Departure::Leave | Departure::ForGood => 0,
+        Departure::MayReturn { voters_min } => {
+            let could_vote =
+                members.values().filter(|(member, is_voter)| *is_voter || !member.learner_only).count();
+            if !is_known || could_vote <= voters_min || silence >= settings.timing.reachable_within() * 2 {
+                return Ok(true);
+            }
+            voters_min
+        }
+    };
+    if consensus.leadership().is_leader {
+        let is_last = manager.hand_over(voters_min).await? == Handover::KeepsVote;
+        if is_last && manager.has_stopping_members() {
+            // They are still asking for their answers.
+            runtime::sleep(RESPONSE_GRACE).await;
+        }
+        return Ok(is_last);
+    }
+    let call = match departure {
+        Departure::ForGood | Departure::MayReturn { .. } if is_known => Call::step_down(*node_id, voters_min),
+        _ => Call::remove_self(*node_id),
+    };
+    // Short, because this node may become the leader meanwhile.
+    call.send(router, settings.timing.election_timeout_max).await.result.map(|()| true)
+}
+
 /// Asks the leader to remove this node, until it does or the time is over. If this node leads, it first hands leadership over.
 pub(crate) async fn leave_membership(
     requester: &dyn Requester,
@@ -26,7 +137,7 @@ pub(crate) async fn leave_membership(
     manager: &Arc<MembershipManager>,
 ) -> Result<(), RequestError> {
     let (timing, clock) = (requester.timing(), requester.clock());
-    let timeout = LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS;
+    let timeout = leave_timeout(&timing);
     let mut deadline = clock.now() + timeout;
     let call = Call::remove_self(requester.node_id());
     loop {

@@ -39,7 +39,7 @@ use super::bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
 use crate::{
     agent::{
         progress_log::{Failures, ProgressLog},
-        settings::AgentSettings,
+        settings::{AgentSettings, OwnAddress},
     },
     config::Timing,
     error::StartError,
@@ -80,8 +80,7 @@ pub(crate) struct CheckedDirectory {
 /// Asks other members about this member's directory, and answers their questions.
 pub(crate) struct DirectoryCheck {
     node: NodeId,
-    /// The address of this agent.
-    address: String,
+    address: OwnAddress,
     /// From this member's journal when the agent started.
     journal: JournalSummary,
     last_start: LastStart,
@@ -92,7 +91,7 @@ pub(crate) struct DirectoryCheck {
 impl DirectoryCheck {
     pub(crate) fn new(
         node: NodeId,
-        address: String,
+        address: OwnAddress,
         journal: JournalSummary,
         last_start: LastStart,
     ) -> Arc<Self> {
@@ -102,6 +101,11 @@ impl DirectoryCheck {
     /// Whether this member has received log entries.
     fn has_log(&self) -> bool {
         !self.journal.members.is_empty()
+    }
+
+    /// See [`Consensus::has_commands`].
+    pub(crate) fn has_commands(&self) -> bool {
+        self.journal.has_commands
     }
 
     /// Whether the journal lists other members.
@@ -133,7 +137,7 @@ impl DirectoryCheck {
         running: Option<(&Consensus, impl Future<Output = bool>)>,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
-        if asked.node == self.node && asked.address == self.address {
+        if asked.node == self.node && asked.address == self.address.get() {
             // This agent has asked itself, at another of its addresses.
             return None;
         }
@@ -163,7 +167,7 @@ impl DirectoryCheck {
             replication.get(&asked.node).filter(|_| is_newer).map_or(0, |progress| progress.matched_index)
         });
         let forgotten = if asked.node == self.node {
-            Some(format!("the agent at {} uses another copy of it", self.address))
+            Some(format!("the agent at {} uses another copy of it", self.address.get()))
         } else if start_number > Some(asked.start_number) {
             Some("the cluster knows a later start of this member".to_owned())
         } else if acknowledged > asked.last_index {
@@ -239,13 +243,17 @@ impl DirectoryCheck {
         let mut addresses = self.addresses(settings);
         let question = Call::check_directory(DirectoryState {
             node: self.node,
-            address: settings.address.clone(),
+            address: settings.address.get(),
             start_number,
             last_index: self.journal.last_index,
             term: self.journal.term,
             is_copy,
         });
         loop {
+            if let Some(discovery) = settings.discovery() {
+                // The members may have come back at other addresses.
+                discovery.list(transport).await;
+            }
             let (answers, failures) =
                 self.ask(transport, settings, &question, is_copy, addresses.clone()).await;
             forgotten = forgotten.or_else(|| answers.iter().find_map(|answer| answer.forgotten.clone()));
@@ -320,9 +328,9 @@ impl DirectoryCheck {
         // This member's own address, too: if it has another one now, the original of its directory may run there.
         let listed = self.journal.members.values();
         let mut addresses: BTreeSet<String> = listed.map(|member| member.addr.clone()).collect();
-        addresses.extend(settings.start_mode.addresses().iter().cloned());
+        addresses.extend(settings.start_mode.addresses());
         addresses.extend(self.callers().values().cloned());
-        addresses.remove(&settings.address);
+        addresses.remove(&settings.address.get());
         addresses
     }
 

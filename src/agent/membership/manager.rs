@@ -4,7 +4,7 @@
 //! handles the requests of members and operators. There is one change at a time.
 //!
 //! - **No change costs the quorum.** The planner changes voters only if a majority of the old voters and a majority of
-//!   the new ones answered a moment ago.
+//!   the new ones answered a moment ago. The new ones must then answer once more, because one may have crashed just now.
 //! - **No change is based on an old membership.** Each change names the term and the membership for which it was
 //!   planned, and openraft appends it only if both are still current.
 //! - **No change stays unfinished.** It runs in its own task, so it continues if its caller goes away. If an earlier
@@ -14,10 +14,11 @@
 //! moment, nor while the leader has no contact to a quorum. The silence of a member counts from the start of the
 //! observation, or from the moment when the leader first saw this member.
 
+mod stops;
 mod view;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::{Arc, Mutex},
     time::Duration,
@@ -25,23 +26,33 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 
-use self::view::{MembershipView, Observation};
+pub(crate) use self::stops::Handover;
+use self::{
+    stops::Stopping,
+    view::{MembershipView, Observation},
+};
 use super::planner::{MembershipChange, MembershipPolicy};
 use crate::{
-    agent::{context::NodeContext, lessor::Lessor},
+    agent::{context::NodeContext, lessor::Lessor, settings::AgentSettings},
     codec::OutdatedProgram,
     config::{self, Timing},
-    raft::{ConfigChange, Consensus, LeaderInfo, Member, Membership},
+    raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership},
     rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
-    runtime::{self, Tasks, clock::Clock},
+    runtime::{self, Tasks, clock::Clock, lock},
+    transport::Transport,
     types::{
         NodeId,
         limits::{MEMBERS_MAX, RECOVERY_INDEX_GAP},
     },
 };
 
+/// How often in a heartbeat the leader looks for the answers that a change needs.
+const LOOKS_PER_HEARTBEAT: u32 = 10;
+
 /// Changes the membership while this node leads.
 pub(crate) struct MembershipManager {
+    settings: Arc<AgentSettings>,
+    transport: Arc<dyn Transport>,
     node: NodeId,
     consensus: Consensus,
     lessor: Arc<Lessor>,
@@ -55,6 +66,10 @@ pub(crate) struct MembershipManager {
     observation: Mutex<Option<Observation>>,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
+    /// The addresses of those of them that discovery no longer lists.
+    unlisted: Mutex<BTreeSet<String>>,
+    /// The members that have asked to go a moment ago.
+    stopping: Mutex<BTreeMap<NodeId, Stopping>>,
     /// Notified when a new member has joined.
     member_joined: Notify,
     tasks: Tasks,
@@ -66,7 +81,7 @@ fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
 
 impl MembershipManager {
     pub(crate) fn new(context: &NodeContext, lessor: Arc<Lessor>) -> Arc<Self> {
-        let NodeContext { settings, node_id, consensus, tasks, .. } = context.clone();
+        let NodeContext { settings, node_id, consensus, transport, tasks, .. } = context.clone();
         Arc::new(Self {
             node: node_id,
             consensus,
@@ -78,7 +93,11 @@ impl MembershipManager {
             change_lock: Arc::default(),
             observation: Mutex::default(),
             unreachable: Mutex::default(),
+            unlisted: Mutex::default(),
+            stopping: Mutex::default(),
             member_joined: Notify::new(),
+            settings,
+            transport,
             tasks,
         })
     }
@@ -95,9 +114,12 @@ impl MembershipManager {
                 timing,
                 start_number,
                 version,
+                ttl_max_ms,
             } => {
-                let agent = agent.as_str().to_owned();
-                let member = Member { agent, addr: address, learner_only, in_memory, start_number, version };
+                let (agent, addr) = (agent.as_str().to_owned(), address);
+                let ttl_max_ms = if self.lessor.cluster_version() >= FLEET_VERSION { ttl_max_ms } else { 0 };
+                let member =
+                    Member { agent, addr, learner_only, in_memory, start_number, version, ttl_max_ms };
                 if self.view()?.has_later_start(&node, &member) {
                     let forgotten = Some("the cluster knows a later start of this member".to_owned());
                     return Ok(Response::DirectoryChecked(DirectoryEvidence {
@@ -111,6 +133,9 @@ impl MembershipManager {
                 self.join(node, member, timing).await?;
             }
             Request::RemoveSelf { node } => self.remove_self(node).await?,
+            Request::StepDown { node, voters_min } => {
+                self.step_down(node, usize::try_from(voters_min).unwrap_or(usize::MAX)).await?;
+            }
             Request::Promote { node } => self.promote(node).await?,
             Request::Remove { node } => self.remove_unreachable(node).await?,
             _ => return self.list_members().map(Response::Members),
@@ -127,12 +152,31 @@ impl MembershipManager {
                 false => self.policy.reachable_within / 2,
             };
             runtime::select2(self.member_joined.notified(), runtime::sleep(interval)).await;
+            self.find_unlisted().await;
             let result =
                 self.run_change(|manager, view| async move { manager.execute_next(&view).await }).await;
             if let Err(error @ (RequestError::Unknown(_) | RequestError::Unavailable(_))) = result {
                 tracing::debug!(%error, "the membership can't be changed now");
             }
         }
+    }
+
+    /// Asks discovery about the unreachable members. In memory, one that is no longer listed has ended.
+    async fn find_unlisted(&self) {
+        let Some(discovery) = self.settings.discovery() else { return };
+        let members = self.consensus.membership().members;
+        let unreachable = lock(&self.unreachable).clone();
+        let silent: Vec<&String> =
+            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| &member.addr).collect();
+        let mut unlisted = BTreeSet::new();
+        if !silent.is_empty() && self.consensus.leadership().is_leader {
+            let own = self.settings.address.get();
+            // A longer pause would be a gap in the observation of the members.
+            let asking = discovery.unlisted(&*self.transport, &own, silent);
+            let found = runtime::timeout(self.policy.reachable_within / 2, asking).await.unwrap_or_default();
+            unlisted.extend(found.into_iter().cloned());
+        }
+        *lock(&self.unlisted) = unlisted;
     }
 
     async fn execute_next(&self, view: &MembershipView) -> Result<(), RequestError> {
@@ -197,6 +241,9 @@ impl MembershipManager {
 
     async fn execute(&self, view: &MembershipView, change: MembershipChange) -> Result<(), RequestError> {
         let MembershipChange { promote, demote, remove, reason } = change;
+        if !promote.is_empty() || !demote.is_empty() {
+            self.confirm_new_voters(view, &promote, &demote).await?;
+        }
         tracing::info!(
             promoted = ?view.names(&promote),
             demoted = ?view.names(&demote),
@@ -210,6 +257,39 @@ impl MembershipManager {
             }
         }
         self.propose(view.term, &self.consensus.membership(), ConfigChange::Remove(remove)).await
+    }
+
+    /// Waits until the promoted members, and a majority of the voters after the change, have answered a new message. The change
+    /// can't be taken back, and the cluster stands still if they are gone.
+    async fn confirm_new_voters(
+        &self,
+        view: &MembershipView,
+        promote: &BTreeSet<NodeId>,
+        demote: &BTreeSet<NodeId>,
+    ) -> Result<(), RequestError> {
+        let stays = |(node, (_, is_voter)): &(&NodeId, &(Member, bool))| *is_voter && !demote.contains(node);
+        let staying = view.membership.members.iter().filter(stays).map(|(node, _)| node);
+        let voters: Vec<&NodeId> = staying.chain(promote).collect();
+        let began = self.clock.now();
+        let answered = async {
+            self.consensus.send_heartbeat().await;
+            loop {
+                let ((replication, _), waited) =
+                    (self.consensus.replication(), self.clock.now().since(began));
+                let ack_age = |node: &NodeId| replication.get(node).and_then(|it| it.last_ack_age);
+                let is_there =
+                    |node: &NodeId| *node == self.node || ack_age(node).is_some_and(|age| age < waited);
+                if promote.iter().all(is_there)
+                    && voters.iter().filter(|it| is_there(it)).count() > voters.len() / 2
+                {
+                    return;
+                }
+                runtime::sleep(self.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
+            }
+        };
+        runtime::timeout(self.policy.reachable_within, answered).await.map_err(|runtime::TimedOut| {
+            RequestError::Unavailable("the voters after the change don't answer".to_owned())
+        })
     }
 
     /// Adds a member, or updates its address. Writes a log entry only if this changes something.
@@ -265,6 +345,7 @@ impl MembershipManager {
 
     /// Removes a member that asks for it.
     async fn remove_self(self: &Arc<Self>, node: NodeId) -> Result<(), RequestError> {
+        self.note_stopping(node, None);
         self.run_change(move |manager, view| async move { manager.remove(&view, node).await }).await
     }
 

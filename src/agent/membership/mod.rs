@@ -6,7 +6,7 @@
 //! | `directory_check.rs` | recognizes a data directory that is an old copy |
 //! | `registration.rs` | this agent becomes a member, and stays one |
 //! | `address_check.rs` | a member checks the address and the name of an agent that registers |
-//! | `departure.rs` | this agent leaves |
+//! | `departure.rs` | this agent leaves, or gives up its vote when it stops |
 //! | `lost_cluster.rs` | notices that a cluster in memory is lost |
 //! | `manager.rs`, `planner.rs` | the leader observes the members, plans the next change, and executes it |
 

@@ -42,14 +42,15 @@ pub(crate) struct MembershipPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberView {
     pub(crate) is_voter: bool,
-    /// Whether its settings allow it to vote.
+    /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
     /// Whether its log is nearly as long as the leader's.
     pub(crate) caught_up: bool,
     /// The last answer to the leader; the start of the leadership if that is later.
     pub(crate) last_heard: Moment,
     /// Whether a newer member with its name answers at its address. Then its agent lost the data directory and came back
-    /// under a new id; the old id never returns. The address alone proves nothing, because members can swap theirs.
+    /// under a new id; the old id never returns. The address alone proves nothing, because members can swap theirs. Also
+    /// if it is in memory and unreachable, and discovery no longer lists it.
     pub(crate) is_replaced: bool,
     /// If it has no data directory: the newer member with its name, if that one answers. Then its process has certainly
     /// ended, and the newer member takes its place at once.
@@ -129,13 +130,52 @@ impl ClusterView<'_> {
     /// The change that removes a member on request. A learner takes its vote if one is available. `None` if the removal
     /// could cost the quorum, or if the member leads: it must transfer leadership first.
     pub(crate) fn removal_of(&self, node: NodeId) -> Option<MembershipChange> {
+        self.removal(node, 0)
+    }
+
+    /// The same for a member in memory that stops. If an even number of voters would remain, one more becomes a learner: they
+    /// tolerate no fewer failures then, and its crash costs nothing.
+    pub(crate) fn stop_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
+        let is_even = self.candidates().next().is_none() && !self.voters().len().is_multiple_of(2);
+        self.removal(node, usize::from(is_even))
+    }
+
+    /// The change for a voter with a data directory that stops, and may return: it becomes a learner. `None` if it keeps its
+    /// vote, because no learner can take it, and fewer than `voters_min` would remain.
+    pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
+        let voters = self.voters();
+        let change = self.without_voter(*voters.get(&node)?, 0)?;
+        let remaining = voters.len() + change.promote.len() - change.demote.len();
+        (remaining >= voters_min.min(voters.len())).then_some(change)
+    }
+
+    fn removal(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
         if !self.members.get(&node)?.is_voter {
             return Some(remove_learner(node, ChangeReason::Requested));
         }
-        let successor = self.candidates().next();
-        let change =
-            self.change_voters(successor.into_iter().collect(), [node].into(), ChangeReason::Requested)?;
-        Some(MembershipChange { remove: [node].into(), ..change })
+        Some(MembershipChange { remove: [node].into(), ..self.without_voter(node, more)? })
+    }
+
+    /// The change that takes the votes of this member and of `more` others. Unreachable voters lose theirs in the same change, as
+    /// far as the remaining ones would have no quorum with them.
+    fn without_voter(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
+        let promote: BTreeSet<NodeId> = self.candidates().take(1).collect();
+        let mut others: Vec<NodeId> =
+            self.voters().into_iter().filter(|it| ![node, self.leader].contains(it)).collect();
+        let may_vote = |node: &NodeId| self.members.get(node).is_some_and(|member| member.may_vote);
+        others.sort_by_key(|it| (self.is_reachable(it), may_vote(it), std::cmp::Reverse(self.silence(it))));
+        let unreachable = others.iter().filter(|it| !self.is_reachable(it)).count();
+        (more..=more.max(unreachable)).find_map(|count| {
+            let demote = others.iter().copied().take(count).chain([node]).collect();
+            self.change_voters(promote.clone(), demote, ChangeReason::Requested)
+        })
+    }
+
+    /// Whether a member other than the leader is reachable and may vote: a voter, or else a learner.
+    pub(crate) fn has_staying(&self, is_voter: bool) -> bool {
+        self.members.iter().any(|(node, member)| {
+            *node != self.leader && member.is_voter == is_voter && member.may_vote && self.is_reachable(node)
+        })
     }
 
     /// The change that makes a learner a voter on request. `None` if it is not caught up, or if this could cost the quorum.

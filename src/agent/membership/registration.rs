@@ -20,13 +20,13 @@ use super::{
 use crate::{
     agent::{
         context::NodeContext,
+        fleet::meetings::Meetings,
         lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog},
         settings::AgentSettings,
     },
-    codec,
     lease::{Requester, try_call_once},
-    raft::{Consensus, Member, Membership},
+    raft::{Consensus, FLEET_VERSION, Member, Membership},
     rpc::{Call, JoinReply, RequestError},
     runtime::{self, injected_bug::injected},
     storage::IdentityStore,
@@ -63,30 +63,25 @@ pub(crate) struct MemberStart {
 pub(crate) struct Registration {
     settings: Arc<AgentSettings>,
     node_id: NodeId,
-    /// The entry that this agent wants to have in the membership.
+    /// The entry of this agent at its start. See [`wanted`](Self::wanted).
     member: Member,
-    /// The present start number, which replaces the one in `member`.
+    /// The present start number.
     start_number: AtomicU64,
     is_founder: bool,
     identity_store: Option<Arc<dyn IdentityStore>>,
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
+    meetings: Arc<Meetings>,
     requester: Arc<dyn Requester>,
 }
 
 impl Registration {
     pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
-        let NodeContext { settings, node_id, lifecycle, consensus, transport, .. } = context.clone();
+        let NodeContext { settings, node_id, lifecycle, consensus, transport, meetings, .. } =
+            context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
-        let member = Member {
-            agent: settings.name.as_str().to_owned(),
-            addr: settings.address.clone(),
-            learner_only: settings.learner_only,
-            in_memory: !settings.backends.is_durable(),
-            start_number: number,
-            version: codec::newest_version(),
-        };
+        let member = Member { start_number: number, ..settings.member() };
         let start_number = AtomicU64::new(number);
         Self {
             settings,
@@ -98,6 +93,7 @@ impl Registration {
             lifecycle,
             consensus,
             transport,
+            meetings,
             requester,
         }
     }
@@ -109,7 +105,19 @@ impl Registration {
 
     /// Whether this entry in the plan of the bootstrap is the one that this agent wants.
     pub(crate) fn is_as_planned(&self, planned: &Member) -> bool {
-        (self.member.start_number, self.member.version) == (0, planned.version)
+        let Member { start_number, version, ttl_max_ms, .. } = self.member;
+        (start_number, version, ttl_max_ms) == (0, planned.version, planned.ttl_max_ms)
+    }
+
+    /// The entry that this agent wants to have in the membership now. It has only what all members can read.
+    fn wanted(&self, membership: &Membership) -> Member {
+        let all_know_limit = membership.members.values().all(|(member, _)| member.version >= FLEET_VERSION);
+        Member {
+            addr: self.settings.address.get(),
+            start_number: self.start_number(),
+            ttl_max_ms: if all_know_limit { self.member.ttl_max_ms } else { 0 },
+            ..self.member.clone()
+        }
     }
 
     /// Waits until the membership contains this agent with its present address, and a leader has contacted it. Asks
@@ -127,7 +135,7 @@ impl Registration {
             if listed.is_some_and(|(member, _)| member.start_number > self.start_number()) {
                 return Err(RegistrationError::Superseded);
             }
-            let wanted = Member { start_number: self.start_number(), ..self.member.clone() };
+            let wanted = self.wanted(&membership);
             let is_registered = listed.is_some_and(|(member, _)| *member == wanted);
             // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
             // and no response tells it so.
@@ -210,19 +218,24 @@ impl Registration {
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
-            return match self.join_call().send(&*self.requester, REQUEST_TIMEOUT).await.result {
+            return match self.join_call(membership).send(&*self.requester, REQUEST_TIMEOUT).await.result {
                 Ok(JoinReply::Registered) => Ok(true),
                 Ok(JoinReply::Superseded) => Err(RegistrationError::Superseded),
                 Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
                 Err(_) => Ok(false),
             };
         }
-        let mut addresses: BTreeSet<&str> =
-            self.settings.start_mode.addresses().iter().map(String::as_str).collect();
+        let known = self.settings.start_mode.addresses();
+        let mut addresses: BTreeSet<&str> = known.iter().map(String::as_str).collect();
         addresses.extend(membership.members.values().map(|(member, _)| member.addr.as_str()));
-        addresses.remove(self.member.addr.as_str());
+        addresses.remove(self.settings.address.get().as_str());
+        // Discovery may still list many hosts that are gone, and each would cost a timeout.
+        let mut addresses: Vec<&str> = addresses.into_iter().collect();
+        if self.settings.discovery().is_some() {
+            addresses.sort_by_cached_key(|address| self.meetings.was_silent(address));
+        }
         for address in addresses {
-            let call = self.join_call();
+            let call = self.join_call(membership);
             let failure = match try_call_once(self.transport.as_ref(), address, &call, REQUEST_TIMEOUT).await
             {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
@@ -244,9 +257,8 @@ impl Registration {
         Ok(false)
     }
 
-    fn join_call(&self) -> Call<JoinReply> {
-        let member = Member { start_number: self.start_number(), ..self.member.clone() };
-        Call::join(self.settings.name.clone(), self.node_id, &member, self.settings.timing)
+    fn join_call(&self, membership: &Membership) -> Call<JoinReply> {
+        Call::join(self.settings.name.clone(), self.node_id, &self.wanted(membership), self.settings.timing)
     }
 
     fn start_number(&self) -> u64 {

@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 
 use crate::{
     agent::{
-        context::NodeContext, lessor::Lessor, lifecycle::Lifecycle, membership::manager::MembershipManager,
+        context::NodeContext, fleet::ttl_limit::TtlLimit, lessor::Lessor, lifecycle::Lifecycle,
+        membership::manager::MembershipManager, settings::AgentSettings,
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
@@ -18,14 +19,15 @@ use crate::{
     types::{
         Moment,
         limits::{BATCHED_REQUESTS_MAX, REASON_BYTES_MAX, RENEW_MAX},
+        round_to_ms,
     },
 };
 
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
     timing: Timing,
-    /// The longest ttl of a lease while a majority of the voters has no data directory.
-    memory_ttl_max: Duration,
+    settings: Arc<AgentSettings>,
+    ttl_limit: TtlLimit,
     clock: Arc<dyn Clock>,
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
@@ -40,8 +42,9 @@ impl LeaderHandler {
         let NodeContext { settings, lifecycle, consensus, replica, transport, .. } = context.clone();
         Self {
             timing: settings.timing,
-            memory_ttl_max: settings.memory_ttl_max(),
+            ttl_limit: TtlLimit::new(context),
             clock: settings.clock.clone(),
+            settings,
             lifecycle,
             consensus,
             replica,
@@ -82,6 +85,7 @@ impl LeaderHandler {
             }
             Request::Join { .. }
             | Request::RemoveSelf { .. }
+            | Request::StepDown { .. }
             | Request::Members
             | Request::Promote { .. }
             | Request::Remove { .. } => {
@@ -126,21 +130,19 @@ impl LeaderHandler {
 
     /// Proposes the command of a request, and waits until it is applied.
     async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
-        if let Command::Acquire(acquire) = &command
-            && Duration::from_millis(acquire.ttl_ms) > self.memory_ttl_max
-            && self.consensus.is_in_memory()
-        {
-            return Err(RequestError::Refused(format!(
-                "a ttl of {:?} is too long: without data directories the longest is {:?}; request a shorter one, \
-                 or give all agents data directories or a longer limit (--memory-ttl-max, \
-                 AgentBuilder::memory_ttl_max)",
-                Duration::from_millis(acquire.ttl_ms),
-                self.memory_ttl_max
-            )));
+        let proposed_at = self.clock.now();
+        if let Command::Acquire(acquire) = &command {
+            self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
+            let left = self.settings.older_leases.left(proposed_at);
+            if !left.is_zero() {
+                return Err(RequestError::Unavailable(format!(
+                    "this cluster grants nothing for {:?}, until the leases of an older one have ended",
+                    round_to_ms(left)
+                )));
+            }
         }
         let command = command.for_version(|| self.lessor.cluster_version());
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
-        let proposed_at = self.clock.now();
         let outcome = self.consensus.propose(entry).await?;
         crate::metrics::record_commit(self.clock.now().since(proposed_at));
         Ok(outcome)

@@ -8,12 +8,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     agent::{
         context::NodeContext,
+        fleet::meetings::Meetings,
         membership::{
             address_check::check_new_address,
             bootstrap::{BootstrapRequest, Bootstrapper},
             directory_check::{self, DirectoryCheck},
         },
         node::Node,
+        startup::StartHandle,
     },
     codec, config,
     lease::{FinalResponse, Requester as _},
@@ -33,9 +35,11 @@ const LIST_COST: u32 = 32;
 /// This many renewals have a cost of one.
 const RENEWALS_PER_COST: usize = 128;
 
-/// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap, and
-/// questions about data directories.
+/// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap,
+/// meetings, and questions about data directories.
 pub(crate) struct AgentServer {
+    start: StartHandle,
+    meetings: Arc<Meetings>,
     bootstrapper: Arc<Bootstrapper>,
     directory_check: Arc<DirectoryCheck>,
     /// Set once, because the server must answer other starting agents before the node can be built.
@@ -51,8 +55,13 @@ struct Serving {
 }
 
 impl AgentServer {
-    pub(crate) fn new(bootstrapper: Arc<Bootstrapper>, directory_check: Arc<DirectoryCheck>) -> Arc<Self> {
-        Arc::new(Self { bootstrapper, directory_check, serving: OnceLock::new() })
+    pub(crate) fn new(
+        start: StartHandle,
+        meetings: Arc<Meetings>,
+        bootstrapper: Arc<Bootstrapper>,
+        directory_check: Arc<DirectoryCheck>,
+    ) -> Arc<Self> {
+        Arc::new(Self { start, meetings, bootstrapper, directory_check, serving: OnceLock::new() })
     }
 
     /// Handles all requests from now on.
@@ -124,16 +133,36 @@ impl AgentServer {
         request
             .check_permission(&caller.rights, Some(&caller.agent))
             .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
-        if let Request::CheckDirectory(state) = &request {
-            require_member(caller)?;
-            if let Some(evidence) = Box::pin(self.answer_directory_check(state)).await {
-                return respond(caller, &Response::DirectoryChecked(evidence));
+        match &request {
+            Request::CheckDirectory(state) => {
+                require_member(caller)?;
+                if let Some(evidence) = Box::pin(self.answer_directory_check(state)).await {
+                    return respond(caller, &Response::DirectoryChecked(evidence));
+                }
             }
+            Request::Meet { address, cluster, discover } => {
+                require_member(caller)?;
+                self.meetings.note_caller(address, *cluster, discover);
+                let running =
+                    self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica()));
+                return respond(caller, &Response::Met(Box::new(self.meetings.introduction(running))));
+            }
+            Request::Init => {
+                let reply = Box::pin(self.start.init(timeout.min(REQUEST_TIMEOUT_MAX))).await;
+                return respond(caller, &reply.map_or_else(Response::Failed, Response::Init));
+            }
+            Request::OlderLeases(leases) => {
+                self.start.settings.older_leases.note(&self.start.settings, *leases);
+                return respond(caller, &Response::Done);
+            }
+            _ => {}
         }
         let Serving { node, transport, .. } = &**self.serving()?;
         let router = node.router();
         match &request {
-            Request::Join { node: member, .. } | Request::RemoveSelf { node: member } => {
+            Request::Join { node: member, .. }
+            | Request::RemoveSelf { node: member }
+            | Request::StepDown { node: member, .. } => {
                 require_member(caller)?;
                 if caller.node != Some(*member) {
                     let text = "a member can register and remove only itself with this request";

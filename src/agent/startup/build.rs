@@ -31,6 +31,7 @@ pub(super) fn run(
         consensus: raft.consensus.clone(),
         replica: raft.replica.clone(),
         transport: startup.transport.clone(),
+        meetings: startup.meetings.clone(),
         journal: startup.journal.clone(),
         tasks: startup.tasks.clone(),
         lease_tasks: startup.lease_tasks.clone(),
@@ -43,7 +44,7 @@ pub(super) fn run(
     let router = Router::new(&context, leader, raft.notifier.clone(), history.clone());
     let start = MemberStart {
         number: checked.number,
-        is_founder: cluster.plan.is_some(),
+        is_founder: cluster.plan.as_ref().is_some_and(|plan| plan.has_voter(&startup.node_id)),
         identity_store: startup.identity_store.clone(),
     };
     let registration = Registration::new(&context, router.clone(), start);

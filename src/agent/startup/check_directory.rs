@@ -26,7 +26,8 @@ pub(super) struct CheckedStart {
     pub(super) began: Option<Moment>,
 }
 
-pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure> {
+/// Reads what the check needs, and builds the server that answers the checks of others.
+pub(super) fn prepare(startup: &Startup) -> Result<(Arc<AgentServer>, Arc<DirectoryCheck>), StartError> {
     let Startup { settings, node_id, identity_store, .. } = startup;
     let journal = match identity_store {
         Some(_) => {
@@ -36,7 +37,21 @@ pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure>
     };
     let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
     let check = DirectoryCheck::new(*node_id, settings.address.clone(), journal, last_start);
-    let server = AgentServer::new(startup.bootstrapper.clone(), check.clone());
+    let server = AgentServer::new(
+        startup.handle(),
+        startup.meetings.clone(),
+        startup.bootstrapper.clone(),
+        check.clone(),
+    );
+    Ok((server, check))
+}
+
+pub(super) async fn run(
+    startup: &Startup,
+    server: Arc<AgentServer>,
+    check: &DirectoryCheck,
+) -> Result<CheckedStart, StartFailure> {
+    let Startup { settings, identity_store, .. } = startup;
     let Some(store) = identity_store else { return Ok(CheckedStart { server, number: 0, began: None }) };
     let began = Some(settings.clock.now());
     // The other members may be starting too, and ask this one.
@@ -48,7 +63,7 @@ pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure>
     if !check.run(startup.transport.as_ref(), settings, &startup.progress, directory).await? {
         return Err(StartFailure::OldCopy);
     }
-    let number = next_start_number(store.clone(), &check).await?;
+    let number = next_start_number(store.clone(), check).await?;
     Ok(CheckedStart { server, number, began })
 }
 

@@ -5,21 +5,25 @@
 //! | has joined one before | that one |
 //! | is a founder | the one that the founders agree on (`membership/bootstrap.rs`) |
 //! | is a founder without data, and the others have a cluster | theirs, as a new member |
-//! | has addresses to join | that of the first member that answers |
+//! | has addresses to join, or founders without itself | that of the first member that answers |
+//! | has discovery | that of the listed agents, or one that it forms with them (`discover.rs`) |
 
 use std::time::Duration;
 
-use super::{StartFailure, Startup};
+use super::{StartFailure, Startup, discover};
 use crate::{
     agent::{
         membership::{
-            bootstrap::{BootstrapPlan, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
+            bootstrap::{
+                BootstrapPlan, BootstrapRequest, REQUEST_TIMEOUT, RETRY_PAUSE, send_request, sleep_between,
+            },
             lost_cluster::SILENT_ELECTIONS,
             manager,
         },
         progress_log::Failures,
         settings::StartMode,
     },
+    config::{ConfigError, ConfigFault},
     error::StartError,
     lease::try_call_once,
     rpc::Call,
@@ -38,8 +42,10 @@ pub(super) struct FoundCluster {
 }
 
 /// How an agent that has joined no cluster gets one.
-enum Admission {
+pub(super) enum Admission {
     Founder(BootstrapPlan),
+    /// It joins this cluster, which has a leader.
+    Discovered(ClusterId),
     /// It joins an existing cluster. If `expected` is given, only that one counts.
     NewMember {
         expected: Option<ClusterId>,
@@ -52,20 +58,25 @@ pub(super) async fn run(startup: &Startup, has_log: bool) -> Result<FoundCluster
     let (id, plan) = match joined {
         Some(cluster) => (cluster, None),
         None => {
-            let admission = match settings.start_mode {
+            let admission = match &settings.start_mode {
                 StartMode::Bootstrap(_) => admission_with_founders(startup, has_log).await?,
-                StartMode::Join(_) => admission_with_join(startup, has_log).await?,
+                StartMode::Discover(discovery) if !has_log => discover::run(startup, discovery).await?,
+                _ => admission_with_join(startup, has_log).await?,
             };
             match admission {
                 Admission::Founder(plan) => (plan.cluster, Some(plan)),
+                Admission::Discovered(cluster) => (store_cluster(startup, cluster).await?, None),
                 Admission::NewMember { expected } => (join(startup, expected).await?, None),
             }
         }
     };
     // If there was an earlier cluster, it lost its majority before the founders promised this plan.
-    let grants_in = if plan.is_some() { settings.wait_for_older_leases() } else { Duration::ZERO };
+    let grants_in = plan.as_ref().map_or(Duration::ZERO, |plan| {
+        plan.fleet.as_ref().map_or_else(|| settings.wait_for_older_leases(), |fleet| fleet.grants_in)
+    });
     injected!(NewClusterGrantsAtOnce => let grants_in = Duration::ZERO);
     let older_leases_end = settings.clock.now() + grants_in;
+    settings.older_leases.enter(settings, id);
     startup.identity.send_modify(|identity| identity.cluster = Some(id));
     Ok(FoundCluster { id, plan, grants_in, older_leases_end })
 }
@@ -128,11 +139,17 @@ async fn join(startup: &Startup, expected: Option<ClusterId>) -> Result<ClusterI
         }
         _ => search.await?,
     };
+    store_cluster(startup, cluster).await
+}
+
+async fn store_cluster(startup: &Startup, cluster: ClusterId) -> Result<ClusterId, StartFailure> {
     let bootstrapper = startup.bootstrapper.clone();
     let stored = runtime::spawn_blocking(move || bootstrapper.join_cluster(cluster)).await;
     match stored.map_err(|_| StartError::Stopped)? {
         // It promised a plan during the search.
-        Err(StartError::AlreadyBootstrapped { .. }) if !startup.is_durable() => {
+        Err(StartError::AlreadyBootstrapped { .. })
+            if !startup.is_durable() || startup.settings.discovery().is_some() =>
+        {
             Err(StartFailure::ClusterLost)
         }
         stored => Ok(stored.map(|()| cluster)?),
@@ -145,10 +162,19 @@ async fn find_existing_cluster(
     expected: Option<ClusterId>,
 ) -> Result<ClusterId, StartError> {
     let Startup { settings, transport, progress, .. } = startup;
+    let (addresses, own_address) = (settings.start_mode.addresses(), settings.address.get());
+    let is_outside_founders = matches!(settings.start_mode, StartMode::JoinFounders(_));
     loop {
         let mut failures = Failures::new();
-        for address in settings.start_mode.addresses().iter().filter(|address| **address != settings.address)
-        {
+        for address in addresses.iter().filter(|address| **address != own_address) {
+            // The list may name this agent in another way. Then it would wait for itself.
+            let (itself, request) = ((address.as_str(), Some(startup.node_id)), BootstrapRequest::Identify);
+            if is_outside_founders
+                && send_request(&**transport, itself, &request, REQUEST_TIMEOUT).await.is_ok()
+            {
+                let fault = ConfigFault::NotAFounder { advertise: own_address, founders: addresses };
+                return Err(ConfigError { faults: vec![fault] }.into());
+            }
             let answer = try_call_once(transport.as_ref(), address, &Call::status(), REQUEST_TIMEOUT).await;
             let failure = match answer {
                 // A founder that has only promised has no members yet.
@@ -168,6 +194,10 @@ async fn find_existing_cluster(
             failures.insert(address.clone(), failure);
         }
         let (wait, remedy) = match expected {
+            None if is_outside_founders => (
+                "this agent is not among the founders, and waits to join their cluster",
+                "start them; if it is meant to be a founder, advertise the address that their list has for it",
+            ),
             None => ("waiting for a member of the cluster to join", "start one of these agents"),
             Some(_) => (
                 "waiting for a member of the existing cluster",

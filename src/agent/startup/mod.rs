@@ -3,9 +3,9 @@
 //! | phase | file | at its end |
 //! | --- | --- | --- |
 //! | 1 | `open.rs` | the port and the storage are open; the node has an id |
-//! | 2 | `check_directory.rs` | the data directory is not an old copy |
+//! | 2 | `find_address.rs`, `check_directory.rs` | the node knows its own address; the data directory is not an old copy |
 //! | 3 | `recover.rs` | the log and the lease table are in memory; the Raft node exists, and is silent |
-//! | 4 | `find_cluster.rs` | the node has a cluster: its old one, one that it joins, or one that the founders form |
+//! | 4 | `find_cluster.rs` | the node has a cluster: its old one, one that it joins, or one that it forms with others (`discover.rs`) |
 //! | 5 | `build.rs` | the parts of the node exist |
 //! | 6 | `run_raft.rs` | the node votes, replicates and answers requests |
 //! | 7 | `register.rs` | the node is a member, knows a leader, and can acquire leases |
@@ -14,20 +14,30 @@
 
 mod build;
 mod check_directory;
+mod discover;
+mod find_address;
 mod find_cluster;
 mod open;
 mod recover;
 mod register;
 mod run_raft;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use super::{
-    membership::bootstrap::Bootstrapper, node::Node, progress_log::ProgressLog, settings::AgentSettings,
+    fleet::{init::InitRequests, meetings::Meetings},
+    membership::bootstrap::Bootstrapper,
+    node::Node,
+    progress_log::ProgressLog,
+    settings::AgentSettings,
 };
 use crate::{
     error::StartError,
     raft::Consensus,
+    rpc::{InitReply, RequestError},
     runtime::{self, Either, Tasks, watch},
     storage::{IdentityStore, Journal, RecoveredState},
     transport::{LocalIdentity, Transport},
@@ -37,7 +47,7 @@ use crate::{
 /// Why a node did not start.
 pub(super) enum StartFailure {
     Error(StartError),
-    /// The agent has no data directory, and its cluster was lost or never formed. It can start again as a new member.
+    /// The agent's cluster was lost, replaced or never formed. It can start again as a new member.
     ClusterLost,
     /// The data directory is an old copy. The agent can start again as a new member.
     OldCopy,
@@ -63,6 +73,8 @@ pub(crate) struct Startup {
     transport: Arc<dyn Transport>,
     identity: watch::Sender<LocalIdentity>,
     bootstrapper: Arc<Bootstrapper>,
+    meetings: Arc<Meetings>,
+    init_requests: Arc<InitRequests>,
     journal: Arc<dyn Journal>,
     /// The content of the journal, until the Raft node takes it.
     recovered: RecoveredState,
@@ -70,9 +82,45 @@ pub(crate) struct Startup {
     identity_store: Option<Arc<dyn IdentityStore>>,
     /// The Raft node as soon as it exists, for the clean-up.
     consensus: Option<Consensus>,
-    progress: ProgressLog,
+    /// The same for the node, from when it runs.
+    node: Option<Arc<Node>>,
+    progress: Arc<ProgressLog>,
     tasks: Tasks,
     lease_tasks: Tasks,
+}
+
+/// What others can know and ask of a node while it starts.
+#[derive(Clone)]
+pub(crate) struct StartHandle {
+    pub(super) progress: Arc<ProgressLog>,
+    /// With the port that the system has chosen.
+    pub(super) listen_address: String,
+    pub(super) settings: Arc<AgentSettings>,
+    /// Weak, because a data directory stays locked while it lives.
+    bootstrapper: Weak<Bootstrapper>,
+    init_requests: Arc<InitRequests>,
+}
+
+impl StartHandle {
+    /// Handles an operator's command to form a cluster.
+    pub(super) async fn init(&self, within: Duration) -> Result<InitReply, RequestError> {
+        let Some(bootstrapper) = self.bootstrapper.upgrade() else {
+            return Err(RequestError::Unavailable("the agent is not running".to_owned()));
+        };
+        match bootstrapper.cluster() {
+            Some(cluster) if bootstrapper.may_forget() => {
+                Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader")))
+            }
+            Some(cluster) => Ok(InitReply::Exists(cluster)),
+            None if self.settings.discovery().is_none() => Err(RequestError::Refused(
+                "the agent has founders or members to join, and needs no command; only agents with --discover do".to_owned(),
+            )),
+            None => {
+                drop(bootstrapper);
+                self.init_requests.request(within).await
+            }
+        }
+    }
 }
 
 impl Startup {
@@ -84,6 +132,16 @@ impl Startup {
     /// The address that the node listens on, with the port that the system has chosen.
     pub(super) fn listen_address(&self) -> &str {
         self.transport.address().unwrap_or(&self.settings.listen)
+    }
+
+    pub(super) fn handle(&self) -> StartHandle {
+        StartHandle {
+            progress: self.progress.clone(),
+            listen_address: self.listen_address().to_owned(),
+            settings: self.settings.clone(),
+            bootstrapper: Arc::downgrade(&self.bootstrapper),
+            init_requests: self.init_requests.clone(),
+        }
     }
 
     /// Runs the other phases, and returns when the node can serve requests. After a failure, nothing keeps running. When the
@@ -98,6 +156,11 @@ impl Startup {
             Either::Second(Ok(node)) => return Ok(node),
             Either::Second(Err(failure)) => failure,
         };
+        // The node may have got a vote already.
+        if let (Some(node), StartFailure::Error(_)) = (self.node.take(), &failure) {
+            node.lifecycle().transition_to_leaving();
+            node.depart().await;
+        }
         self.clean_up().await;
         Err(failure)
     }
@@ -111,14 +174,17 @@ impl Startup {
     }
 
     async fn run_phases(&mut self) -> Result<Arc<Node>, StartFailure> {
-        let checked = check_directory::run(self).await?;
+        let (server, check) = check_directory::prepare(self)?;
+        find_address::run(self, &server, &check).await?;
+        let checked = check_directory::run(self, server, &check).await?;
         let raft = recover::run(self).await?;
         // Founders need each other's answers to find their cluster.
         self.transport.serve(checked.server.clone());
         let cluster = find_cluster::run(self, raft.persisted.has_log).await?;
         let (context, node) = build::run(self, &checked, &raft, &cluster);
         run_raft::run(&context, &node, &checked, raft.persisted, &cluster).await?;
-        register::run(self, &node, cluster.id).await?;
+        self.node = Some(node.clone());
+        register::run(self, &node, &cluster).await?;
         node.lifecycle().transition_to_running();
         let listening = self.transport.address().unwrap_or_default();
         tracing::info!(agent = %self.settings.name, node = %self.node_id, cluster = %cluster.id, listening, "the agent is ready");
@@ -138,6 +204,7 @@ impl Startup {
         self.tasks.stop();
         self.lease_tasks.stop();
         self.transport.shutdown().await;
+        self.meetings.shutdown().await;
         if let Some(consensus) = self.consensus.take() {
             consensus.shutdown().await;
         }

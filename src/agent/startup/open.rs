@@ -6,6 +6,7 @@ use super::Startup;
 use crate::{
     agent::{
         backends::MemberStorage,
+        fleet::meetings::Meetings,
         membership::bootstrap::Bootstrapper,
         progress_log::ProgressLog,
         settings::{AgentSettings, StartMode},
@@ -24,7 +25,11 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         agent: settings.name.clone(),
         version: codec::newest_version(),
     });
-    let others = (settings.address == settings.listen).then(|| settings.start_mode.addresses());
+    let others = match settings.discovery() {
+        Some(discovery) => discovery.names.clone(),
+        None => settings.start_mode.addresses(),
+    };
+    let others = (settings.address.get() == settings.listen).then_some(&others[..]);
     let transport = settings.backends.bind(listen, others, &settings.timing, identity_changes).await?;
     let MemberStorage { node_id, plan, cluster, save_cluster, journal, recovered, identity_store } =
         match settings.backends.open(&settings.name).await {
@@ -43,26 +48,30 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
     let bootstrapper = Bootstrapper::new(
         node_id,
         settings.name.as_str().to_owned(),
-        settings.address.clone(),
+        settings.address.get(),
         match &settings.start_mode {
             StartMode::Bootstrap(founders) => (founders.clone(), settings.missing_founders.clone()),
-            StartMode::Join(_) => Default::default(),
+            _ => Default::default(),
         },
         plan,
         joined,
         (save_cluster, !is_durable),
     );
-    let progress = ProgressLog::new(settings.clock.as_ref());
+    let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
+    let meetings = Meetings::new(settings.clone(), node_id, bootstrapper.clone());
     Ok(Startup {
         node_id,
         settings,
         transport,
         identity,
         bootstrapper,
+        meetings,
+        init_requests: Arc::default(),
         journal,
         recovered,
         identity_store,
         consensus: None,
+        node: None,
         progress,
         tasks: Tasks::new(),
         lease_tasks: Tasks::new(),

@@ -2,19 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{StartFailure, Startup};
+use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
     agent::{membership::registration::RegistrationError, node::Node},
     error::StartError,
     rpc::{Call, RequestError},
     runtime::{self, Either, injected_bug::injected},
-    types::{ClusterId, LeaseId, limits::RENEW_MAX},
+    types::{LeaseId, limits::RENEW_MAX},
 };
 
 /// The timeout of each request that ends the leases of the last start.
 const EXPIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) -> Result<(), StartFailure> {
+pub(super) async fn run(
+    startup: &Startup,
+    node: &Arc<Node>,
+    cluster: &FoundCluster,
+) -> Result<(), StartFailure> {
     let ended = runtime::select2(node.lifecycle().wait_until_stopped(), node.wait_until_cluster_is_lost());
     match runtime::select2(become_member(startup, node, cluster), ended).await {
         Either::First(registered) => registered?,
@@ -37,13 +41,17 @@ pub(super) async fn run(startup: &Startup, node: &Arc<Node>, cluster: ClusterId)
 }
 
 /// Registers the node as a member, and waits until it can serve requests.
-async fn become_member(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) -> Result<(), StartFailure> {
+async fn become_member(
+    startup: &Startup,
+    node: &Arc<Node>,
+    found: &FoundCluster,
+) -> Result<(), StartFailure> {
     let (Startup { settings, progress, .. }, registration) = (startup, node.registration());
-    let is_fixed = settings.fixed_membership;
+    let (cluster, is_fixed) = (found.id, settings.fixed_membership);
     // With a fixed membership, the founders are members already, with the data that the plan has. Another agent
     // registers too: then it learns that it can't join.
-    let planned = startup.bootstrapper.plan().and_then(|mut plan| plan.members.remove(&startup.node_id));
-    if !is_fixed || !planned.is_some_and(|planned| registration.is_as_planned(&planned)) {
+    let planned = found.plan.as_ref().and_then(|plan| plan.members.get(&startup.node_id));
+    if !is_fixed || !planned.is_some_and(|planned| registration.is_as_planned(planned)) {
         registration.register(progress).await.map_err(|error| match error {
             RegistrationError::Superseded if !is_fixed => StartFailure::OldCopy,
             RegistrationError::Superseded => {
@@ -53,11 +61,13 @@ async fn become_member(startup: &Startup, node: &Arc<Node>, cluster: ClusterId) 
             RegistrationError::Refused(detail) => StartError::MembershipRefused { cluster, detail }.into(),
         })?;
     }
-    let wait = settings.wait_for_older_leases();
+    let wait = found.grants_in;
     if registration.is_founder() && !wait.is_zero() {
         progress.note(format!(
             "a new cluster waits for {wait:?}, until the leases of an earlier one have ended; allow the start more time"
         ));
+    } else if settings.discovery().is_some() {
+        progress.note("catching up with the leader".to_owned());
     }
     if is_fixed {
         wait_until_ready(node).await;

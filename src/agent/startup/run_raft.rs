@@ -33,7 +33,7 @@ pub(super) async fn run(
             grants_in = ?cluster.grants_in,
             "forming the cluster"
         );
-        consensus.initialize(plan.members.clone()).await.map_err(|_| StartError::Stopped)?;
+        consensus.initialize(plan.voters()).await.map_err(|_| StartError::Stopped)?;
     }
     node.spawn_tasks(cluster.plan.as_ref().map(|plan| FirstGrant {
         tokens_above: Token::floor_at(plan.created_unix_ms),

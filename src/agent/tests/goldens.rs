@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
+    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse, FleetPlan},
     raft::{self, Member},
     rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, code},
     testing::golden,
@@ -29,6 +29,7 @@ fn plan() -> BootstrapPlan {
                 in_memory: n == 1,
                 start_number: n << 40,
                 version: n as u8,
+                ttl_max_ms: 0,
             },
         )
     };
@@ -38,7 +39,18 @@ fn plan() -> BootstrapPlan {
         coordinator: NodeId::from_bits(1),
         members: BTreeMap::from([member(1), member(2)]),
         missing: vec!["127.0.0.1:7103".to_owned()],
+        fleet: None,
     }
+}
+
+#[test]
+fn plan_of_a_fleet_has_its_golden_encoding() {
+    let fleet =
+        FleetPlan { voters: [NodeId::from_bits(1)].into(), grants_in: std::time::Duration::from_secs(10) };
+    let mut plan = BootstrapPlan { fleet: Some(fleet), ..plan() };
+    plan.members.values_mut().for_each(|member| member.ttl_max_ms = 10_000);
+    let golden = golden::check("bootstrap/fleet_plan", &plan);
+    golden::check_decoder::<BootstrapPlan>(&[golden]);
 }
 
 #[test]

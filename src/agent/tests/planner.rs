@@ -160,6 +160,50 @@ fn the_leader_is_never_removed_as_an_extra_voter() {
     assert_eq!(next_change_of(&members("vvv"), &alone).unwrap().demote, nodes(&[2, 3]));
 }
 
+/// The promoted and the demoted members of a change.
+fn votes(change: Option<MembershipChange>) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
+    change.map(|change| (change.promote, change.demote))
+}
+
+#[test]
+fn member_that_goes_takes_dead_voters_with_it_only_if_the_quorum_needs_that() {
+    // The members; then who is promoted, and who is demoted when member 2 leaves, and when it stops in memory.
+    let cases: [(&str, &[u64], &[u64], &[u64]); 6] = [
+        ("vv", &[], &[2], &[2]),
+        ("vvv", &[], &[2], &[2, 3]),
+        ("vvq", &[], &[2, 3], &[2, 3]),
+        ("vvqo", &[4], &[2], &[2]),
+        ("vvvvq", &[], &[2], &[2, 5]),
+        ("vvvqV", &[], &[2, 5], &[2, 5]),
+    ];
+    for (drawn, promoted, at_leave, at_stop) in cases {
+        let members = members(drawn);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        assert_eq!(votes(cluster.removal_of(node(2))), Some((nodes(promoted), nodes(at_leave))), "{drawn}");
+        assert_eq!(
+            votes(cluster.stop_in_memory(node(2))),
+            Some((nodes(promoted), nodes(at_stop))),
+            "{drawn}"
+        );
+        assert_eq!(cluster.removal_of(node(1)), None, "the leader of {drawn}");
+    }
+}
+
+#[test]
+fn voters_with_data_do_not_shrink_below_the_floor() {
+    for (drawn, expected) in [
+        ("vvv", None),
+        ("vvvo", Some((nodes(&[4]), nodes(&[2])))),
+        ("vvvv", Some((nodes(&[]), nodes(&[2])))),
+        ("vvq", None),
+        ("vvvqq", Some((nodes(&[]), nodes(&[2, 4])))),
+    ] {
+        let members = members(drawn);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        assert_eq!(votes(cluster.stop_with_data(node(2), 3)), expected, "{drawn}");
+    }
+}
+
 fn clusters() -> impl Strategy<Value = BTreeMap<NodeId, MemberView>> {
     let silence = prop_oneof![4 => Just(0u64), 1 => 1..30u64, 2 => 30..300u64, 1 => 300..600u64];
     let member = (any::<bool>(), prop::bool::weighted(0.8), prop::bool::weighted(0.8), silence, 0..20u8);

@@ -47,6 +47,10 @@ impl Backend for SimBackend {
         Ok(Arc::new(FailpointTransport(self.network.bind(self.agent, listen, identity)?)))
     }
 
+    fn caller(&self, name: &str, identity: watch::Receiver<LocalIdentity>) -> Arc<dyn Transport> {
+        Arc::new(self.network.caller(self.agent, name, identity))
+    }
+
     fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError> {
         if self.in_memory {
             self.disk.wipe();

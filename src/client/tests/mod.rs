@@ -105,7 +105,8 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         node: NodeId::from_bits(1),
         transport: transport.clone(),
     };
-    let client = FailoverClient::new(connector, 0, connection, Arc::new(SystemClock), Tasks::new());
+    let hosts = super::hosts::Hosts::new(connector.addresses.clone(), 0);
+    let client = FailoverClient::new(connector, hosts, connection, Arc::new(SystemClock), Tasks::new());
     (client, transport)
 }
 

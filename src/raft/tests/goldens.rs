@@ -59,6 +59,7 @@ fn membership() -> Membership<NodeId, Member> {
         in_memory: n == 2,
         start_number: LARGE + n,
         version: 200 + n as u8,
+        ttl_max_ms: 0,
     };
     let nodes: BTreeMap<_, _> = (1..=4).map(|n| (node(n), member(n))).collect();
     Membership::new(vec![voters(&[1, 2, 3]), voters(&[1, 2])], nodes).unwrap()

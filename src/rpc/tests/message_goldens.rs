@@ -171,6 +171,7 @@ fn encoding_of_requests_matches_golden_files() {
         Request::Watch { filter: Filter::Prefix("orders".to_owned()), after: Some(LARGE), timeout_ms: LARGE },
         Request::Join {
             version: 200,
+            ttl_max_ms: 0,
             node: owner().node,
             agent: owner().agent,
             address: "agent-a.example:7101".to_owned(),
@@ -201,6 +202,18 @@ fn encoding_of_requests_matches_golden_files() {
             BatchedRequest::Acquire(acquire()),
             BatchedRequest::Release { lease_id: id(0x22), exit_code: Some(-1) },
         ]),
+        Request::StepDown { node: owner().node, voters_min: 3 },
+        Request::Meet {
+            address: "10.0.0.1:7100".to_owned(),
+            cluster: Some(crate::types::ClusterId::from_bits(7)),
+            discover: vec!["app:7100".to_owned()],
+        },
+        Request::Init,
+        Request::OlderLeases(crate::rpc::OlderLeases {
+            cluster: crate::types::ClusterId::from_bits(7),
+            ttl: Duration::from_secs(60),
+            since: crate::rpc::LeasesSince::Forwarded,
+        }),
     ];
     let goldens = check_all("request", all, |request| match request {
         Request::Acquire(_) => "acquire",
@@ -230,6 +243,10 @@ fn encoding_of_requests_matches_golden_files() {
         Request::TimeLeft { .. } => "time_left",
         Request::RenewInTerm { .. } => "renew_in_term",
         Request::Batch(_) => "batch",
+        Request::StepDown { .. } => "step_down",
+        Request::Meet { .. } => "meet",
+        Request::Init => "init",
+        Request::OlderLeases(_) => "older_leases",
     });
     golden::check_all_variants::<Request>(&goldens);
     golden::check_decoder::<Request>(&goldens);
@@ -279,6 +296,24 @@ fn encoding_of_responses_matches_golden_files() {
         Response::History { events: past_event_kinds().into_iter().map(past_event).collect(), more: true },
         Response::TimeLeft(vec![Some(Duration::from_secs(2)), None]),
         Response::Batch(vec![Ok(Outcome::Released), Err(RequestError::Refused("no".to_owned()))]),
+        Response::Met(Box::new(crate::rpc::Introduction {
+            node: owner().node,
+            member: crate::raft::Member {
+                addr: "10.0.0.1:7100".to_owned(),
+                ttl_max_ms: 10_000,
+                ..Default::default()
+            },
+            timing: Timing::wan(),
+            discover: vec!["app:7100".to_owned()],
+            expect: Some(3),
+            listed: Some(vec!["10.0.0.1:7100".to_owned()]),
+            cluster: Some(crate::rpc::KnownCluster {
+                id: crate::types::ClusterId::from_bits(7),
+                has_leader: true,
+                tokens_above: Some(token()),
+            }),
+        })),
+        Response::Init(crate::rpc::InitReply::Exists(crate::types::ClusterId::from_bits(7))),
     ];
     let goldens = check_all("response", all, |response| match response {
         Response::Outcome(_) => "outcome",
@@ -297,6 +332,8 @@ fn encoding_of_responses_matches_golden_files() {
         Response::History { .. } => "history",
         Response::TimeLeft(_) => "time_left",
         Response::Batch(_) => "batch",
+        Response::Met(_) => "met",
+        Response::Init(_) => "init",
     });
     golden::check_all_variants::<Response>(&goldens);
     let kinds: Vec<_> = past_event_kinds().iter().map(codec::encode).collect();

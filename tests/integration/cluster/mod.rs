@@ -10,6 +10,7 @@ mod disaster_recovery;
 mod election;
 mod failures;
 pub(crate) mod fixture;
+mod fleet;
 mod http;
 mod http_servers;
 mod lease_modes;

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    BootstrapPlan, BootstrapRequest, BootstrapResponse, Bootstrapper, PromiseError, REQUEST_TIMEOUT,
-    RESPONSE_GRACE, RETRY_PAUSE, send_request, sleep_between,
+    BootstrapPlan, BootstrapRequest, BootstrapResponse, Bootstrapper, FleetPlan, PromiseError,
+    REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, send_request, sleep_between,
 };
 use crate::{
     agent::progress_log::{Failures, ProgressLog},
@@ -126,17 +126,14 @@ impl Bootstrapper {
         let plan = match self.plan() {
             Some(plan) => plan,
             None => {
-                let mut plans = self.plan.subscribe();
-                let promised =
-                    async { plans.wait_for(Option::is_some).await.ok().and_then(|plan| plan.clone()) };
                 let found = async {
                     let quorum = self.contact_founders(transport, clock, progress).await?;
                     if quorum.coordinator == self.address {
-                        return self.create_plan(quorum);
+                        return self.create_plan(quorum.members, quorum.missing, None);
                     }
                     Err(self.wait_for_coordinator(transport, clock, progress, &quorum.coordinator).await)
                 };
-                match runtime::select2(promised, found).await {
+                match runtime::select2(self.wait_for_promise(), found).await {
                     runtime::Either::First(plan) => plan.ok_or(StartError::Stopped)?,
                     runtime::Either::Second(plan) => plan?,
                 }
@@ -267,13 +264,19 @@ impl Bootstrapper {
     }
 
     /// Step 2, on the coordinator: creates the plan, and stores it before the other founders are asked.
-    fn create_plan(&self, quorum: Quorum) -> Result<BootstrapPlan, StartError> {
+    pub(crate) fn create_plan(
+        &self,
+        members: BTreeMap<NodeId, Member>,
+        missing: Vec<String>,
+        fleet: Option<FleetPlan>,
+    ) -> Result<BootstrapPlan, StartError> {
         let plan = BootstrapPlan {
             cluster: ClusterId::from_random(runtime::random_u128()),
             created_unix_ms: clock::wall_unix_ms(),
             coordinator: self.node,
-            members: quorum.members,
-            missing: quorum.missing,
+            members,
+            missing,
+            fleet,
         };
         match self.promise(plan.clone()) {
             Ok(()) => Ok(plan),
@@ -313,7 +316,7 @@ impl Bootstrapper {
     }
 
     /// Step 2, on the coordinator: asks all founders in the plan for their promises.
-    async fn collect_promises(
+    pub(crate) async fn collect_promises(
         &self,
         transport: &dyn Transport,
         clock: &dyn Clock,

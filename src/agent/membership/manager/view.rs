@@ -11,6 +11,7 @@ use crate::{
     agent::membership::planner::{ClusterView, MemberView},
     raft::{Member, Membership},
     rpc::RequestError,
+    runtime::lock,
     types::{Moment, NodeId, limits::CAUGHT_UP_LAG_MAX},
 };
 
@@ -124,6 +125,7 @@ impl MembershipManager {
         observation.first_seen.retain(|node, _| membership.members.contains_key(node));
         observation.progress.retain(|node, _| membership.members.contains_key(node));
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
+        let (stopping, unlisted) = (self.stopping_members(), lock(&self.unlisted).clone());
         let mut members = BTreeMap::new();
         for (node, (member, is_voter)) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);
@@ -172,7 +174,7 @@ impl MembershipManager {
                 *node,
                 MemberView {
                     is_voter: *is_voter,
-                    may_vote: !member.learner_only,
+                    may_vote: !member.learner_only && !stopping.contains(node),
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
                         && matched_index.saturating_add(CAUGHT_UP_LAG_MAX) >= last_index,
@@ -180,7 +182,10 @@ impl MembershipManager {
                     is_replaced: find_newer(&|other| {
                         other.addr == member.addr && other.agent == member.agent
                     })
-                    .is_some(),
+                    .is_some()
+                        || member.in_memory
+                            && now.since(last_heard) >= self.policy.reachable_within
+                            && unlisted.contains(&member.addr),
                     successor,
                 },
             );

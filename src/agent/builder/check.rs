@@ -1,0 +1,209 @@
+//! Checks the settings of an agent. The error lists all faults, in the order of the functions here.
+
+use std::time::Duration;
+
+use super::AgentBuilder;
+use crate::{
+    agent::{
+        fleet::{discovery::Discovery, older_leases::OlderLeaseWait},
+        membership::planner::MembershipPolicy,
+        settings::{AgentSettings, OwnAddress, StartMode},
+    },
+    config::{self, ConfigError, ConfigFault, Timing},
+    lease::Renewer,
+    transport::security::CurrentPermissions,
+    types::{
+        AgentName, LeasePermissions,
+        limits::{FOUNDERS_MAX, MEMBERS_MAX, TTL_MAX, VOTERS_MAX},
+    },
+};
+
+/// The shortest allowed `dead_after`, in multiples of the longest election timeout.
+const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
+
+impl AgentBuilder {
+    /// Checks all settings. The error also contains `tls_faults`.
+    pub(super) fn check(
+        mut self,
+        name: &str,
+        tls_faults: Vec<ConfigFault>,
+    ) -> Result<AgentSettings, ConfigError> {
+        let mut faults = Vec::new();
+        crate::types::look_alike::log_warning(name);
+        let name = AgentName::new(name).map_err(|error| faults.push(error.into())).ok();
+        faults.extend(tls_faults);
+        self.check_security(&mut faults);
+        self.normalize_addresses(&mut faults);
+        let listen = self.listen.clone().unwrap_or_default();
+        let address = self.advertise.clone().unwrap_or_else(|| listen.clone());
+        self.check_founder_lists(&mut faults);
+        let start_mode = self.start_mode(&listen, &address, &mut faults);
+        self.check_membership(&mut faults);
+        let (timing, ttl_max) = self.checked_timing(&mut faults);
+        let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
+        Ok(AgentSettings {
+            name,
+            listen,
+            address: OwnAddress::new(address, self.advertise.is_some()),
+            start_mode,
+            missing_founders: self.missing_founders,
+            learner_only: self.learner_only,
+            membership_policy: MembershipPolicy {
+                voters_max: self.voters_max,
+                reachable_within: timing.reachable_within(),
+                dead_after: self.dead_after,
+                forget_after: self.forget_after,
+            },
+            fixed_membership: self.fixed_membership,
+            leaves_on_stop: self.leaves_on_stop,
+            timing,
+            ttl_max,
+            renewer: Renewer::new(self.clock.clone()),
+            older_leases: OlderLeaseWait::default(),
+            clock: self.clock,
+            backends: self.backends,
+        })
+    }
+
+    fn check_security(&mut self, faults: &mut Vec<ConfigFault>) {
+        if !self.backends.security.is_tls() && self.backends.is_tcp() {
+            if !self.backends.security.plaintext_anywhere {
+                let own = self.listen.iter().chain(&self.advertise);
+                let addresses = own.chain(&self.founders).chain(&self.join).chain(&self.discover);
+                faults.extend(config::plaintext_fault(addresses));
+            }
+            if !self.allowed.is_empty() || self.permissions.lists_certificates() {
+                faults.push(ConfigFault::AllowWithoutTls);
+            }
+        }
+        let mut permissions = std::mem::take(&mut self.permissions);
+        for (role, name) in &self.allowed {
+            match AgentName::new(name) {
+                Ok(name) => permissions = permissions.certificate(*role, name, LeasePermissions::all()),
+                Err(error) => faults.push(error.into()),
+            }
+        }
+        // Not shared with agents from clones of this builder.
+        self.backends.security.permissions = CurrentPermissions::new(permissions);
+    }
+
+    /// Gives every address its usual text, and sorts the lists.
+    fn normalize_addresses(&mut self, faults: &mut Vec<ConfigFault>) {
+        let mut normalize =
+            |what: &'static str, address: &mut String, allow_port_0| match config::normalize_address(
+                address,
+                allow_port_0,
+            ) {
+                Some(normal) => *address = normal,
+                None => faults.push(ConfigFault::Address { what, address: address.clone() }),
+            };
+        self.listen.iter_mut().for_each(|address| normalize("the listening address", address, true));
+        self.advertise.iter_mut().for_each(|address| normalize("the advertised address", address, false));
+        for (what, addresses) in [
+            ("the founder", &mut self.founders),
+            ("the missing founder", &mut self.missing_founders),
+            ("the member to join", &mut self.join),
+            ("the name to discover", &mut self.discover),
+        ] {
+            addresses.iter_mut().for_each(|address| normalize(what, address, false));
+            addresses.sort();
+        }
+        self.missing_founders.dedup();
+        self.join.dedup();
+        self.discover.dedup();
+        // With discovery, it is missing only if the names are wrong.
+        if self.listen.is_none() && self.discover.is_empty() {
+            faults.push(ConfigFault::NoListenAddress);
+        }
+    }
+
+    fn check_founder_lists(&self, faults: &mut Vec<ConfigFault>) {
+        let Self { founders, missing_founders: missing, .. } = self;
+        for pair in founders.windows(2).filter(|pair| pair[0] == pair[1]) {
+            faults.push(ConfigFault::DuplicateFounder { address: pair[0].clone() });
+        }
+        // Then any two groups of founders that could form a cluster have a founder in common.
+        if missing.iter().any(|missing| !founders.contains(missing))
+            || !missing.is_empty() && missing.len() * 2 >= founders.len()
+        {
+            faults
+                .push(ConfigFault::MissingFounders { missing: missing.clone(), founders: founders.clone() });
+        }
+    }
+
+    /// How the agent finds its cluster. `address` is that at which others reach it.
+    fn start_mode(&self, listen: &str, address: &str, faults: &mut Vec<ConfigFault>) -> StartMode {
+        let Self { founders, join, discover, .. } = self;
+        if !discover.is_empty() {
+            if !founders.is_empty() || !join.is_empty() {
+                faults.push(ConfigFault::DiscoverAndList);
+            }
+            return StartMode::Discover(Discovery::new(discover.clone(), self.expect));
+        }
+        let is_founder = founders.iter().any(|founder| founder == address);
+        faults.extend(match (founders.is_empty(), join.is_empty()) {
+            (true, true) => Some(ConfigFault::NoFounders),
+            (false, false) => Some(ConfigFault::FoundersAndJoin),
+            _ if config::is_unspecified(address) => {
+                Some(ConfigFault::NoAdvertisedAddress { listen: listen.to_owned() })
+            }
+            (true, false) => None,
+            _ if founders.len() > FOUNDERS_MAX => {
+                Some(ConfigFault::TooManyFounders { count: founders.len() })
+            }
+            _ if is_founder => self.learner_only.then_some(ConfigFault::LearnerAmongFounders),
+            // Nobody can join a fixed membership, and nobody can reach port 0.
+            _ if self.fixed_membership || address.ends_with(":0") => {
+                Some(ConfigFault::NotAFounder { advertise: address.to_owned(), founders: founders.clone() })
+            }
+            _ => None,
+        });
+        match (join.is_empty(), is_founder) {
+            (false, _) => StartMode::Join(join.clone()),
+            (true, true) => StartMode::Bootstrap(founders.clone()),
+            (true, false) => StartMode::JoinFounders(founders.clone()),
+        }
+    }
+
+    fn check_membership(&self, faults: &mut Vec<ConfigFault>) {
+        if self.expect.is_some() && self.discover.is_empty() {
+            faults.push(ConfigFault::ExpectWithoutDiscover);
+        }
+        if let Some(expect) = self.expect.filter(|expect| !(1..=MEMBERS_MAX).contains(expect)) {
+            faults.push(ConfigFault::Expect { expect });
+        }
+        if self.fixed_membership && (self.leaves_on_stop || !self.discover.is_empty()) {
+            faults.push(ConfigFault::FixedMembership);
+        }
+        if !(1..=VOTERS_MAX).contains(&self.voters_max) {
+            faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
+        }
+    }
+
+    /// The timing, and the longest ttl if there is one.
+    fn checked_timing(&self, faults: &mut Vec<ConfigFault>) -> (Timing, Option<Duration>) {
+        let memory_ttl_max = self.memory_ttl_max.unwrap_or(self.timing.memory_ttl_max);
+        let ttl_max = self.ttl_max.or(self.expect.map(|_| memory_ttl_max));
+        let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
+        let timing = Timing { ttl, memory_ttl_max, ..self.timing };
+        let (dead_after, forget_after) = (self.dead_after, self.forget_after);
+        let min = timing.election_timeout_max.saturating_mul(DEAD_AFTER_ELECTION_TIMEOUTS_MIN);
+        if dead_after < min || dead_after > forget_after {
+            faults.push(ConfigFault::DeadAfter { dead_after, min, forget_after });
+        }
+        timing.faults(faults);
+        self.backends.quotas.faults(faults);
+        let in_memory = !self.backends.is_durable() && !self.backends.is_in_process();
+        match ttl_max {
+            Some(value) if !value.subsec_nanos().is_multiple_of(1_000_000) || value > TTL_MAX => {
+                faults.push(ConfigFault::Duration { setting: "ttl_max", value });
+            }
+            Some(max) if ttl > max => faults.push(ConfigFault::TtlMax { ttl, max }),
+            None if in_memory && self.discover.is_empty() && ttl > memory_ttl_max => {
+                faults.push(ConfigFault::MemoryTtl { ttl, max: memory_ttl_max });
+            }
+            _ => {}
+        }
+        (timing, ttl_max)
+    }
+}

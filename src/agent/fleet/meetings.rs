@@ -1,0 +1,235 @@
+//! [`Meetings`]: asks other agents who they are, whichever cluster they belong to, and answers the same question.
+//!
+//! The handshake keeps clusters apart. So this has a transport of its own, which names no cluster. It carries no Raft message and
+//! no request for a lease.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+
+use super::discovery::{Discovery, Listing};
+use crate::{
+    agent::{
+        membership::bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
+        progress_log::Failures,
+        settings::AgentSettings,
+    },
+    codec, config,
+    lease::try_call_once,
+    raft::{Consensus, Member, Replica},
+    rpc::{Call, Introduction, KnownCluster, OlderLeases, RequestError},
+    runtime::{clock, lock, watch},
+    transport::{LocalIdentity, Role, Transport},
+    types::{ClusterId, NodeId, Token},
+};
+
+/// The shortest time that an agent has for its answer.
+const ANSWER_TIME_MIN: Duration = Duration::from_secs(1);
+/// The most agents of other clusters that are remembered.
+const CALLERS_MAX: usize = 16;
+
+/// See the module's documentation.
+pub(crate) struct Meetings {
+    settings: Arc<AgentSettings>,
+    node_id: NodeId,
+    bootstrapper: Arc<Bootstrapper>,
+    transport: Arc<dyn Transport>,
+    /// It never changes. The transport needs its sender to live.
+    _identity: watch::Sender<LocalIdentity>,
+    /// See [`Introduction::listed`].
+    listed: Mutex<Option<Vec<String>>>,
+    /// The addresses of agents that have called from another cluster with the same discovery. Discovery may hide them from this one.
+    callers: Mutex<BTreeSet<String>>,
+    /// The listed hosts that didn't answer in the last round.
+    silent: Mutex<BTreeSet<String>>,
+}
+
+/// What an agent has learned by asking the listed hosts once.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    pub(crate) listing: Listing,
+    /// Whether this agent was one of the hosts.
+    pub(crate) has_met_itself: bool,
+    /// The other agents that answered, by host. An unlisted one is here only if its cluster has a leader.
+    pub(crate) agents: BTreeMap<String, Introduction>,
+    /// The listed hosts that didn't answer, and why.
+    pub(crate) silent: Failures,
+}
+
+impl Meetings {
+    pub(crate) fn new(
+        settings: Arc<AgentSettings>,
+        node_id: NodeId,
+        bootstrapper: Arc<Bootstrapper>,
+    ) -> Arc<Self> {
+        let (identity, identity_changes) = watch::channel(LocalIdentity {
+            cluster: None,
+            node: Some(node_id),
+            role: Role::Member,
+            agent: settings.name.clone(),
+            version: codec::newest_version(),
+        });
+        let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
+        let (listed, callers, silent) = Default::default();
+        Arc::new(Self {
+            settings,
+            node_id,
+            bootstrapper,
+            transport,
+            _identity: identity,
+            listed,
+            callers,
+            silent,
+        })
+    }
+
+    /// Describes this agent. `running` is its Raft node and its replica, once they exist.
+    pub(crate) fn introduction(&self, running: Option<(&Consensus, &Replica)>) -> Introduction {
+        let cluster = self.bootstrapper.cluster().map(|id| {
+            let Some((consensus, replica)) = running else {
+                return KnownCluster { id, has_leader: false, tokens_above: None };
+            };
+            let last_token = replica.read().table().last_token();
+            // A new cluster that is still waiting will start above the present time.
+            let is_new = || consensus.has_recent_quorum_ack() && !consensus.has_commands();
+            let tokens_above =
+                last_token.or_else(|| is_new().then(|| Token::floor_at(clock::wall_unix_ms())));
+            KnownCluster { id, has_leader: consensus.has_quorum(), tokens_above }
+        });
+        let discovery = self.settings.discovery();
+        Introduction {
+            node: self.node_id,
+            member: self.settings.member(),
+            timing: self.settings.timing,
+            discover: self.names(),
+            expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
+            listed: lock(&self.listed).clone(),
+            cluster,
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.settings.discovery().map(|discovery| discovery.names.clone()).unwrap_or_default()
+    }
+
+    /// Sets [`Introduction::listed`].
+    pub(crate) fn set_listed(&self, hosts: Option<Vec<String>>) {
+        *lock(&self.listed) = hosts;
+    }
+
+    /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
+    pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>, names: &[String]) {
+        let is_related = self.settings.discovery().is_some_and(|discovery| discovery.is_shared_with(names));
+        if is_related
+            && cluster.is_some()
+            && cluster != self.bootstrapper.cluster()
+            && let Some(address) = config::normalize_address(address, false)
+        {
+            let mut callers = lock(&self.callers);
+            if callers.len() < CALLERS_MAX {
+                callers.insert(address);
+            }
+        }
+    }
+
+    /// Asks all listed hosts, except the `known` ones. If this agent meets itself, and not at its present address, it takes the new
+    /// one. Cancel-safe.
+    pub(crate) async fn round(&self, discovery: &Discovery, known: &BTreeSet<String>) -> Round {
+        let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };
+        let own_address = &self.settings.address;
+        // A network may not lead an agent back to its own public address.
+        let mut own_hosts = match own_address.is_advertised {
+            true => round.listing.hosts_of(&*self.transport, &own_address.get()).await,
+            false => Vec::new(),
+        };
+        let callers = lock(&self.callers).clone();
+        let hosts = round.listing.hosts.union(&callers);
+        let hosts: Vec<&String> =
+            hosts.filter(|host| !known.contains(*host) && !own_hosts.contains(host)).collect();
+        let answers = join_all(hosts.iter().map(|host| self.meet(host))).await;
+        let own_cluster = self.bootstrapper.cluster();
+        let leads_other = |agent: &Introduction| {
+            agent.cluster.is_some_and(|it| it.has_leader && Some(it.id) != own_cluster)
+        };
+        for (host, answer) in hosts.into_iter().zip(answers) {
+            let is_listed = round.listing.hosts.contains(host);
+            match answer {
+                Ok(agent) if agent.node == self.node_id => own_hosts.extend(is_listed.then(|| host.clone())),
+                Ok(agent) if is_listed || leads_other(&agent) => {
+                    drop(round.agents.insert(host.clone(), agent))
+                }
+                Err(reason) if is_listed => drop(round.silent.insert(host.clone(), reason)),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        lock(&self.callers)
+            .retain(|host| !callers.contains(host) || round.agents.get(host).is_some_and(leads_other));
+        *lock(&self.silent) = round.silent.keys().cloned().collect();
+        round.has_met_itself = !own_hosts.is_empty();
+        let present = own_address.get();
+        let is_outdated =
+            !own_address.is_advertised && !known.contains(&present) && !own_hosts.contains(&present);
+        if let Some(address) = own_hosts.into_iter().next().filter(|_| is_outdated) {
+            tracing::info!(agent = %self.settings.name, address, "discovery has found the address of this agent");
+            own_address.set(address);
+        }
+        round
+    }
+
+    /// Whether this host didn't answer in the last round.
+    pub(crate) fn was_silent(&self, host: &str) -> bool {
+        lock(&self.silent).contains(host)
+    }
+
+    /// Asks the agent at this address who it is. The error is the reason why it didn't say so.
+    pub(crate) async fn meet(&self, address: &str) -> Result<Introduction, String> {
+        let call = Call::meet(self.settings.address.get(), self.bootstrapper.cluster(), self.names());
+        match try_call_once(&*self.transport, address, &call, self.answer_time()).await {
+            Ok(Ok(introduction)) => Ok(introduction),
+            Ok(Err(RequestError::Refused(reason))) => self.meet_older_release(address).await.ok_or(reason),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(error) => Err(error.reason()),
+        }
+    }
+
+    /// Release 0.1.0 says less, but enough to join its cluster.
+    async fn meet_older_release(&self, address: &str) -> Option<Introduction> {
+        let request = BootstrapRequest::Identify;
+        let response =
+            send_request(&*self.transport, (address, None), &request, self.answer_time()).await.ok()?;
+        let (BootstrapResponse::Hello { node, agent, cluster, in_memory, may_forget, .. }, version) =
+            codec::decode_with_version(&response).ok()?
+        else {
+            return None;
+        };
+        Some(Introduction {
+            node,
+            member: Member { agent, addr: address.to_owned(), in_memory, version, ..Member::default() },
+            // The registration compares the real one.
+            timing: self.settings.timing,
+            discover: Vec::new(),
+            expect: None,
+            listed: None,
+            cluster: cluster.map(|id| KnownCluster { id, has_leader: !may_forget, tokens_above: None }),
+        })
+    }
+
+    /// Tells the agents at these addresses of the leases of an older cluster, once. Cancel-safe.
+    pub(crate) async fn report(&self, addresses: &[String], leases: OlderLeases) {
+        let call = Call::older_leases(leases);
+        let tell = |address| try_call_once(&*self.transport, address, &call, self.answer_time());
+        join_all(addresses.iter().map(String::as_str).map(tell)).await;
+    }
+
+    fn answer_time(&self) -> Duration {
+        self.settings.timing.election_timeout_max.max(ANSWER_TIME_MIN)
+    }
+
+    pub(crate) async fn shutdown(&self) {
+        self.transport.shutdown().await;
+    }
+}

@@ -1,0 +1,119 @@
+//! The leader's side of members that stop: it takes their votes, and hands over to a member that stays when it stops itself.
+//!
+//! Many members may stop at once. A new leader observes the members for a moment before it changes anything. So a leader that stops
+//! first serves all others that have asked: otherwise leadership could pass from one stopping member to the next, and none would
+//! get its answer.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use tokio::sync::oneshot;
+
+use super::{MembershipManager, refused, view::MembershipView};
+use crate::{
+    agent::membership::planner::MembershipChange,
+    rpc::RequestError,
+    runtime::lock,
+    types::{Moment, NodeId},
+};
+
+/// A member that has asked to go. It gets neither a vote nor leadership.
+pub(super) struct Stopping {
+    asked_at: Moment,
+    /// From its request to step down. `None` if it has asked to leave.
+    voters_min: Option<usize>,
+}
+
+/// What a leader that stops has achieved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handover {
+    /// It has made a step, and must go on.
+    Continues,
+    /// It keeps its vote, because nobody can take it.
+    KeepsVote,
+}
+
+impl MembershipManager {
+    pub(super) fn note_stopping(&self, node: NodeId, voters_min: Option<usize>) {
+        if self.consensus.membership().members.contains_key(&node) {
+            lock(&self.stopping).insert(node, Stopping { asked_at: self.clock.now(), voters_min });
+        }
+    }
+
+    /// The members that have asked to go a moment ago. They ask again and again, until they have their answer.
+    pub(super) fn stopping_members(&self) -> BTreeSet<NodeId> {
+        let (mut stopping, now) = (lock(&self.stopping), self.clock.now());
+        stopping
+            .retain(|_, it| it.asked_at <= now && now.since(it.asked_at) < self.policy.reachable_within * 2);
+        stopping.keys().copied().collect()
+    }
+
+    pub(crate) fn has_stopping_members(&self) -> bool {
+        !self.stopping_members().is_empty()
+    }
+
+    /// Handles [`Request::StepDown`](crate::rpc::Request::StepDown).
+    pub(super) async fn step_down(
+        self: &Arc<Self>,
+        node: NodeId,
+        voters_min: usize,
+    ) -> Result<(), RequestError> {
+        self.note_stopping(node, Some(voters_min));
+        self.run_change(move |manager, view| async move {
+            let in_memory = view.membership.members.get(&node).is_some_and(|(member, _)| member.in_memory);
+            match manager.change_for_stop(&view, node, voters_min) {
+                Some(change) => manager.execute(&view, change).await,
+                None if in_memory || node == manager.node => {
+                    refused("it leads, or too few voters can be reached")
+                }
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
+    fn change_for_stop(
+        &self,
+        view: &MembershipView,
+        node: NodeId,
+        voters_min: usize,
+    ) -> Option<MembershipChange> {
+        let (member, _) = view.membership.members.get(&node)?;
+        let cluster = view.cluster_view(self);
+        if member.in_memory { cluster.stop_in_memory(node) } else { cluster.stop_with_data(node, voters_min) }
+    }
+
+    /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without it.
+    pub(crate) async fn hand_over(self: &Arc<Self>, voters_min: usize) -> Result<Handover, RequestError> {
+        let (sender, result) = oneshot::channel();
+        self.run_change(move |manager, view| async move {
+            let _ = sender.send(manager.hand_over_step(&view, voters_min).await?);
+            Ok(())
+        })
+        .await?;
+        Ok(result.await.unwrap_or(Handover::Continues))
+    }
+
+    async fn hand_over_step(
+        &self,
+        view: &MembershipView,
+        voters_min: usize,
+    ) -> Result<Handover, RequestError> {
+        let cluster = view.cluster_view(self);
+        let asked: Vec<(NodeId, usize)> =
+            lock(&self.stopping).iter().filter_map(|(node, it)| Some((*node, it.voters_min?))).collect();
+        let (has_voter, has_learner) = (cluster.has_staying(true), cluster.has_staying(false));
+        let for_others = asked.into_iter().find_map(|(node, min)| self.change_for_stop(view, node, min));
+        let successor = || cluster.add_successor().filter(|_| !has_voter);
+        if let Some(change) = for_others.or_else(successor) {
+            self.execute(view, change).await?;
+        } else if !has_learner && (!has_voter || view.count_voters() <= voters_min) {
+            return Ok(Handover::KeepsVote);
+        } else if has_voter {
+            let within = self.timing.election_timeout_max;
+            self.consensus.transfer_leadership_except(&self.stopping_members(), within).await;
+        } else {
+            return Err(RequestError::Unavailable("no member that stays has caught up yet".to_owned()));
+        }
+        Ok(Handover::Continues)
+    }
+}

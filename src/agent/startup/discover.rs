@@ -1,0 +1,112 @@
+//! Phase 4 for an agent with discovery and without a cluster: it asks the listed agents until it can join their cluster, or form
+//! one with them. `fleet/forming.rs` decides, and explains why that is safe.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{StartFailure, Startup, find_cluster::Admission};
+use crate::{
+    agent::{
+        fleet::{
+            discovery::Discovery,
+            forming::{Founders, Situation, Step, Wait},
+            meetings::Round,
+        },
+        membership::{
+            bootstrap::{BootstrapPlan, FleetPlan, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
+            manager::timing_difference,
+        },
+    },
+    error::StartError,
+    rpc::{InitReply, RequestError},
+    runtime::{self, injected_bug::injected},
+};
+
+/// Every agent asks every other one. So the pause between two rounds grows with each of this many hosts.
+const HOSTS_PER_PAUSE: usize = 8;
+
+pub(super) async fn pause_after(round: &Round) {
+    let factor = u32::try_from(1 + round.listing.hosts.len() / HOSTS_PER_PAUSE).unwrap_or(1);
+    sleep_between((RETRY_PAUSE.0 * factor, RETRY_PAUSE.1 * factor)).await;
+}
+
+pub(super) async fn run(startup: &Startup, discovery: &Discovery) -> Result<Admission, StartFailure> {
+    let admission = find_admission(startup, discovery).await;
+    startup.meetings.set_listed(None);
+    drop(startup.init_requests.take());
+    admission
+}
+
+async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admission, StartFailure> {
+    let Startup { settings, bootstrapper, meetings, init_requests, progress, .. } = startup;
+    #[cfg(feature = "chaos")]
+    let began = settings.clock.now();
+    loop {
+        // Taken first, so that the agents answer after the command.
+        let commands = init_requests.take();
+        let known = BTreeSet::new();
+        let round = match runtime::select2(bootstrapper.wait_for_promise(), meetings.round(discovery, &known))
+            .await
+        {
+            runtime::Either::First(plan) => return Ok(Admission::Founder(plan.ok_or(StartError::Stopped)?)),
+            runtime::Either::Second(round) => round,
+        };
+        meetings.set_listed(round.has_met_itself.then(|| round.listing.hosts.iter().cloned().collect()));
+        let (own, is_commanded) = (meetings.introduction(None), commands.is_awaited());
+        let (voters_max, forms_now) = (settings.membership_policy.voters_max, is_commanded);
+        injected!(FormsAfterTimeout => let forms_now = settings.clock.now().since(began).as_secs() >= 5);
+        match (Situation { own: &own, round: &round, voters_max, is_commanded: forms_now }).next_step() {
+            // It has just promised, which the next round shows.
+            _ if own.cluster.is_some() => {}
+            Step::Join { host, cluster } => {
+                commands.answer(&Ok(InitReply::Exists(cluster)));
+                let theirs = round.agents.get(&host).map_or(settings.timing, |agent| agent.timing);
+                return match timing_difference(&settings.timing, &theirs) {
+                    Some(detail) => Err(StartError::TimingDiffers { at: host, detail }.into()),
+                    None => Ok(Admission::Discovered(cluster)),
+                };
+            }
+            Step::Form(founders) => {
+                let plan = form(startup, founders, is_commanded).await?;
+                commands.answer(&Ok(InitReply::Formed(plan.cluster)));
+                return Ok(Admission::Founder(plan));
+            }
+            Step::Wait(Wait { what, remedy, failures }) => {
+                progress.report(settings.clock.as_ref(), &what, remedy, &failures);
+                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
+            }
+        }
+        runtime::select2(bootstrapper.wait_for_promise(), pause_after(&round)).await;
+    }
+}
+
+/// Creates a plan, and collects all promises. If one is missing, this node gives up: only it could form that cluster, so the others
+/// give up their promises when they see that it is gone.
+async fn form(
+    startup: &Startup,
+    founders: Founders,
+    is_commanded: bool,
+) -> Result<BootstrapPlan, StartFailure> {
+    let Startup { settings, transport, bootstrapper, progress, .. } = startup;
+    let awaited = if is_commanded || settings.backends.is_in_process() {
+        Duration::ZERO
+    } else {
+        founders.longest_ttl()
+    };
+    injected!(FleetSkipsWait => let awaited = Duration::ZERO);
+    let fleet =
+        FleetPlan { voters: founders.voters, grants_in: settings.timing.clock_drift_max.lengthen(awaited) };
+    let creator = bootstrapper.clone();
+    let created =
+        runtime::spawn_blocking(move || creator.create_plan(founders.members, Vec::new(), Some(fleet))).await;
+    let plan = match created.map_err(|_| StartError::Stopped)? {
+        Ok(plan) => plan,
+        Err(StartError::AlreadyBootstrapped { .. }) => return Err(StartFailure::ClusterLost),
+        Err(error) => return Err(error.into()),
+    };
+    let within = REQUEST_TIMEOUT + settings.timing.reachable_within() * 2;
+    let promises = bootstrapper.collect_promises(&**transport, settings.clock.as_ref(), progress, &plan);
+    match runtime::timeout(within, promises).await {
+        Ok(Ok(())) => Ok(plan),
+        Ok(Err(_)) | Err(runtime::TimedOut) => Err(StartFailure::ClusterLost),
+    }
+}

@@ -1,0 +1,93 @@
+//! The agents behind the addresses of a client. A DNS name can have many, and they change.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::{runtime, transport::Transport, types::limits::MEMBERS_MAX};
+
+/// The shortest time between two lookups of a connected client.
+pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
+
+/// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
+/// connections and is of no use. Other names stay, and are resolved for each connection. Cancel-safe.
+pub(super) async fn expand(transport: &dyn Transport, addresses: &[String]) -> Vec<String> {
+    let answers = join_all(addresses.iter().map(|address| transport.resolve(address))).await;
+    let mut expanded = Vec::new();
+    for (address, answer) in addresses.iter().zip(answers) {
+        let mut hosts = answer.unwrap_or_default();
+        hosts.truncate(MEMBERS_MAX);
+        if hosts.len() < 2 {
+            expanded.push(address.clone());
+            continue;
+        }
+        // Resolvers sort their answers, and then all clients would begin with the same agent.
+        let first = runtime::random_u64() % hosts.len() as u64;
+        hosts.rotate_left(usize::try_from(first).unwrap_or(0));
+        hosts.retain(|host| !expanded.contains(host));
+        expanded.extend(hosts);
+    }
+    expanded
+}
+
+/// The agents that a client knows, and the one that it uses.
+pub(super) struct Hosts {
+    /// Never empty.
+    all: Vec<String>,
+    /// An index of `all`.
+    current: usize,
+}
+
+impl Hosts {
+    pub(super) fn new(all: Vec<String>, current: usize) -> Self {
+        Self { all, current }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all.len().max(1)
+    }
+
+    pub(super) fn current(&self) -> &str {
+        self.all.get(self.current).map_or("", String::as_str)
+    }
+
+    /// Goes on to the next agent, unless another request has already moved on from the failed one. Returns whether it did.
+    pub(super) fn move_on(&mut self, failed: &str) -> bool {
+        let moves = self.current() == failed && self.all.len() > 1;
+        if moves {
+            self.current = (self.current + 1) % self.all.len();
+        }
+        moves
+    }
+
+    /// Takes the result of a new lookup. Known agents keep their order, so that none is passed over again and again. Returns
+    /// whether the current one has changed.
+    pub(super) fn update(&mut self, mut found: Vec<String>) -> bool {
+        let before = self.current().to_owned();
+        self.all.rotate_left(self.current);
+        found
+            .sort_by_cached_key(|host| self.all.iter().position(|known| known == host).unwrap_or(usize::MAX));
+        *self = Self::new(found, 0);
+        self.current() != before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(hosts: &str) -> Vec<String> {
+        hosts.chars().map(String::from).collect()
+    }
+
+    #[test]
+    fn client_stays_with_its_agent_while_the_name_has_it() {
+        let mut hosts = Hosts::new(list("abc"), 1);
+        assert!(!hosts.update(list("dcba")));
+        assert_eq!(hosts.all, list("bcad"));
+        assert!(hosts.update(list("eda")));
+        assert_eq!(hosts.all, list("ade"));
+        assert!(hosts.move_on("a") && !hosts.move_on("a"));
+        assert_eq!(hosts.current(), "d");
+    }
+}

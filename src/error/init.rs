@@ -1,0 +1,55 @@
+//! The error of forming a cluster by command.
+
+use crate::{
+    config::ConfigError,
+    rpc::{InitReply, RequestError},
+    types::ClusterId,
+};
+
+/// Why [`Agent::init`](crate::Agent::init) or [`ClientBuilder::init`](crate::ClientBuilder::init) did not form a cluster. A retry
+/// is harmless: it never forms a second one beside one that answers.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InitError {
+    /// The settings are wrong. The error lists all faults.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// An agent belongs to a cluster already.
+    #[error(
+        "the agents have formed cluster {cluster} already, and new agents join it by themselves; see `leasehold status`"
+    )]
+    AlreadyFormed {
+        /// That cluster.
+        cluster: ClusterId,
+    },
+    /// No agent formed a cluster in time. One may still do so.
+    #[error("no cluster was formed in time: {detail}; check that the agents run, and try again")]
+    Unavailable {
+        /// The last cause.
+        detail: String,
+    },
+    /// The agent has no discovery, or doesn't accept the caller.
+    #[error("no cluster was formed: {detail}")]
+    Refused {
+        /// The reason, and what to do.
+        detail: String,
+    },
+}
+
+impl InitError {
+    /// Whether trying again can help, because the cause may pass by itself.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Unavailable { .. })
+    }
+
+    /// The result that an agent's reply stands for.
+    pub(crate) fn check(reply: Result<InitReply, RequestError>) -> Result<ClusterId, Self> {
+        match reply {
+            Ok(InitReply::Formed(cluster)) => Ok(cluster),
+            Ok(InitReply::Exists(cluster)) => Err(Self::AlreadyFormed { cluster }),
+            Err(RequestError::Refused(detail)) => Err(Self::Refused { detail }),
+            Err(error) => Err(Self::Unavailable { detail: error.to_string() }),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Agents with discovery, over TCP. tests/chaos/ has the faults, and the assertions about time.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold::{
+    Agent, AgentBuilder, Client, ConfigFault, StartError,
+    errors::{AcquireError, InitError},
+};
+
+use super::fixture::{free_addresses, wait_until, with_timeout};
+
+const TTL_MAX: Duration = Duration::from_secs(2);
+
+/// The same settings for every replica.
+fn replica(addresses: &[String]) -> AgentBuilder {
+    AgentBuilder::default().discover(addresses)
+}
+
+async fn start(builder: &AgentBuilder, count: usize) -> Vec<Agent> {
+    let starts = join_all((0..count).map(|_| builder.clone().start_in_background())).await;
+    starts.into_iter().map(Result::unwrap).collect()
+}
+
+async fn all_ready(agents: &[Agent]) {
+    with_timeout("the agents", join_all(agents.iter().map(Agent::ready)))
+        .await
+        .into_iter()
+        .for_each(Result::unwrap);
+}
+
+async fn waits_for(agent: &Agent, words: &[&str]) {
+    let has_all = |wait: String| words.iter().all(|word| wait.contains(word));
+    wait_until(&format!("a wait for {words:?}"), || agent.waiting_for().is_some_and(has_all)).await;
+}
+
+fn voters(agent: &Agent) -> usize {
+    agent.status().members.iter().filter(|member| member.voter).count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn identical_replicas_form_a_cluster_when_all_listed_ones_answer() {
+    let addresses = free_addresses(3);
+    let builder = replica(&addresses).expect(2).ttl_max(TTL_MAX);
+    let mut agents = start(&builder, 2).await;
+    waits_for(&agents[0], &["waiting for the agents that discovery lists", &addresses[2]]).await;
+    agents.extend(start(&builder, 1).await);
+    all_ready(&agents).await;
+
+    assert_eq!(agents[0].waiting_for(), None);
+    let mut own: Vec<String> = agents.iter().map(|agent| agent.status().address).collect();
+    own.sort_by_key(|address| addresses.iter().position(|it| it == address));
+    assert_eq!(own, addresses);
+    assert!(agents.iter().all(|agent| agent.name().as_str().ends_with(&agent.status().address)));
+    assert_eq!(agents[1].acquire("a").await.unwrap().ttl(), TTL_MAX);
+    let refused = agents[2].lease("b").ttl(TTL_MAX * 2).acquire().await.unwrap_err();
+    assert!(
+        matches!(refused, AcquireError::Refused { .. }) && refused.to_string().contains("--ttl-max"),
+        "{refused}"
+    );
+    join_all(agents.iter().map(Agent::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_formed_by_command_grows_and_shrinks_to_one() {
+    let addresses = free_addresses(5);
+    let builder = replica(&addresses);
+    let mut agents = start(&builder, 3).await;
+    waits_for(&agents[1], &["leasehold init"]).await;
+    let operator = || Client::builder("operator").agents(&addresses).connect_within(Duration::from_secs(100));
+    let cluster = operator().init().await.unwrap();
+    all_ready(&agents).await;
+    assert!(
+        matches!(operator().init().await, Err(InitError::AlreadyFormed { cluster: it }) if it == cluster)
+    );
+
+    let survivor = agents.remove(1);
+    // Longer than `memory_ttl_max`: such a cluster never forms by itself.
+    let lease = survivor.lease("orders").ttl(Duration::from_secs(300)).acquire().await.unwrap();
+    agents.extend(start(&builder, 2).await);
+    all_ready(&agents).await;
+    wait_until("five voters", || voters(&survivor) == 5).await;
+    for agent in agents {
+        agent.shutdown().await;
+    }
+    wait_until("one member", || survivor.status().members.len() == 1).await;
+    assert_eq!(survivor.status().cluster, cluster);
+    assert_eq!(survivor.holder("orders").await.unwrap().unwrap().token, lease.token());
+    survivor.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_with_data_directories_stay_three_and_return_with_their_tokens() {
+    let (addresses, dir) = (free_addresses(3), tempfile::tempdir().unwrap());
+    let start_all = async || {
+        let mut agents = Vec::new();
+        for n in 0..3 {
+            let builder =
+                replica(&addresses).expect(3).ttl_max(TTL_MAX).data_dir(dir.path().join(n.to_string()));
+            agents.push(builder.start_in_background().await.unwrap());
+        }
+        all_ready(&agents).await;
+        agents
+    };
+    let agents = start_all().await;
+    let (cluster, token) = (agents[0].status().cluster, agents[0].acquire("a").await.unwrap().token());
+    for agent in &agents {
+        agent.shutdown().await;
+        assert_eq!(voters(&agents[2]), 3);
+    }
+    let agents = start_all().await;
+    assert_eq!(agents[1].status().cluster, cluster);
+    assert!(agents[1].acquire("a").await.unwrap().token() > token);
+    join_all(agents.iter().map(Agent::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_that_is_not_listed_waits_unless_it_never_votes() {
+    let addresses = free_addresses(3);
+    let listed = replica(&addresses[..1]).start_in_background().await.unwrap();
+    listed.init().await.unwrap();
+    let unlisted = replica(&addresses[..1]).listen(&addresses[1]).start_in_background().await.unwrap();
+    waits_for(&unlisted, &["lists this agent", "--learner-only"]).await;
+    let learner = replica(&addresses[..1]).listen(&addresses[2]).learner_only(true).start();
+    let learner = with_timeout("the learner", learner).await.unwrap();
+    assert_eq!(learner.status().members.len(), 2);
+    join_all([&listed, &unlisted, &learner].map(Agent::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_is_not_among_the_founders_joins_and_may_leave_at_its_stop() {
+    let addresses = free_addresses(2);
+    let builder =
+        |n: usize| AgentBuilder::default().listen(&addresses[n]).founders(&addresses[..1]).ttl_max(TTL_MAX);
+    let further = builder(1).leave_on_stop(true).start_in_background().await.unwrap();
+    waits_for(&further, &["not among the founders"]).await;
+    let founder = with_timeout("the founder", builder(0).start()).await.unwrap();
+    with_timeout("the further replica", further.ready()).await.unwrap();
+    assert_eq!(founder.status().members.len(), 2);
+    assert!(matches!(founder.init().await, Err(InitError::AlreadyFormed { .. })));
+    further.shutdown().await;
+    wait_until("one member", || founder.status().members.len() == 1).await;
+    founder.shutdown().await;
+}
+
+#[tokio::test]
+async fn settings_that_contradict_discovery_are_refused() {
+    let listed = || replica(&["127.0.0.1:7101".to_owned()]);
+    let (ttl, max) = (Duration::from_secs(30), Duration::from_secs(10));
+    for (builder, expected) in [
+        (listed().join(["127.0.0.1:7102"]), ConfigFault::DiscoverAndList),
+        (listed().expect(0), ConfigFault::Expect { expect: 0 }),
+        (listed().danger_fixed_membership(), ConfigFault::FixedMembership),
+        (listed().expect(3).ttl(ttl), ConfigFault::TtlMax { ttl, max }),
+        (
+            Agent::builder("a").listen("127.0.0.1:7101").join(["127.0.0.1:7102"]).expect(3),
+            ConfigFault::ExpectWithoutDiscover,
+        ),
+    ] {
+        let Err(StartError::Config(error)) = builder.start().await else { panic!("no {expected:?}") };
+        assert_eq!(error.faults, [expected]);
+    }
+}

@@ -159,6 +159,7 @@ pub mod guide {
         fencing: "fencing.md",
         http: "http.md",
         leases: "leases.md",
+        one_machine: "one-machine.md",
         other_systems: "other-systems.md",
         testing_your_program: "testing-your-program.md",
         write_leases: "write-leases.md",

@@ -23,4 +23,32 @@ impl Agent {
         current.settings().renewer.end_all(&LossReason::AgentStopped);
         current.shut_down_detached();
     }
+
+    /// Expires all leases and their waiters, and waits a moment for that. The caller must know that their processes have ended.
+    /// After a failure, they expire by their ttl.
+    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+    pub(crate) async fn expire_all_leases(&self) {
+        use crate::{rpc::Call, runtime, types::limits::RENEW_MAX};
+
+        const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+        let Some(node) = self.current_node() else { return };
+        let leader = node.router().leader();
+        let expire = async {
+            leader.catch_up(TIMEOUT).await.ok()?;
+            loop {
+                let (index, leases) = {
+                    let reading = node.replica().read();
+                    let leases = reading.table().leases("", None).take(RENEW_MAX);
+                    (reading.index(), leases.map(|view| view.lease.lease_id).collect::<Vec<_>>())
+                };
+                if leases.is_empty() {
+                    return Some(());
+                }
+                // Their waiters get the names, and are next.
+                leader.call(&Call::expire_now(leases), TIMEOUT).await.ok()?;
+                node.replica().wait_for_applied(index + 1).await;
+            }
+        };
+        let _ = runtime::timeout(TIMEOUT, expire).await;
+    }
 }

@@ -10,6 +10,7 @@
 //! | `builder.rs` | settings |
 //! | `connection.rs` | the connection to a cluster, and to the one that replaces it |
 //! | `history.rs` | the history of a name, from all agents |
+//! | `hooks.rs` | additions for the local cluster |
 //! | `hosts.rs` | the agents behind a DNS name |
 //! | `failover.rs` | requests, with failover between agents |
 
@@ -17,6 +18,8 @@ mod builder;
 mod connection;
 mod failover;
 mod history;
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+mod hooks;
 mod hosts;
 #[cfg(test)]
 mod tests;

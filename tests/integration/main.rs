@@ -10,6 +10,7 @@
 //! | `errors` | `?` converts every error, and each says whether trying again can help |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
+//! | `local` | the cluster of one user on one machine |
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `power_loss` | acknowledged writes survive a power loss |
 //! | `readme` | the first example of the README, in three processes |
@@ -38,6 +39,8 @@ mod cluster;
 mod errors;
 mod fault_proxy;
 mod fence_recipes;
+#[cfg(target_os = "linux")]
+mod local;
 mod metrics;
 #[cfg(target_os = "linux")]
 mod power_loss;

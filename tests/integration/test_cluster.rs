@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn clusters_of_every_size_grant_long_leases_without_a_wait() {
-    for size in [1, 2, 3, 5, 9] {
+    for size in [3, 1, 2, 5, 9] {
         let begin = Instant::now();
         let cluster = TestCluster::start(size).await.unwrap();
         let lease = cluster.agent(size - 1).unwrap().lease("a").ttl(LONG).acquire().await.unwrap();

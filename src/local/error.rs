@@ -1,0 +1,73 @@
+//! [`LocalError`].
+
+use std::path::PathBuf;
+
+use crate::{error::ConnectError, lease::Error};
+
+/// Why a client did not connect to the local cluster. *No effect* on leases.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LocalError {
+    /// The directory can't be used, or another user could use it.
+    #[error("can't use {} for the local cluster: {detail}", path.display())]
+    #[non_exhaustive]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The reason, and the remedy.
+        detail: String,
+    },
+    /// The data was deleted, and programs that may hold its leases still run.
+    #[error(
+        "the local cluster in {} was deleted while programs use it, and they may hold leases; try again when they have ended",
+        path.display()
+    )]
+    #[non_exhaustive]
+    Deleted {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The agent did not start, or has failed.
+    #[error("the agent of the local cluster in {} doesn't run: {detail}", path.display())]
+    #[non_exhaustive]
+    Agent {
+        /// The directory.
+        path: PathBuf,
+        /// The reason.
+        detail: String,
+    },
+    /// A process runs the agent, and doesn't answer.
+    #[error(
+        "the agent of the local cluster in {} doesn't answer; if the process that has the file `server.lock` there open is suspended, resume or end it",
+        path.display()
+    )]
+    #[non_exhaustive]
+    NoAnswer {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The client's name is invalid.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// This operating system has no local cluster.
+    #[error("the local cluster needs Linux or macOS; start an agent, and connect to its address")]
+    Unsupported,
+}
+
+impl LocalError {
+    /// Whether trying again can help, because the cause may pass by itself.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Deleted { .. } | Self::NoAnswer { .. } => true,
+            Self::Connect(error) => error.is_retryable(),
+            Self::Directory { .. } | Self::Agent { .. } | Self::Unsupported => false,
+        }
+    }
+}
+
+impl From<LocalError> for Error {
+    fn from(error: LocalError) -> Self {
+        Self::Other { is_retryable: error.is_retryable(), error: Box::new(error) }
+    }
+}

@@ -1,0 +1,220 @@
+//! The directory of the local cluster.
+//!
+//! | entry | contents |
+//! | --- | --- |
+//! | the directory itself | each client has a shared lock on it |
+//! | `server.lock` | the server has an exclusive lock on it |
+//! | `endpoint` | one line: the port, or 0 while the server starts; the cluster id; the secret |
+//! | `data/` | the agent's data directory |
+//! | `server.log` | the error with which the last server process has ended |
+//!
+//! Its place depends on the user database and the machine, and not on variables such as `HOME`: those differ between cron, a
+//! login shell and the programs that a desktop starts.
+
+use std::{
+    fmt::Display,
+    fs::{self, DirBuilder, File, Permissions},
+    io::{self, Read as _, Write as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+};
+
+use nix::unistd::{User, geteuid};
+
+use super::claims::Claims;
+use crate::{Secret, local::LocalError, runtime, types::ClusterId};
+
+/// The directories of a user's machines, below the home directory. Several machines may share that.
+const IN_HOME: &str = ".local/state/leasehold";
+/// The place of the directory if the user has no home directory.
+const WITHOUT_HOME: &str = "/var/tmp";
+/// No more than this is read of a file.
+const READ_BYTES_MAX: u64 = 4_096;
+
+/// See the module's documentation.
+#[derive(Clone)]
+pub(super) struct Directory {
+    path: PathBuf,
+    claims: Claims,
+}
+
+/// How to reach the server.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    pub(super) port: u16,
+    pub(super) cluster: ClusterId,
+    pub(super) secret: Secret,
+}
+
+impl Directory {
+    /// Creates this directory or that of the user, and checks that no other user can use it.
+    pub(super) async fn prepare(path: Option<PathBuf>) -> Result<Self, LocalError> {
+        let described = path.clone().unwrap_or_else(|| Path::new("~").join(IN_HOME));
+        // The user database may be on the network.
+        let prepared = runtime::spawn_blocking(move || Self::prepare_blocking(path)).await;
+        prepared.unwrap_or_else(|_| Err(fault(&described, "the runtime is shutting down")))
+    }
+
+    fn prepare_blocking(path: Option<PathBuf>) -> Result<Self, LocalError> {
+        let uid = geteuid();
+        let home = User::from_uid(uid).map(|user| user.map(|user| user.dir)).map(|home| {
+            let is_own = |home: &PathBuf| fs::metadata(home).is_ok_and(|found| found.uid() == uid.as_raw());
+            home.filter(is_own).and_then(|home| home.canonicalize().ok())
+        });
+        let path = match (path, &home) {
+            (Some(path), _) => path,
+            (None, Ok(Some(home))) => home.join(IN_HOME).join(machine()),
+            (None, Ok(None)) => Path::new(WITHOUT_HOME).join(format!("leasehold-{uid}")),
+            (None, Err(error)) => {
+                return Err(fault(Path::new("~"), format!("can't read the entry of user {uid}: {error}")));
+            }
+        };
+        make_private(&path).map_err(|error| fault(&path, error))?;
+        let path = match (path.parent(), path.file_name(), home.ok().flatten()) {
+            // Also if the name of the machine changes, its clients must see each other's claims.
+            (Some(parent), _, Some(home)) if parent == home.join(IN_HOME) => {
+                return Ok(Self { claims: Claims::new(home, IN_HOME.as_bytes()), path });
+            }
+            _ => path.canonicalize().map_err(|error| fault(&path, error))?,
+        };
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(fault(&path, "it has no parent; choose another directory"));
+        };
+        Ok(Self { claims: Claims::new(parent.to_owned(), name.as_bytes()), path })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    pub(super) fn fault(&self, detail: impl Display) -> LocalError {
+        fault(&self.path, detail)
+    }
+
+    pub(super) fn agent_error(&self, detail: impl Display) -> LocalError {
+        LocalError::Agent { path: self.path.clone(), detail: detail.to_string() }
+    }
+
+    /// Opens the directory itself, to lock it.
+    pub(super) fn open(&self) -> io::Result<File> {
+        File::open(&self.path)
+    }
+
+    /// Whether the file from [`open`](Self::open) is still the directory at this path.
+    pub(super) fn is_same(&self, opened: &File) -> bool {
+        let id = |found: fs::Metadata| (found.dev(), found.ino());
+        matches!((opened.metadata().map(id), fs::metadata(&self.path).map(id)), (Ok(old), Ok(new)) if old == new)
+    }
+
+    pub(super) fn server_lock(&self) -> io::Result<File> {
+        File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(self.path.join("server.lock"))
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.path.join("data")
+    }
+
+    pub(super) fn create_log(&self) -> io::Result<File> {
+        self.create("server.log")
+    }
+
+    pub(super) fn read_log(&self) -> String {
+        self.read("server.log").unwrap_or_default()
+    }
+
+    /// `None` if no server has written it yet, or a power failure has damaged it.
+    pub(super) fn endpoint(&self) -> Option<Endpoint> {
+        let text = self.read("endpoint")?;
+        let mut words = text.split_whitespace();
+        let (port, cluster, secret) = (words.next()?, words.next()?, words.next()?);
+        Some(Endpoint {
+            port: port.parse().ok()?,
+            cluster: cluster.parse().ok()?,
+            secret: secret.parse().ok()?,
+        })
+    }
+
+    /// Only for the process that has locked `server.lock`.
+    pub(super) fn publish(&self, Endpoint { port, cluster, secret }: &Endpoint) -> io::Result<()> {
+        self.create("endpoint.new")?
+            .write_all(format!("{port} {cluster} {}\n", secret.reveal()).as_bytes())?;
+        fs::rename(self.path.join("endpoint.new"), self.path.join("endpoint"))
+    }
+
+    fn create(&self, name: &str) -> io::Result<File> {
+        let mut options = File::options();
+        let file = options.create(true).truncate(true).write(true).mode(0o600).open(self.path.join(name))?;
+        check_owner(&file.metadata()?)?;
+        Ok(file)
+    }
+
+    fn read(&self, name: &str) -> Option<String> {
+        let file = File::open(self.path.join(name)).ok()?;
+        // Another user may have put a directory in the place of a deleted one.
+        check_owner(&file.metadata().ok()?).ok()?;
+        let mut bytes = Vec::new();
+        file.take(READ_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    }
+}
+
+fn fault(path: &Path, detail: impl Display) -> LocalError {
+    LocalError::Directory { path: path.to_owned(), detail: detail.to_string() }
+}
+
+/// Creates the directory if it is missing, and keeps other users out.
+fn make_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    // Another user's link could lead to any directory of this one.
+    check_owner(&fs::symlink_metadata(path)?)?;
+    let found = fs::metadata(path)?;
+    check_owner(&found)?;
+    if found.mode() & 0o002 != 0 {
+        return Err(io::Error::other("every user may write to it; delete it, or choose another directory"));
+    }
+    if found.mode() & 0o077 != 0 {
+        fs::set_permissions(path, Permissions::from_mode(0o700))?;
+    }
+    Ok(())
+}
+
+fn check_owner(found: &fs::Metadata) -> io::Result<()> {
+    let (owner, own) = (found.uid(), geteuid().as_raw());
+    if owner == own {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "it belongs to user {owner}, and this is user {own}; have it deleted, or choose another directory"
+    )))
+}
+
+/// A name for this machine that is safe in a path: its id, or else its host name.
+fn machine() -> String {
+    let safe =
+        |name: &str| name.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect::<String>();
+    let id = safe(&fs::read_to_string("/etc/machine-id").unwrap_or_default());
+    if !id.is_empty() {
+        return id;
+    }
+    format!("host-{}", safe(&rustix::system::uname().nodename().to_string_lossy()))
+}
+
+/// Whether a lock was granted. False if another one is in the way.
+pub(super) fn is_granted(attempt: io::Result<()>) -> io::Result<bool> {
+    match attempt {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+        attempt => attempt.map(|()| true),
+    }
+}

@@ -1,0 +1,148 @@
+//! [`Launcher`]: finds the server of a directory, or starts one.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use fs2::FileExt;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::{
+    directory::{Directory, Endpoint, is_granted},
+    server::Server,
+};
+use crate::{
+    local::{LocalError, SERVER_COMMAND},
+    runtime::{self, Spawner},
+};
+
+/// The pause between two looks at a lock or a process.
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
+/// The pause grows to this while a server process runs.
+const REAP_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// See the module's documentation.
+pub(super) struct Launcher {
+    directory: Directory,
+    program: Option<PathBuf>,
+    /// The server, if it runs in this process.
+    hosted: Option<Server>,
+    /// Gets the exit code of the process that was started last.
+    exit: Option<oneshot::Receiver<Option<i32>>>,
+}
+
+impl Launcher {
+    pub(super) fn new(directory: Directory, program: Option<PathBuf>) -> Self {
+        Self { directory, program, hosted: None, exit: None }
+    }
+
+    /// Starts the server in this process if none runs, and ends its leases. The caller must have locked the directory
+    /// exclusively, which proves that their holders have ended.
+    ///
+    /// Each start begins their ttl again. So without this they would never end, if all programs run for a shorter time.
+    pub(super) async fn host_without_leases(&mut self) -> Result<(), LocalError> {
+        if let Some(server) = Server::start(&self.directory).await? {
+            server.agent().expire_all_leases().await;
+            self.host(server)?;
+        }
+        Ok(())
+    }
+
+    fn host(&mut self, server: Server) -> Result<(), LocalError> {
+        server.publish(&self.directory)?;
+        self.hosted = Some(server);
+        Ok(())
+    }
+
+    /// Waits until a server is ready, and starts one if none runs.
+    pub(super) async fn find_or_start(&mut self) -> Result<Endpoint, LocalError> {
+        if self.hosted.as_ref().is_some_and(|server| server.agent().status().stopped.is_some()) {
+            self.stop().await;
+        }
+        let directory = self.directory.clone();
+        let fault = |error| directory.fault(error);
+        loop {
+            let is_free =
+                directory.server_lock().and_then(|lock| is_granted(FileExt::try_lock_shared(&lock)));
+            if !is_free.map_err(fault)? {
+                if let Some(endpoint) = directory.endpoint().filter(|endpoint| endpoint.port != 0) {
+                    self.exit = None;
+                    return Ok(endpoint);
+                }
+            } else if !self.is_starting()? {
+                if directory.claims().has_server().map_err(fault)? {
+                    return Err(LocalError::Deleted { path: directory.path().to_owned() });
+                }
+                if let Some(program) = &self.program {
+                    let child = spawn(program, &directory).map_err(|error| {
+                        directory.agent_error(format!("can't start {}: {error}", program.display()))
+                    })?;
+                    self.exit = Some(reap(child));
+                } else if let Some(server) = Server::start(&directory).await? {
+                    self.host(server)?;
+                    continue;
+                }
+            }
+            runtime::sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether the process that was started last still runs. An error if it has failed.
+    fn is_starting(&mut self) -> Result<bool, LocalError> {
+        let code = match self.exit.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return Ok(true),
+            Some(Ok(code)) => code,
+            Some(Err(TryRecvError::Closed)) | None => None,
+        };
+        self.exit = None;
+        match code {
+            // Another server was faster, or this one was killed.
+            Some(0) | None => Ok(false),
+            Some(code) => {
+                let log = self.directory.read_log();
+                Err(self.directory.agent_error(format!("its process has exited with {code}: {}", log.trim())))
+            }
+        }
+    }
+
+    /// Stops the server if it runs in this process.
+    pub(super) async fn stop(&mut self) {
+        if let Some(server) = self.hosted.take() {
+            server.stop().await;
+        }
+    }
+}
+
+/// Starts a server process that keeps nothing of this one in use. It leaves the session and closes inherited files itself.
+fn spawn(program: &Path, directory: &Directory) -> io::Result<Child> {
+    let is_in_path = program.components().count() == 1;
+    let mut command =
+        Command::new(if is_in_path { program.to_owned() } else { std::path::absolute(program)? });
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LEASEHOLD_"))
+    {
+        command.env_remove(name);
+    }
+    command.arg(SERVER_COMMAND).arg(directory.path()).current_dir("/");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(directory.create_log()?).spawn()
+}
+
+/// Waits for the process in the background, so that it leaves no zombie. Sends its exit code, if it has one.
+fn reap(mut child: Child) -> oneshot::Receiver<Option<i32>> {
+    let (sender, receiver) = oneshot::channel();
+    Spawner::current().spawn(async move {
+        let mut pause = PAUSE;
+        let status = loop {
+            match child.try_wait() {
+                Ok(None) => runtime::sleep(pause).await,
+                ended => break ended.ok().flatten(),
+            }
+            pause = (pause + pause / 4).min(REAP_PAUSE_MAX);
+        };
+        let _ = sender.send(status.and_then(|status| status.code()));
+    });
+    receiver
+}

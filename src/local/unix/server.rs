@@ -1,0 +1,143 @@
+//! [`Server`]: the agent of the local cluster, in a process of its own or in that of a client.
+
+use std::{
+    fs::File,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering},
+    },
+    time::Duration,
+};
+
+use fs2::FileExt;
+
+use super::{
+    claims::Claim,
+    directory::{Directory, Endpoint, is_granted},
+};
+use crate::{
+    Secret,
+    agent::Agent,
+    config::Timing,
+    error::StartError,
+    local::LocalError,
+    runtime::{self, Either},
+    storage::StorageError,
+};
+
+/// The agent's address in the membership. Nobody connects to it, and it stays the same although the port changes.
+const MEMBER_ADDRESS: &str = "local:1";
+/// A server process ends when it has had no client and no lease for this long.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// How often it checks that.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// See the module's documentation.
+pub(super) struct Server {
+    agent: Agent,
+    endpoint: Endpoint,
+    _claim: Claim,
+    _lock: File,
+}
+
+impl Server {
+    /// Starts the agent. `None` if another process runs it. No client finds it before [`publish`](Self::publish).
+    pub(super) async fn start(directory: &Directory) -> Result<Option<Self>, LocalError> {
+        let fault = |error| directory.fault(error);
+        let lock = directory.server_lock().map_err(fault)?;
+        if !is_granted(FileExt::try_lock_exclusive(&lock)).map_err(fault)? {
+            return Ok(None);
+        }
+        // The server of a deleted directory would write its files into this one.
+        let Some(claim) = directory.claims().claim_server().map_err(fault)? else { return Ok(None) };
+        let secret = match directory.endpoint() {
+            Some(last) => {
+                directory.publish(&Endpoint { port: 0, ..last.clone() }).map_err(fault)?;
+                last.secret
+            }
+            None => Secret::generate(),
+        };
+        let port = Arc::new(AtomicU16::new(0));
+        let bound = port.clone();
+        let builder = Agent::builder("local")
+            .listen("127.0.0.1:0")
+            .advertise(MEMBER_ADDRESS)
+            .founders([MEMBER_ADDRESS])
+            .voters_max(1)
+            .data_dir(directory.data_dir())
+            // A restarted agent is silent for an election timeout.
+            .timing(Timing::fast_lan())
+            .memory_ttl_max(Duration::ZERO)
+            .secret(secret.clone())
+            .wrap_transport(Arc::new(move |transport| {
+                let address = transport.address().and_then(|address| address.parse::<SocketAddr>().ok());
+                bound.store(address.map_or(0, |address| address.port()), Ordering::Release);
+                transport
+            }));
+        let agent = match builder.start().await {
+            Ok(agent) => agent,
+            // The last server is still closing its files.
+            Err(StartError::Storage(StorageError::Locked { .. })) => return Ok(None),
+            Err(error @ StartError::CopiedDirectory { .. }) => {
+                tracing::debug!(%error, "the local cluster did not start");
+                return Err(
+                    directory.fault("it was copied or restored, and may lack later tokens; delete it")
+                );
+            }
+            Err(error) => return Err(directory.agent_error(error)),
+        };
+        let endpoint =
+            Endpoint { port: port.load(Ordering::Acquire), cluster: agent.status().cluster, secret };
+        Ok(Some(Self { agent, endpoint, _claim: claim, _lock: lock }))
+    }
+
+    pub(super) fn publish(&self, directory: &Directory) -> Result<(), LocalError> {
+        directory.publish(&self.endpoint).map_err(|error| directory.fault(error))
+    }
+
+    pub(super) fn agent(&self) -> &Agent {
+        &self.agent
+    }
+
+    pub(super) async fn stop(self) {
+        self.agent.shutdown().await;
+    }
+
+    /// Returns with an exclusive lock on `users`, so that no client connects to a server that is ending.
+    ///
+    /// Leases count too, because each start would begin their ttl again.
+    async fn wait_until_idle(&self, directory: &Directory, users: &File) {
+        let mut idle = Duration::ZERO;
+        loop {
+            runtime::sleep(IDLE_CHECK_INTERVAL).await;
+            if FileExt::try_lock_exclusive(users).is_err() {
+                idle = Duration::ZERO;
+                continue;
+            }
+            let status = self.agent.status();
+            idle =
+                if status.leases + status.waiters == 0 { idle + IDLE_CHECK_INTERVAL } else { Duration::ZERO };
+            // No client can find a server whose directory is gone.
+            if idle >= IDLE_TIME || !idle.is_zero() && !directory.is_same(users) {
+                return;
+            }
+            let _ = FileExt::unlock(users);
+        }
+    }
+}
+
+/// See [`crate::local::serve`].
+pub(in crate::local) async fn serve(path: PathBuf) -> Result<(), LocalError> {
+    let directory = Directory::prepare(Some(path)).await?;
+    let users = directory.open().map_err(|error| directory.fault(error))?;
+    let Some(server) = Server::start(&directory).await? else { return Ok(()) };
+    server.publish(&directory)?;
+    let end = runtime::select2(server.agent.stopped(), server.wait_until_idle(&directory, &users)).await;
+    server.stop().await;
+    match end {
+        Either::First(reason) => Err(directory.agent_error(reason)),
+        Either::Second(()) => Ok(()),
+    }
+}

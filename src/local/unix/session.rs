@@ -1,0 +1,218 @@
+//! A client of the local cluster. Its requests go to the present port of the server. When one fails, a task looks for the server,
+//! and starts it again.
+
+use std::{
+    fs::File,
+    path::PathBuf,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU16, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use fs2::FileExt;
+use tokio::sync::Notify;
+
+use super::{
+    claims::Claim,
+    directory::{Directory, Endpoint, is_granted},
+    launcher::{Launcher, PAUSE},
+};
+use crate::{
+    client::Client,
+    config::ConfigError,
+    error::ConnectError,
+    local::LocalError,
+    runtime::{
+        self,
+        clock::{Clock as _, SystemClock},
+        lock, watch,
+    },
+    transport::{
+        CallError, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, TcpSettings,
+        TcpTransport, Transport,
+    },
+    types::{AgentName, ClusterId},
+};
+
+/// How long connecting may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for one port. The server may have ended since it was found.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client waits for the end of those of a deleted cluster.
+const DELETED_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after the server could not be started again.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// What the transports of a client share with its task.
+struct Session {
+    cluster: ClusterId,
+    port: AtomicU16,
+    call_failed: Notify,
+    /// The shared lock on the directory, and the claim of the cluster. Leases keep them, until the client is closed.
+    locks: Mutex<Option<(Arc<File>, Claim)>>,
+}
+
+/// See [`Local::connect`](crate::local::Local::connect).
+pub(in crate::local) async fn connect(
+    path: Option<PathBuf>,
+    program: Option<PathBuf>,
+    name: String,
+) -> Result<Client, LocalError> {
+    AgentName::new(&name)
+        .map_err(|error| ConnectError::Config(ConfigError { faults: vec![error.into()] }))?;
+    let directory = Directory::prepare(path).await?;
+    let may_host = program.is_none();
+    let mut launcher = Launcher::new(directory.clone(), program);
+    let connected =
+        runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name)).await;
+    match connected.unwrap_or_else(|_| Err(LocalError::NoAnswer { path: directory.path().to_owned() })) {
+        Ok((client, session)) => {
+            let tasks = client.tasks().clone();
+            client.tasks().spawn_with_cleanup(async move {
+                runtime::select2(tasks.stopping(), keep_server(&session, &directory, &mut launcher)).await;
+                launcher.stop().await;
+                *lock(&session.locks) = None;
+            });
+            Ok(client)
+        }
+        Err(error) => {
+            launcher.stop().await;
+            Err(error)
+        }
+    }
+}
+
+/// Locks the directory as one of its users, and connects.
+async fn enter(
+    directory: &Directory,
+    launcher: &mut Launcher,
+    may_host: bool,
+    name: &str,
+) -> Result<(Client, Arc<Session>), LocalError> {
+    let fault = |error| directory.fault(error);
+    let users = Arc::new(directory.open().map_err(fault)?);
+    if may_host && is_granted(FileExt::try_lock_exclusive(&*users)).map_err(fault)? {
+        launcher.host_without_leases().await?;
+    }
+    while !is_granted(FileExt::try_lock_shared(&*users)).map_err(fault)? {
+        runtime::sleep(PAUSE).await;
+    }
+    let begin = SystemClock.now();
+    loop {
+        match attempt(directory, launcher, &users, name).await {
+            Err(LocalError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {}
+            Err(LocalError::Deleted { .. }) if SystemClock.now().since(begin) < DELETED_TIMEOUT => {}
+            result => return result,
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+async fn attempt(
+    directory: &Directory,
+    launcher: &mut Launcher,
+    users: &Arc<File>,
+    name: &str,
+) -> Result<(Client, Arc<Session>), LocalError> {
+    let Endpoint { port, cluster, secret } = launcher.find_or_start().await?;
+    let claim = directory.claims().claim_cluster(cluster).map_err(|error| directory.fault(error))?;
+    // A lock on a deleted directory would not show that this client runs.
+    let claim = claim.filter(|_| directory.is_same(users));
+    let claim = claim.ok_or_else(|| LocalError::Deleted { path: directory.path().to_owned() })?;
+    let session = Arc::new(Session {
+        cluster,
+        port: AtomicU16::new(port),
+        call_failed: Notify::new(),
+        locks: Mutex::new(Some((users.clone(), claim))),
+    });
+    let shared = session.clone();
+    let security = Security { secret: Some(secret), ..Security::default() }.for_identity(name);
+    let builder = Client::builder(name).agents([session.address()]).connect_within(ATTEMPT_TIMEOUT);
+    let builder = builder.any_network(Arc::new(move |_, identity| {
+        // With this identity, an agent of another cluster refuses the connection.
+        let (identity, fixed) =
+            watch::channel(LocalIdentity { cluster: Some(cluster), ..identity.borrow().clone() });
+        let tcp =
+            TcpTransport::caller(fixed, TcpSettings { security: security.clone(), ..TcpSettings::default() });
+        Arc::new(FollowingTransport { session: shared.clone(), tcp, _identity: identity })
+    }));
+    Ok((builder.connect().await?, session))
+}
+
+/// Looks for the server after each failed call. Runs until it is dropped.
+async fn keep_server(session: &Session, directory: &Directory, launcher: &mut Launcher) {
+    let mut last_error = None;
+    loop {
+        session.call_failed.notified().await;
+        let deleted = || LocalError::Deleted { path: directory.path().to_owned() };
+        let is_own = |endpoint: &Endpoint| endpoint.cluster == session.cluster;
+        let found = match directory.endpoint().filter(is_own) {
+            Some(_) => launcher
+                .find_or_start()
+                .await
+                .and_then(|found| Some(found).filter(is_own).ok_or_else(deleted)),
+            None => Err(deleted()),
+        };
+        match found {
+            Ok(endpoint) => {
+                session.port.store(endpoint.port, Ordering::Release);
+                last_error = None;
+                runtime::sleep(PAUSE).await;
+            }
+            Err(error) => {
+                let error = error.to_string();
+                if last_error.as_ref() != Some(&error) {
+                    tracing::warn!(error, "can't start the agent of the local cluster again");
+                }
+                last_error = Some(error);
+                runtime::sleep(FAILURE_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Session {
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port.load(Ordering::Acquire))
+    }
+}
+
+/// Sends each call to the server, whatever address it names.
+struct FollowingTransport {
+    session: Arc<Session>,
+    tcp: TcpTransport,
+    _identity: watch::Sender<LocalIdentity>,
+}
+
+#[async_trait]
+impl Transport for FollowingTransport {
+    fn address(&self) -> Option<&str> {
+        None
+    }
+
+    fn serve(&self, _: Arc<dyn Handler>) {}
+
+    async fn call_versioned(
+        &self,
+        to: &Peer,
+        class: ConnectionClass,
+        method: Method,
+        payload: Payload<'_>,
+        within: Duration,
+    ) -> Result<Bytes, CallError> {
+        let server = Peer { address: self.session.address(), node: to.node };
+        let result = self.tcp.call_versioned(&server, class, method, payload, within).await;
+        if result.is_err() {
+            self.session.call_failed.notify_one();
+        }
+        result
+    }
+
+    async fn shutdown(&self) {
+        self.tcp.shutdown().await;
+    }
+}

@@ -1,0 +1,127 @@
+//! The local cluster, with its agent in the process of a client. `crates/leasehold-cli/tests/cli/local.rs` has a server process.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use leasehold::{
+    AcquireError, Client, ConnectError, Secret,
+    local::{Local, LocalError},
+};
+
+const LONG: Duration = Duration::from_secs(3_600);
+
+async fn connect(dir: &Path, name: &str) -> Result<Client, LocalError> {
+    Local::new().directory(dir.join("local")).connect(name).await
+}
+
+#[tokio::test]
+async fn tokens_and_last_runs_survive_the_end_of_the_agent() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut tokens = Vec::new();
+    let mut clusters = Vec::new();
+    for start in 0..2 {
+        let begin = Instant::now();
+        let client = connect(dir.path(), "a").await.unwrap();
+        tokens.push(client.acquire("a").await.unwrap().token());
+        println!("the first lease of start {start} took {:?}", begin.elapsed());
+        clusters.push(client.status().await.unwrap().cluster);
+        match client.lease("job").once_per(LONG).acquire().await {
+            Ok(run) if start == 0 => drop(run.release_with_exit_code(0).await.unwrap()),
+            Err(AcquireError::AlreadyRan { .. }) if start == 1 => {}
+            other => panic!("{start}: {other:?}"),
+        }
+        client.close().await;
+        assert!(std::net::TcpStream::connect(&client.addresses()[0]).is_err());
+    }
+    assert!(tokens[0] < tokens[1] && clusters[0] == clusters[1]);
+}
+
+#[tokio::test]
+async fn next_client_takes_the_agent_over_with_its_leases() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = connect(dir.path(), "host").await.unwrap();
+    let holder = connect(dir.path(), "holder").await.unwrap();
+    let lease = holder.lease("a").ttl(LONG).acquire().await.unwrap();
+    host.close().await;
+    // A newcomer starts the agent, and then the holder does.
+    let newcomer = connect(dir.path(), "newcomer").await.unwrap();
+    assert_eq!(newcomer.holder("a").await.unwrap().unwrap().token, lease.token());
+    newcomer.close().await;
+    let _squatter = std::net::TcpListener::bind(&newcomer.addresses()[0]);
+    assert_eq!(holder.holder("a").await.unwrap().unwrap().token, lease.token());
+    lease.release().await.unwrap();
+    holder.close().await;
+}
+
+#[tokio::test]
+async fn clients_that_start_together_share_one_agent() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = ["a", "b", "c", "d"];
+    let clients =
+        futures_util::future::try_join_all(names.map(|name| connect(dir.path(), name))).await.unwrap();
+    let leases = futures_util::future::join_all(clients.iter().map(|client| client.try_acquire("a"))).await;
+    assert_eq!(leases.iter().filter(|lease| lease.is_ok()).count(), 1, "{leases:?}");
+}
+
+#[tokio::test]
+async fn leases_end_when_all_their_holders_have() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = connect(dir.path(), "first").await.unwrap();
+    let lease = first.lease("a").ttl(LONG).manual_release().acquire().await.unwrap();
+    first.close().await;
+    let second = connect(dir.path(), "second").await.unwrap();
+    assert!(second.try_acquire("a").await.unwrap().token() > lease.token());
+    second.close().await;
+}
+
+#[tokio::test]
+async fn deleted_data_gives_no_second_holder() {
+    for deleted in ["local", "local/data"] {
+        let dir = tempfile::tempdir().unwrap();
+        let host = connect(dir.path(), "host").await.unwrap();
+        let holder = connect(dir.path(), "holder").await.unwrap();
+        let lease = holder.lease("a").ttl(LONG).acquire().await.unwrap();
+        host.close().await;
+        fs::remove_dir_all(dir.path().join(deleted)).unwrap();
+        let refused = connect(dir.path(), "next").await.unwrap_err();
+        assert!(matches!(refused, LocalError::Deleted { .. }) && lease.check().is_ok(), "{refused}");
+        holder.close().await;
+        let next = connect(dir.path(), "next").await.unwrap();
+        assert!(next.try_acquire("a").await.unwrap().token() > lease.token());
+        next.close().await;
+    }
+}
+
+#[tokio::test]
+async fn agent_refuses_clients_without_its_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = connect(dir.path(), "a").await.unwrap();
+    let stranger = || Client::builder("stranger").agents(client.addresses());
+    for builder in [stranger(), stranger().secret(Secret::generate())] {
+        let error = builder.connect().await.unwrap_err();
+        assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
+    }
+    for (path, mode) in [("local", 0o700), ("local/endpoint", 0o600)] {
+        assert_eq!(fs::metadata(dir.path().join(path)).unwrap().permissions().mode() & 0o777, mode);
+    }
+    client.close().await;
+}
+
+#[tokio::test]
+async fn wrong_names_directories_and_programs_are_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(matches!(connect(dir.path(), "").await, Err(LocalError::Connect(ConnectError::Config(_)))));
+    for (program, text) in [("/missing/leasehold", "can't start"), ("false", "exited with 1")] {
+        let local = Local::new().directory(dir.path().join("local")).program(program);
+        let error = local.connect("a").await.unwrap_err();
+        assert!(error.to_string().contains(text), "{error}");
+    }
+    fs::set_permissions(dir.path().join("local"), Permissions::from_mode(0o777)).unwrap();
+    assert!(matches!(connect(dir.path(), "a").await, Err(LocalError::Directory { .. })));
+    fs::write(dir.path().join("file"), "").unwrap();
+    assert!(matches!(connect(&dir.path().join("file"), "a").await, Err(LocalError::Directory { .. })));
+}

@@ -37,13 +37,21 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::Parser as _;
 use tokio::runtime::Builder;
 
-use crate::{args::GuardArgs, commands::run::guard, error::CliError};
+use crate::{
+    args::GuardArgs,
+    commands::{local_server, run::guard},
+    error::CliError,
+};
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let result = if args.get(1).is_some_and(|arg| arg == guard::COMMAND) {
         let args = GuardArgs::parse_from(args.into_iter().skip(1));
         block_on(&mut Builder::new_current_thread(), guard::guard(args)).map(|()| ExitCode::SUCCESS)
+    } else if args.get(1).is_some_and(|arg| arg == leasehold::local::SERVER_COMMAND) {
+        local_server::detach();
+        let server = local_server::local_server(&args[2..]);
+        block_on(Builder::new_multi_thread().worker_threads(2), server).map(|()| ExitCode::SUCCESS)
     } else {
         let execute =
             |cli: args::Cli| block_on(&mut Builder::new_multi_thread(), commands::execute(cli.command));

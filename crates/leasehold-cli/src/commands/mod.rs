@@ -7,6 +7,7 @@ pub(crate) mod chaos;
 pub(crate) mod demo;
 pub(crate) mod disaster_recovery;
 mod history;
+pub(crate) mod local_server;
 mod manual;
 #[cfg(feature = "mcp")]
 mod mcp;

@@ -34,6 +34,8 @@
 //! excluded processes and of the command look alike. Then all of them are killed, because a survivor could write beside
 //! the next holder.
 //!
+//! The server of `--local` is excluded, too, because other programs use it. Its process has a name that no file can have.
+//!
 //! # Rejected alternatives
 //!
 //! - *A mark in the environment*: a process can start others without it.
@@ -59,6 +61,7 @@ use rustix::{
 };
 
 use super::process_group::ProcessGroup;
+use crate::commands::local_server;
 
 /// Killing ends after this many scans without a new process. One is not enough: a scan can miss a process that forks
 /// and exits all the time.
@@ -111,6 +114,7 @@ impl ProcessId {
 struct Process {
     parent: i32,
     group: i32,
+    /// Also true for the server of `--local`, which is neither killed nor waited for.
     is_dead: bool,
     start_time: u64,
 }
@@ -125,10 +129,12 @@ impl Process {
         let field = |index: usize| fields.get(index).copied();
         // A process whose main thread has ended is shown as a zombie, even if other threads are running.
         let threads: u32 = field(17)?.parse().ok()?;
+        let name = stat.get(stat.iter().position(|&byte| byte == b'(')? + 1..after_name - 1)?;
         Some(Self {
             parent: field(1)?.parse().ok()?,
             group: field(2)?.parse().ok()?,
-            is_dead: matches!(field(0)?, "Z" | "X") && threads <= 1,
+            is_dead: matches!(field(0)?, "Z" | "X") && threads <= 1
+                || name == local_server::PROCESS_NAME.as_bytes(),
             start_time: field(19)?.parse().ok()?,
         })
     }

@@ -57,6 +57,12 @@ impl ClientBuilder {
         }
     }
 
+    /// Replaces the client's name, 1 to 128 bytes. With a ticket or a certificate, it must be the name in that.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = name.into();
+        self
+    }
+
     /// The addresses of agents of one cluster, as `host:port`. With several addresses, the client doesn't depend on a
     /// single agent.
     pub fn agents<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {

@@ -1,1 +1,29 @@
 //! Settings from environment variables.
+//!
+//! [`AgentBuilder::from_env`](crate::AgentBuilder::from_env) and
+//! [`ClientBuilder::from_env`](crate::ClientBuilder::from_env) read the same variables as the program `leasehold`.
+//! [Configuration](crate::operations::configuration#environment-variables) lists them.
+
+mod builders;
+mod duration;
+mod names;
+mod quotas;
+#[cfg(feature = "tls")]
+mod security;
+#[cfg(not(feature = "tls"))]
+#[path = "without_tls.rs"]
+mod security;
+mod variables;
+
+pub use self::names::unknown_variables;
+
+/// For the command line, which must read values in the same way. Not part of the public interface.
+#[doc(hidden)]
+pub mod values {
+    pub use super::{
+        builders::process_name,
+        duration::parse as parse_duration,
+        quotas::{QuotaList, parse as parse_quotas},
+        variables::{contains_secret, parse_count, parse_switch},
+    };
+}

@@ -7,6 +7,7 @@
 //! | `aliases` | the old names of items do what they did |
 //! | `client` | leases of a process without an agent |
 //! | `cluster` | elections, leases, membership, restarts and failures of a cluster of agents |
+//! | `environment` | agents and clients with settings from environment variables |
 //! | `errors` | `?` converts every error, and each says whether trying again can help |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
@@ -36,6 +37,7 @@ mod addresses;
 mod aliases;
 mod client;
 mod cluster;
+mod environment;
 mod errors;
 mod fault_proxy;
 mod fence_recipes;

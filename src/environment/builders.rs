@@ -1,0 +1,175 @@
+//! `from_env` of both builders.
+
+use std::time::Duration;
+
+use super::{
+    duration, quotas,
+    security::{self, Security},
+    variables::{Variables, parse_count},
+};
+use crate::{
+    agent::AgentBuilder,
+    client::{Client, ClientBuilder},
+    config::{ConfigError, Quotas, Timing},
+    types::{AgentName, Role},
+};
+
+/// A method of the builder.
+type Setter<T> = fn(AgentBuilder, T) -> AgentBuilder;
+
+impl AgentBuilder {
+    /// An agent with the settings in the environment. Later calls of the builder replace them.
+    ///
+    /// The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as `LEASEHOLD_DISCOVER`,
+    /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
+    /// [Configuration](crate::operations::configuration#environment-variables) lists all of them. An empty variable counts as
+    /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log.
+    ///
+    /// ```no_run
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// // LEASEHOLD_DISCOVER=app:7100 LEASEHOLD_EXPECT=3 LEASEHOLD_SECRET=…
+    /// let agent = leasehold::AgentBuilder::from_env()?.start().await?;
+    /// # agent.shutdown().await; Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ConfigError`] with each variable that can't be read. [`start`](Self::start) checks the settings as a whole.
+    pub fn from_env() -> Result<Self, ConfigError> {
+        let mut variables = Variables::default();
+        let mut builder = Self::default()
+            .discover(variables.text("DISCOVER"))
+            .founders(variables.text("FOUNDER"))
+            .missing_founders(variables.text("MISSING_FOUNDER"))
+            .join(variables.text("JOIN"))
+            .learner_only(variables.is_on("LEARNER_ONLY"))
+            .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
+        let texts: [(_, Setter<String>); 3] =
+            [("AGENT_NAME", Self::name), ("LISTEN", Self::listen), ("ADVERTISE", Self::advertise)];
+        for (name, set) in texts {
+            builder = variables.text(name).into_iter().fold(builder, set);
+        }
+        let numbers: [(_, Setter<usize>); 2] = [("EXPECT", Self::expect), ("VOTERS_MAX", Self::voters_max)];
+        for (name, set) in numbers {
+            builder = variables.parse(name, parse_count).into_iter().fold(builder, set);
+        }
+        let durations: [(_, Setter<Duration>); 5] = [
+            ("TTL", Self::ttl),
+            ("TTL_MAX", Self::ttl_max),
+            ("MEMORY_TTL_MAX", Self::memory_ttl_max),
+            ("DEAD_AFTER", Self::dead_after),
+            ("FORGET_AFTER", Self::forget_after),
+        ];
+        for (name, set) in durations {
+            builder = variables.parse(name, duration::parse).into_iter().fold(builder, set);
+        }
+        if let Some(path) = variables.path("DATA_DIR") {
+            builder = builder.data_dir(path);
+        }
+        if let Some(timing) = variables.parse("PROFILE", parse_profile) {
+            builder = builder.timing(timing);
+        }
+        if let Some(list) = variables.parse("QUOTA", quotas::parse) {
+            let mut quotas = Quotas::default();
+            for (name, value) in list {
+                quotas.set(name, value);
+            }
+            builder = builder.quotas(quotas);
+        }
+        for role in Role::ALL {
+            let name = format!("ALLOW_{}", role.as_str().to_uppercase());
+            builder = builder.allow(role, variables.parse(&name, parse_names).unwrap_or_default());
+        }
+        // Without its permissions, the agent would accept everyone.
+        if variables.is_set("PERMISSIONS") {
+            let detail = "only the program `leasehold` reads that file; unset it, and give the permissions to the builder";
+            variables.refuse("PERMISSIONS", detail);
+        }
+        if variables.is_on("DANGER_FIXED_MEMBERSHIP") {
+            builder = builder.danger_fixed_membership();
+        }
+        if variables.is_on("DANGER_PLAINTEXT") {
+            builder = builder.danger_plaintext();
+        }
+        let builder = Security::read(&mut variables).add_to_agent(builder);
+        variables.finish(builder)
+    }
+}
+
+impl ClientBuilder {
+    /// A client with the settings in the environment. Later calls of the builder replace them.
+    ///
+    /// | setting | the first that exists of |
+    /// | --- | --- |
+    /// | addresses | `LEASEHOLD_CONNECT`; those in the ticket; `LEASEHOLD_DISCOVER` |
+    /// | rights | `LEASEHOLD_TICKET` or `LEASEHOLD_TICKET_FILE`; `LEASEHOLD_SECRET` or `LEASEHOLD_SECRET_FILE`, and the certificates in `LEASEHOLD_TLS_CA`, `LEASEHOLD_TLS_CERT` and `LEASEHOLD_TLS_KEY` |
+    /// | name | that in the ticket; that in the certificate; `host/pid` |
+    ///
+    /// It also reads `LEASEHOLD_DANGER_PLAINTEXT`. An empty variable counts as not set, and an
+    /// [unknown](crate::environment::unknown_variables) one gets a warning in the log. Blocks while it reads the files.
+    ///
+    /// ```no_run
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = leasehold::ClientBuilder::from_env()?.connect().await?;
+    /// # client.close().await; Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ConfigError`] with each variable that can't be read. `LEASEHOLD_LOCAL` is refused, because only the module `local`
+    /// can start that cluster. [`connect`](Self::connect) checks the settings as a whole.
+    pub fn from_env() -> Result<Self, ConfigError> {
+        let mut variables = Variables::default();
+        if variables.is_on("LOCAL") {
+            match ["CONNECT", "TICKET", "TICKET_FILE"].into_iter().find(|other| variables.is_set(other)) {
+                Some(other) => variables.exclude("LOCAL", other),
+                None => variables.refuse(
+                    "LOCAL",
+                    "a builder can't start the cluster of this machine; connect with `leasehold::local::Local`",
+                ),
+            }
+            return variables.finish(Client::builder(process_name()));
+        }
+        let (mut builder, has_addresses) =
+            security::client_with_ticket(&mut variables).unwrap_or_else(|| {
+                (Security::read(&mut variables).add_to_client(Client::builder(process_name())), false)
+            });
+        if !has_addresses || variables.is_set("CONNECT") {
+            builder = builder.agents(variables.text("CONNECT").or_else(|| variables.text("DISCOVER")));
+        }
+        if variables.is_on("DANGER_PLAINTEXT") {
+            builder = builder.danger_plaintext();
+        }
+        variables.finish(builder)
+    }
+}
+
+fn parse_profile(text: &str) -> Result<Timing, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "default" => Ok(Timing::default()),
+        "fast-lan" => Ok(Timing::fast_lan()),
+        "wan" => Ok(Timing::wan()),
+        _ => Err(format!("there is no profile {text:?}; use one of default, fast-lan, wan")),
+    }
+}
+
+fn parse_names(text: &str) -> Result<Vec<String>, &'static str> {
+    let names: Vec<String> =
+        text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    // Without a list, every name would be accepted.
+    if names.is_empty() {
+        Err("it has no name; give one, or unset it to accept every name")
+    } else {
+        Ok(names)
+    }
+}
+
+/// The name of a client that has no other: `host/pid`, or `leasehold/pid` if the host's name can't be a part of it.
+#[must_use]
+pub fn process_name() -> String {
+    let pid = std::process::id();
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    let name = format!("{host}/{pid}");
+    AgentName::new(&name).map_or_else(|_| format!("leasehold/{pid}"), |name| name.as_str().to_owned())
+}

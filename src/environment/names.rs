@@ -1,0 +1,90 @@
+//! The variables that exist, and the warning about all others.
+
+use std::collections::BTreeSet;
+
+/// The start of every variable's name.
+pub(super) const PREFIX: &str = "LEASEHOLD_";
+
+/// The settings of agents and clients.
+const SETTINGS: &[&str] = &[
+    "ADVERTISE",
+    "AGENT_NAME",
+    "ALLOW_CLIENT",
+    "ALLOW_MEMBER",
+    "ALLOW_READER",
+    "CONFIG",
+    "CONNECT",
+    "DANGER_FIXED_MEMBERSHIP",
+    "DANGER_PLAINTEXT",
+    "DATA_DIR",
+    "DEAD_AFTER",
+    "DISCOVER",
+    "EXPECT",
+    "FORGET_AFTER",
+    "FOUNDER",
+    "HTTP",
+    "HTTP_TOKEN_FILE",
+    "JOIN",
+    "LEARNER_ONLY",
+    "LEAVE_ON_STOP",
+    "LISTEN",
+    "LOCAL",
+    "LOCAL_DIR",
+    "LOG_FORMAT",
+    "MEMORY_TTL_MAX",
+    "MISSING_FOUNDER",
+    "PERMISSIONS",
+    "PROFILE",
+    "QUOTA",
+    "SECRET",
+    "SECRET_FILE",
+    "TICKET",
+    "TICKET_FILE",
+    "TLS_CA",
+    "TLS_CERT",
+    "TLS_KEY",
+    "TTL",
+    "TTL_MAX",
+    "VOTERS_MAX",
+];
+/// `leasehold run` gives the first three to its command. The others choose a program and seeds for tests.
+const OTHERS: &[&str] = &["LEASE_ID", "NAME", "TOKEN", "PROGRAM", "SEEDS"];
+/// A setting is suggested for an unknown name if they differ by at most this many typos.
+const SUGGESTION_TYPOS_MAX: usize = 2;
+/// No setting has a longer name, and comparing a very long one is slow.
+const NAME_CHARS_MAX: usize = 64;
+
+/// A warning for each environment variable that begins with `LEASEHOLD_` and that nothing reads, perhaps because it is
+/// misspelt. The warnings contain no values. `from_env` of both builders logs them.
+///
+/// Empty variables are left out, and so are those that Kubernetes sets for a service, such as `LEASEHOLD_PORT`.
+#[must_use]
+pub fn unknown_variables() -> Vec<String> {
+    let names: BTreeSet<String> = std::env::vars_os()
+        .filter(|(_, value)| !value.to_string_lossy().trim().is_empty())
+        .filter_map(|(name, _)| Some(name.to_string_lossy().strip_prefix(PREFIX)?.to_owned()))
+        .collect();
+    let is_known = |name: &str| SETTINGS.contains(&name) || OTHERS.contains(&name);
+    let unknown = names.iter().filter(|name| !is_known(name) && !describes_a_service(name, &names));
+    unknown.map(|name| warning(name)).collect()
+}
+
+/// Whether Kubernetes has set this variable, for a service `leasehold` or for one such as `leasehold-http`.
+fn describes_a_service(name: &str, names: &BTreeSet<String>) -> bool {
+    let mut services = names.iter().filter_map(|name| name.strip_suffix("SERVICE_HOST")).chain([""]);
+    services.any(|service| {
+        name.strip_prefix(service)
+            .is_some_and(|rest| rest.starts_with("PORT") || rest.starts_with("SERVICE_"))
+    })
+}
+
+fn warning(name: &str) -> String {
+    let usual: String = name.to_uppercase().chars().take(NAME_CHARS_MAX).collect();
+    let typos = |known: &&&str| strsim::damerau_levenshtein(known, &usual);
+    let advice = match SETTINGS.iter().min_by_key(typos).filter(|known| typos(known) <= SUGGESTION_TYPOS_MAX)
+    {
+        Some(known) => format!("did you mean {PREFIX}{known}?"),
+        None => "`leasehold agent --help` lists the variables".to_owned(),
+    };
+    format!("the variable {PREFIX}{} is unknown, and has no effect; {advice}", name.escape_debug())
+}

@@ -1,0 +1,77 @@
+//! The variables for secrets, tickets and certificates.
+
+use std::{fs::File, io::Read as _, path::Path};
+
+use super::variables::Variables;
+use crate::{
+    agent::AgentBuilder,
+    client::{Client, ClientBuilder},
+    transport::{Secret, Ticket, Tls},
+    types::limits::TLS_FILE_BYTES_MAX,
+};
+
+/// The secret and the certificates. A cluster that moves from one to the other has both.
+pub(super) struct Security {
+    secret: Option<Secret>,
+    tls: Option<Tls>,
+}
+
+impl Security {
+    pub(super) fn read(variables: &mut Variables) -> Self {
+        variables.exclude("SECRET", "SECRET_FILE");
+        let secret = variables.parse("SECRET", str::parse::<Secret>).or_else(|| {
+            let secret = Secret::from_file(variables.path("SECRET_FILE")?);
+            secret.map_err(|error| variables.refuse("SECRET_FILE", error)).ok()
+        });
+        let names = ["TLS_CA", "TLS_CERT", "TLS_KEY"];
+        let tls = match names.map(|name| variables.path(name)) {
+            [Some(ca), Some(certificate), Some(key)] => Some(Tls::from_files(ca, certificate, key)),
+            _ => None,
+        };
+        let find = |is_set| names.into_iter().find(|name| variables.is_set(name) == is_set);
+        if let (Some(given), Some(missing)) = (find(true), find(false)) {
+            variables.refuse(given, format_args!("TLS needs three files; also set LEASEHOLD_{missing}"));
+        }
+        Self { secret, tls }
+    }
+
+    pub(super) fn add_to_agent(self, builder: AgentBuilder) -> AgentBuilder {
+        let builder = self.secret.into_iter().fold(builder, AgentBuilder::secret);
+        self.tls.into_iter().fold(builder, AgentBuilder::tls)
+    }
+
+    /// The client gets the name in the certificate.
+    pub(super) fn add_to_client(self, mut builder: ClientBuilder) -> ClientBuilder {
+        if let Some(tls) = self.tls {
+            // `connect` reports the faults of the files.
+            if let Some((_, name)) = tls.certificate().ok().and_then(|certificate| certificate.identity) {
+                builder = builder.name(name.as_str());
+            }
+            builder = builder.tls(tls);
+        }
+        self.secret.into_iter().fold(builder, ClientBuilder::secret)
+    }
+}
+
+/// A client with the ticket in the environment, and whether the ticket has addresses.
+pub(super) fn client_with_ticket(variables: &mut Variables) -> Option<(ClientBuilder, bool)> {
+    variables.exclude("TICKET", "TICKET_FILE");
+    let ticket = variables.parse("TICKET", str::parse::<Ticket>).or_else(|| {
+        let ticket = read_ticket(&variables.path("TICKET_FILE")?);
+        ticket.map_err(|error| variables.refuse("TICKET_FILE", error)).ok()
+    })?;
+    let has_addresses = !ticket.addresses().is_empty();
+    Some((Client::from_ticket(ticket), has_addresses))
+}
+
+fn read_ticket(path: &Path) -> Result<Ticket, String> {
+    // Opening a pipe could block for ever.
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(format!("{path:?} is not a regular file; give the path of the file with the ticket"));
+    }
+    let mut text = String::new();
+    File::open(path)
+        .and_then(|file| file.take(TLS_FILE_BYTES_MAX as u64).read_to_string(&mut text))
+        .map_err(|error| format!("can't read {path:?}: {error}; check the path and the permissions"))?;
+    text.trim_start_matches('\u{feff}').parse::<Ticket>().map_err(|error| error.to_string())
+}

@@ -1,0 +1,106 @@
+//! Reads single variables, and collects the faults in their values.
+
+use std::{fmt, path::PathBuf};
+
+use super::names::PREFIX;
+use crate::config::{ConfigError, ConfigFault};
+
+/// The variables whose values no message may contain.
+const SECRET_VARIABLES: [&str; 2] = ["SECRET", "TICKET"];
+
+/// Whether a secret or a ticket is a part of this text. In another setting, it would appear in an error or in a log.
+#[must_use]
+pub fn contains_secret(text: &str) -> bool {
+    ["leasehold-secret-v1.", "leasehold-ticket-v1."].iter().any(|prefix| text.contains(prefix))
+}
+
+/// Parses the value of a variable that turns something on or off.
+pub fn parse_switch(text: &str) -> Result<bool, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
+        _ => Err("write true or false".to_owned()),
+    }
+}
+
+/// Parses a number of agents.
+pub fn parse_count(text: &str) -> Result<usize, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is not a number; write one such as 3"))
+}
+
+/// The environment of this process. Names are given without `LEASEHOLD_`. A wrong value counts as not set, and
+/// [`finish`](Self::finish) reports it.
+#[derive(Default)]
+pub(super) struct Variables {
+    faults: Vec<ConfigFault>,
+}
+
+impl Variables {
+    /// An empty variable counts as not set.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        std::env::var_os(format!("{PREFIX}{name}"))
+            .is_some_and(|value| !value.to_string_lossy().trim().is_empty())
+    }
+
+    /// The value, without the white space around it.
+    pub(super) fn text(&mut self, name: &str) -> Option<String> {
+        if !self.is_set(name) {
+            return None;
+        }
+        let detail = match std::env::var(format!("{PREFIX}{name}")) {
+            Ok(text) if SECRET_VARIABLES.contains(&name) || !contains_secret(&text) => {
+                return Some(text.trim().to_owned());
+            }
+            Ok(_) => {
+                "it contains a secret or a ticket; those belong in LEASEHOLD_SECRET and LEASEHOLD_TICKET"
+            }
+            Err(_) => "it is not in UTF-8; set it again",
+        };
+        self.refuse(name, detail);
+        None
+    }
+
+    pub(super) fn parse<T, E: fmt::Display>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Option<T> {
+        let text = self.text(name)?;
+        parse(&text).map_err(|error| self.refuse(name, error)).ok()
+    }
+
+    pub(super) fn is_on(&mut self, name: &str) -> bool {
+        self.parse(name, parse_switch) == Some(true)
+    }
+
+    /// Otherwise a path that no shell has expanded would create a directory with the name `~`.
+    pub(super) fn path(&mut self, name: &str) -> Option<PathBuf> {
+        self.parse(name, |text| {
+            let path = PathBuf::from(text);
+            if text.starts_with(['~', '$', '"', '\'']) && !path.exists() {
+                return Err(format!("no shell has expanded {text:?}; write the whole path, without quotes"));
+            }
+            Ok(path)
+        })
+    }
+
+    /// Refuses `name` if `other` is set, too.
+    pub(super) fn exclude(&mut self, name: &str, other: &str) {
+        if self.is_set(name) && self.is_set(other) {
+            self.refuse(name, format_args!("{PREFIX}{other} is set, too; unset one of them"));
+        }
+    }
+
+    pub(super) fn refuse(&mut self, name: &str, detail: impl fmt::Display) {
+        self.faults
+            .push(ConfigFault::Variable { name: format!("{PREFIX}{name}"), detail: detail.to_string() });
+    }
+
+    /// Returns the builder if no variable was refused, and logs the unknown ones.
+    pub(super) fn finish<T>(self, builder: T) -> Result<T, ConfigError> {
+        for warning in super::unknown_variables() {
+            tracing::warn!("{warning}");
+        }
+        if self.faults.is_empty() { Ok(builder) } else { Err(ConfigError { faults: self.faults }) }
+    }
+}

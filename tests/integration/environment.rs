@@ -1,0 +1,167 @@
+//! Agents and clients with settings from environment variables. Each test runs itself again in a process with its variables,
+//! because threads share the environment.
+
+use std::{fs, process::Command, time::Duration};
+
+use leasehold::{
+    AgentBuilder, ClientBuilder, ConfigError, ConfigFault, Role, Secret, Timing,
+    environment::unknown_variables,
+};
+
+use crate::addresses::free_addresses;
+
+/// The number of the case that a child process runs.
+const CASE: &str = "ENVIRONMENT_TEST_CASE";
+
+/// Variables without `LEASEHOLD_`, and their values.
+type Variables<'a> = &'a [(&'a str, &'a str)];
+
+/// In the test's own process, runs it once with each set of variables, and returns `None`. There it returns the set's index.
+fn run_with(cases: &[Variables<'_>]) -> Option<usize> {
+    if let Ok(case) = std::env::var(CASE) {
+        return Some(case.parse().unwrap());
+    }
+    for (index, variables) in cases.iter().enumerate() {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .env_clear()
+            .env(CASE, index.to_string());
+        child.envs(variables.iter().map(|(name, value)| (format!("LEASEHOLD_{name}"), value)));
+        let output = child.output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            stdout.contains(" 1 passed"),
+            "case {index}: {stdout}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    }
+    None
+}
+
+fn refused_variables(error: &ConfigError) -> Vec<&str> {
+    let names = error.faults.iter().map(|fault| match fault {
+        ConfigFault::Variable { name, .. } => name.strip_prefix("LEASEHOLD_").unwrap(),
+        fault => panic!("{fault}"),
+    });
+    let mut names: Vec<&str> = names.collect();
+    names.sort_unstable();
+    names
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_and_client_need_nothing_but_the_environment() {
+    let (address, dir) = (free_addresses(1).remove(0), tempfile::tempdir().unwrap());
+    let variables = [
+        ("DISCOVER", &*address),
+        ("EXPECT", " 1\r"),
+        ("SECRET", &Secret::generate().reveal()),
+        ("AGENT_NAME", "from-the-environment"),
+        ("NAME", "the lease of an outer `run`"),
+        ("DATA_DIR", dir.path().to_str().unwrap()),
+        ("PROFILE", "Fast-LAN"),
+        ("TTL_MAX", "2s"),
+        ("TTL", "1s 500ms"),
+        ("QUOTA", "metadata-bytes = 3"),
+        ("LEARNER_ONLY", "false"),
+        ("JOIN", " "),
+    ];
+    let Some(_) = run_with(&[&variables]) else { return };
+    let agent = AgentBuilder::from_env().unwrap().start().await.unwrap();
+    let status = agent.status();
+    assert_eq!((status.agent.as_str(), status.durable), ("from-the-environment", true));
+    assert_eq!(
+        (agent.timing().ttl, agent.timing().heartbeat),
+        (Duration::from_millis(1_500), Timing::fast_lan().heartbeat)
+    );
+    assert!(agent.lease("x").ttl(Duration::from_secs(3)).try_acquire().await.is_err());
+    assert!(agent.lease("x").metadata("four").try_acquire().await.is_err());
+    let _lease = agent.lease("x").metadata("two").try_acquire().await.unwrap();
+
+    let client = ClientBuilder::from_env().unwrap().connect().await.unwrap();
+    assert!(client.name().as_str().ends_with(&format!("/{}", std::process::id())), "{}", client.name());
+    assert!(client.certificate_of(&status.address).is_some(), "the connection has no TLS");
+    let renamed = ClientBuilder::from_env().unwrap().name("anna").connect().await.unwrap();
+    assert_eq!(renamed.name().as_str(), "anna");
+    agent.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ticket_gives_a_client_its_name_role_and_addresses() {
+    let ([address, dead], dir) =
+        (<[String; 2]>::try_from(free_addresses(2)).unwrap(), tempfile::tempdir().unwrap());
+    let secret = Secret::generate();
+    let ticket = |address: &str| {
+        secret.ticket("monitor", Role::Reader, [address], Duration::from_secs(3_600)).unwrap()
+    };
+    let paths = ["secret", "ticket"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
+    fs::write(&paths[0], secret.reveal()).unwrap();
+    fs::write(&paths[1], ticket(&dead).reveal() + "\n").unwrap();
+    let agent =
+        [("LISTEN", &*address), ("FOUNDER", &address), ("SECRET_FILE", &paths[0]), ("AGENT_NAME", "a")];
+    let text = ticket(&address).reveal();
+    let in_variable = [&agent[..], &[("TICKET", &*text)]].concat();
+    let in_file = [&agent[..], &[("TICKET_FILE", &*paths[1]), ("CONNECT", &*address)]].concat();
+    let Some(_) = run_with(&[&in_variable, &in_file]) else { return };
+    let builder = AgentBuilder::from_env().unwrap().name("b").data_dir(dir.path().join("data"));
+    let agent = builder.memory_ttl_max(Duration::from_millis(1)).start().await.unwrap();
+    let client = ClientBuilder::from_env().unwrap().connect().await.unwrap();
+    assert_eq!((client.name().as_str(), client.status().await.unwrap().agent.as_str()), ("monitor", "b"));
+    assert!(client.try_acquire("x").await.is_err(), "the secret was used instead of the ticket");
+    agent.shutdown().await;
+}
+
+#[test]
+fn every_wrong_variable_is_named_and_no_secret_is_quoted() {
+    let secret = Secret::generate().reveal();
+    let variables = [
+        ("ALLOW_CLIENT", " , "),
+        ("DATA_DIR", "~/data"),
+        ("DISCOVER", &*secret),
+        ("EXPECT", "three"),
+        ("LEAVE_ON_STOP", "perhaps"),
+        ("PERMISSIONS", "permissions.toml"),
+        ("PROFILE", "lan"),
+        ("QUOTA", "lease=5"),
+        ("SECRET", "hunter2"),
+        ("TLS_CA", "ca.crt"),
+        ("TTL", "10"),
+    ];
+    let Some(_) = run_with(&[&variables]) else { return };
+    let error = AgentBuilder::from_env().err().unwrap();
+    assert_eq!(refused_variables(&error), variables.map(|(name, _)| name));
+    let text = error.to_string();
+    assert!(!text.contains("hunter2") && !text.contains("leasehold-secret"), "{text}");
+    assert!(text.contains("no unit") && text.contains("LEASEHOLD_TLS_CERT"), "{text}");
+}
+
+#[test]
+fn client_refuses_variables_that_leave_its_cluster_in_doubt() {
+    let secret = Secret::generate().reveal();
+    let cases: [(Variables<'_>, _, _); 4] = [
+        (&[("LOCAL", "1")], "LOCAL", "Local"),
+        (&[("LOCAL", "yes"), ("CONNECT", "127.0.0.1:1")], "LOCAL", "LEASEHOLD_CONNECT is set"),
+        (&[("SECRET", &secret), ("SECRET_FILE", "secret")], "SECRET", "LEASEHOLD_SECRET_FILE is set"),
+        (&[("SECRET", &secret), ("TICKET_FILE", "/")], "TICKET_FILE", "not a regular file"),
+    ];
+    let Some(case) = run_with(&cases.map(|(variables, ..)| variables)) else { return };
+    let (error, (_, name, detail)) = (ClientBuilder::from_env().err().unwrap(), cases[case]);
+    assert_eq!(refused_variables(&error), [name]);
+    assert!(error.to_string().contains(detail), "{error}");
+}
+
+#[test]
+fn only_variables_that_nothing_reads_get_a_warning() {
+    let known =
+        "CONFIG HTTP NAME TOKEN LEASE_ID LOCAL_DIR PORT PORT_7100_TCP SERVICE_HOST WEB_SERVICE_HOST WEB_PORT";
+    let variables = known.split(' ').chain(["DATADIR", "HTTP_PORT"]).map(|name| (name, "hunter2"));
+    let Some(_) = run_with(&[&variables.chain([("EMPTY", "")]).collect::<Vec<_>>()]) else { return };
+    let warnings = unknown_variables();
+    let [misspelt, other] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(
+        misspelt.contains("LEASEHOLD_DATADIR") && misspelt.contains("did you mean LEASEHOLD_DATA_DIR?"),
+        "{misspelt}"
+    );
+    assert!(other.contains("LEASEHOLD_HTTP_PORT") && !other.contains("did you mean"), "{other}");
+    assert!(!warnings.concat().contains("hunter2"));
+}

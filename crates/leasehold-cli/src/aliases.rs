@@ -17,8 +17,6 @@ type Aliases = &'static [(&'static str, &'static str)];
 const COMMANDS: Aliases = &[("danger", "disaster-recovery")];
 /// These are keys of a configuration file, too.
 const FLAGS: Aliases = &[("observer", "learner-only"), ("present", "current")];
-const QUOTAS: Aliases =
-    &[("answer_bytes", "response_bytes"), ("answer_bytes_per_peer", "response_bytes_per_peer")];
 const JSON_KEYS: Aliases = &[
     ("closed", "lock_delay"),
     ("heard_ms_ago", "last_contact_ms"),
@@ -55,11 +53,6 @@ pub(crate) fn rename_keys(table: &mut DeTable<'_>) -> Result<(), (Range<usize>, 
         DeValue::Table(inner) => rename_keys(inner),
         _ => Ok(()),
     })
-}
-
-/// The name of the quota that has this name or alias.
-pub(crate) fn quota(name: &str) -> &str {
-    QUOTAS.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new)
 }
 
 /// Repeats the values of a JSON object under the aliases of their keys.

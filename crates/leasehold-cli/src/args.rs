@@ -1,11 +1,15 @@
-//! The definition of the command line. Long texts are in `help.rs`.
+//! The definition of the command line. Long texts are in `help.rs`, and the variables of `agent` in `variables.rs`.
+
+mod connection;
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use leasehold::environment::values::{QuotaList, parse_count, parse_duration, parse_quotas};
 
-use crate::{commands, duration, help, input::quotas};
+pub(crate) use self::connection::{ConnectArgs, SecretFileArgs, TlsArgs};
+use crate::{commands, help};
 
 /// Distributed locks with fencing tokens, replicated by Raft
 #[derive(Parser)]
@@ -26,6 +30,15 @@ pub(crate) enum Command {
     /// Run an agent until SIGTERM or SIGINT
     #[command(after_help = help::AGENT)]
     Agent(Box<AgentArgs>),
+    /// Print a new secret for a cluster
+    #[command(after_help = help::SECRET)]
+    Secret(commands::secret::SecretArgs),
+    /// Print a ticket: one string with which a client connects
+    #[command(after_help = help::TICKET)]
+    Ticket(commands::secret::TicketArgs),
+    /// Let waiting agents form a cluster, once
+    #[command(after_help = help::INIT)]
+    Init(QueryArgs),
     /// Show the state of every agent
     #[command(after_help = help::STATUS)]
     Status(QueryArgs),
@@ -93,49 +106,23 @@ pub(crate) enum Command {
     Demo,
 }
 
-/// How to reach the cluster.
-#[derive(Args)]
-pub(crate) struct ConnectArgs {
-    /// Addresses of agents, separated by commas; one that answers is enough
-    #[arg(
-        long,
-        env = "LEASEHOLD_CONNECT",
-        hide_env_values = true,
-        value_delimiter = ',',
-        required = true,
-        value_name = "HOST:PORT,…"
-    )]
-    pub(crate) connect: Vec<String>,
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-}
-
-/// Certificates, for both sides of a connection.
-#[derive(Args)]
-pub(crate) struct TlsArgs {
-    /// TLS: certificates of the authorities to trust
-    #[arg(long, env = "LEASEHOLD_TLS_CA", hide_env_values = true, value_name = "FILE")]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// TLS: this process's certificate
-    #[arg(long, env = "LEASEHOLD_TLS_CERT", hide_env_values = true, value_name = "FILE")]
-    pub(crate) tls_cert: Option<PathBuf>,
-    /// TLS: this process's private key
-    #[arg(long, env = "LEASEHOLD_TLS_KEY", hide_env_values = true, value_name = "FILE")]
-    pub(crate) tls_key: Option<PathBuf>,
-    /// Dangerous: connect to other machines without TLS. Only for fully trusted networks
-    #[arg(long)]
-    pub(crate) danger_plaintext: bool,
-}
-
 #[derive(Args)]
 pub(crate) struct AgentArgs {
-    /// The agent's name, shown as the holder of its leases
+    /// The agent's name, shown as the holder of its leases [default: that in the certificate, or of the host]
     #[arg(long)]
-    pub(crate) name: String,
-    /// The address to listen on
+    pub(crate) name: Option<String>,
+    /// The address to listen on [default with --discover: all interfaces, at the port that it names]
     #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) listen: String,
-    /// To form a new cluster: the addresses of all its agents, including this one. Give every agent the same list
+    pub(crate) listen: Option<String>,
+    /// DNS names or addresses behind which all agents are, including this one. Give every agent the same
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["founders", "join"], value_name = "HOST:PORT,…")]
+    pub(crate) discover: Vec<String>,
+    /// With --discover: form a cluster when it lists at least N agents and all of them answer [default: wait for
+    /// `leasehold init`]
+    #[arg(long, value_parser = parse_count, conflicts_with_all = ["founders", "join"], value_name = "N")]
+    pub(crate) expect: Option<usize>,
+    /// To form a cluster without --discover: the addresses of its first agents. Give every agent the same list; one that is not in it
+    /// joins them
     #[arg(long = "founder", value_delimiter = ',', conflicts_with = "join", value_name = "HOST:PORT,…")]
     pub(crate) founders: Vec<String>,
     /// Form the cluster without these founders, because their machines are broken. Only for a cluster that has never run.
@@ -143,7 +130,7 @@ pub(crate) struct AgentArgs {
     #[arg(
         long = "missing-founder",
         value_delimiter = ',',
-        requires = "founders",
+        conflicts_with_all = ["join", "discover"],
         value_name = "HOST:PORT,…"
     )]
     pub(crate) missing_founders: Vec<String>,
@@ -151,30 +138,36 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) join: Vec<String>,
     /// Never vote
-    #[arg(long, conflicts_with = "founders")]
+    #[arg(long)]
     pub(crate) learner_only: bool,
+    /// Leave the cluster for good at SIGTERM or SIGINT, as after `leasehold leave`
+    #[arg(long)]
+    pub(crate) leave_on_stop: bool,
     /// The largest number of voters; the leader's setting applies [default: 5]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_parser = parse_count, value_name = "N")]
     pub(crate) voters_max: Option<usize>,
     /// Replace a voter that has been silent for this long; the leader's setting applies [default: 30s]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) dead_after: Option<Duration>,
     /// Remove a learner that has been silent for this long; the leader's setting applies [default: 5m]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) forget_after: Option<Duration>,
     /// Dangerous: never change the voters automatically
     #[arg(long)]
     pub(crate) danger_fixed_membership: bool,
     /// Set a limit on what clients may use, as in leases=50000; see below
-    #[arg(long = "quota", value_parser = quotas::parse, value_name = "NAME=N,…")]
-    pub(crate) quotas: Vec<quotas::QuotaList>,
-    /// The address at which others reach this agent [default: the one it listens on]
+    #[arg(long = "quota", value_parser = parse_quotas, value_name = "NAME=N,…")]
+    pub(crate) quotas: Vec<QuotaList>,
+    /// The address at which others reach this agent [default: the one it listens on; with --discover, the one at which
+    /// it finds itself]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     /// The directory for the log and the agent's identity. Without it everything is in memory, and the leases are lost
     /// if a majority of the agents stops at once. Then no two agents may have the same name
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) secret: SecretFileArgs,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// TLS: accept only members with these names [default: every certificate of the authority]
@@ -190,11 +183,15 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) permissions: Option<PathBuf>,
     /// The ttl of leases that don't ask for another one [default: 10s, or 30s with --profile wan]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
+    /// The longest ttl of any lease. A new cluster grants nothing for this long, so that no name has two holders after a
+    /// loss of all data. Give every agent the same [default: 10s with --expect, otherwise none]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) ttl_max: Option<Duration>,
     /// The longest ttl while the agents have no data directories. A new cluster in memory grants nothing for this long.
     /// Give every agent the same [default: 10s, or 30s with --profile wan]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) memory_ttl_max: Option<Duration>,
     /// Timeouts of the cluster. Give every agent the same profile
     #[arg(long, value_enum, default_value_t = Profile::Default)]
@@ -270,7 +267,7 @@ pub(crate) struct HistoryArgs {
     /// The name of the lease [default: all]
     pub(crate) name: Option<String>,
     /// How far back to look, such as 12h or 7d
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION", default_value = "1d")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION", default_value = "1d")]
     pub(crate) since: Duration,
     #[command(flatten)]
     pub(crate) query: QueryArgs,
@@ -314,9 +311,9 @@ pub(crate) struct WatchArgs {
 #[derive(Args)]
 pub(crate) struct RevocationArgs {
     /// Wait this long for the holder to stop, and print the next holder
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) wait: Option<Duration>,
-    /// Your name, shown to the holder [default: host/pid, or the name in the certificate]
+    /// Your name, shown to the holder [default: host/pid, or the name in the ticket or certificate]
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) revoked_by: Option<String>,
     #[command(flatten)]
@@ -355,10 +352,10 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
     /// How long the lease outlives this process if it dies [default: the cluster's]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
     /// Wait at most this long for the lease [default: forever]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION", conflicts_with = "no_wait")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION", conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Fail at once if the lease is held
     #[arg(long)]
@@ -370,12 +367,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N")]
     pub(crate) permits: Option<u32>,
     /// If this process dies, keep others out for this long after the lease has expired
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) lock_delay: Option<Duration>,
     /// Run a job such as a nightly backup once per period, on one of all the hosts that try
     #[arg(
         long,
-        value_parser = duration::parse,
+        value_parser = parse_duration,
         value_name = "DURATION",
         conflicts_with_all = ["shared", "permits"]
     )]
@@ -387,12 +384,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TEXT")]
     pub(crate) metadata: Option<String>,
     /// Time between SIGTERM and SIGKILL when the command must end [default: 3/16 of the ttl, at most 4.5s]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) grace: Option<Duration>,
     /// Don't end the processes that the command leaves behind, like flock -o. They go on without the lease
     #[arg(long, short = 'o')]
     pub(crate) leave_running: bool,
-    /// This holder's name, shown to others [default: host/pid, or the name in the certificate]
+    /// This holder's name, shown to others [default: host/pid, or the name in the ticket or certificate]
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) holder: Option<String>,
     /// Report events on standard error as JSON, one object per line
@@ -412,9 +409,9 @@ pub(crate) struct McpArgs {
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// How long the claims outlive this process if it is killed [default: the cluster's]
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
-    /// The AI agent's name, shown to others [default: host/pid, or the name in the certificate]
+    /// The AI agent's name, shown to others [default: host/pid, or the name in the ticket or certificate]
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) holder: Option<String>,
 }

@@ -18,13 +18,14 @@ use std::{
 
 use clap::{
     Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _,
-    builder::{PathBufValueParser, TypedValueParser as _},
+    builder::{PathBufValueParser, Resettable, TypedValueParser as _},
     error::ContextKind,
     error::ContextValue,
     error::ErrorKind,
     parser::ValueSource,
     value_parser,
 };
+use leasehold::environment::values::contains_secret;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -32,8 +33,10 @@ use toml::{
 
 use crate::{
     args::Cli,
+    credentials,
     error::{CliError, print_error},
     input::{file, path, toml_syntax},
+    variables,
 };
 
 const CONFIG: &str = "config";
@@ -49,20 +52,18 @@ pub(crate) fn definition() -> clap::Command {
     let config = Arg::new(CONFIG)
         .long(CONFIG)
         .env(CONFIG_VARIABLE)
-        .hide_env_values(true)
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
         .help("Read flags from a TOML file");
     let definition = crate::aliases::add_to(Cli::command()).mut_subcommands(|command| {
         if accepts_file(&command) { command.arg(config.clone()) } else { command }
     });
-    accept_usual_input(definition)
+    accept_usual_input(variables::add_to(definition))
 }
 
 /// Lets all flags of this command and of its subcommands accept input as people write it.
 fn accept_usual_input(command: clap::Command) -> clap::Command {
     command.mut_subcommands(accept_usual_input).mut_args(|arg| {
-        let arg = ignore_empty_variable(arg);
         if is_path(&arg) {
             arg.value_parser(PathBufValueParser::new().try_map(path::resolve))
         } else {
@@ -74,12 +75,6 @@ fn accept_usual_input(command: clap::Command) -> clap::Command {
 
 fn is_path(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
-}
-
-/// An empty variable (`LEASEHOLD_CONNECT= leasehold …`) counts as not set, also with the line end of a file from Windows.
-fn ignore_empty_variable(arg: Arg) -> Arg {
-    let value = arg.get_env().and_then(std::env::var_os);
-    if value.is_some_and(|value| value.to_string_lossy().trim().is_empty()) { arg.env(None) } else { arg }
 }
 
 fn accepts_file(command: &clap::Command) -> bool {
@@ -99,20 +94,35 @@ fn flag_names(command: &clap::Command) -> impl Iterator<Item = &str> {
 /// clap prints a message and ends the process.
 ///
 /// # Errors
-/// There is a mistake in the file; the message names the line.
+/// There is a mistake in a variable or in the file; the message names the variable or the line.
 pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
-    let definition = definition();
+    credentials::check_arguments(&args)?;
+    let (definition, turned_off) = variables::select(definition(), &args)?;
+    let explain_variable = |error: &clap::Error| explain_variable(error, &definition, &args);
     let Some((command, path, given_by)) = find_config(&definition, &args) else {
-        return Ok(into_cli(&definition.get_matches_from(args)));
+        let matches = definition.clone().try_get_matches_from(&args);
+        return Ok(into_cli(
+            &matches.map_err(|error| explain_variable(&error).unwrap_or_else(|| error.exit()))?,
+        ));
     };
     let text = file::read_text(&path, file::CONFIG_BYTES_MAX)
         .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
     let file = ConfigFile { path: &path, text: &text };
+    if let Some(index) = text.lines().position(contains_secret) {
+        let advice = credentials::WHERE_SECRETS_BELONG;
+        return Err(
+            file.error(index + 1, format_args!("this file must contain no secret and no ticket; {advice}"))
+        );
+    }
     let mut settings = file.settings_of(&command, &definition)?;
+    settings.retain(|name, _| !turned_off.contains(name));
     loop {
         let matches = match with_defaults(&definition, &command, &settings).try_get_matches_from(&args) {
             Ok(matches) => matches,
-            Err(error) => return Err(file.explain(&error, &settings).unwrap_or_else(|| error.exit())),
+            Err(error) => {
+                let explained = explain_variable(&error).or_else(|| file.explain(&error, &settings));
+                return Err(explained.unwrap_or_else(|| error.exit()));
+            }
         };
         let Some(overridden) = find_overridden(&definition, &command, &matches, &settings) else {
             file.warn_about_data_dir(&matches, &settings);
@@ -120,6 +130,34 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
         };
         settings.remove(&overridden);
     }
+}
+
+/// Names the variable if clap has rejected its value; `None` for any other error.
+fn explain_variable(error: &clap::Error, definition: &clap::Command, args: &[OsString]) -> Option<CliError> {
+    let (name, value, why) = rejected_value(error)?;
+    // The definition has only the variables that this command line uses.
+    let variable = find_flag(definition.find_subcommand(args.get(1)?)?, name)?.get_env()?;
+    Some(CliError::usage(format!("{} can't be {value:?}: {why}", variable.display())))
+}
+
+/// The flag, its value and the reason, if clap has rejected a value.
+fn rejected_value(error: &clap::Error) -> Option<(&str, &str, String)> {
+    if !matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue) {
+        return None;
+    }
+    let context = |kind| match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text.as_str()),
+        _ => None,
+    };
+    let (arg, value) = (context(ContextKind::InvalidArg)?, context(ContextKind::InvalidValue)?);
+    let name = arg.strip_prefix("--")?.split(' ').next()?;
+    let why = match (std::error::Error::source(error), error.get(ContextKind::ValidValue)) {
+        (Some(source), _) => source.to_string(),
+        (None, _) if value.is_empty() => "it is empty; give a value, or remove the line".to_owned(),
+        (None, Some(ContextValue::Strings(valid))) => format!("use one of {}", valid.join(", ")),
+        (None, _) => "see --help".to_owned(),
+    };
+    Some((name, value, why))
 }
 
 fn into_cli(matches: &ArgMatches) -> Cli {
@@ -149,6 +187,10 @@ fn with_defaults(
                 command = command.mut_arg(id, |arg| arg.required(false).default_values(values));
             }
         }
+        // For clap, a default doesn't fulfil a requirement.
+        if settings.contains_key("http") {
+            command = command.mut_arg("http_token_file", |arg| arg.requires(Resettable::Reset));
+        }
         command
     })
 }
@@ -176,7 +218,7 @@ fn find_overridden(
     settings.keys().find(|name| find_flag(command, name).is_some_and(is_overridden)).cloned()
 }
 
-fn conflict(command: &clap::Command, one: &Arg, other: &Arg) -> bool {
+pub(crate) fn conflict(command: &clap::Command, one: &Arg, other: &Arg) -> bool {
     let declares =
         |a: &Arg, b: &Arg| command.get_arg_conflicts_with(a).iter().any(|arg| arg.get_id() == b.get_id());
     declares(one, other) || declares(other, one)
@@ -401,22 +443,8 @@ impl ConfigFile<'_> {
 
     /// Names the line of the file if clap has rejected a value from it; `None` for any other error.
     fn explain(&self, error: &clap::Error, settings: &BTreeMap<String, Setting>) -> Option<CliError> {
-        if !matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue) {
-            return None;
-        }
-        let context = |kind| match error.get(kind) {
-            Some(ContextValue::String(text)) => Some(text.as_str()),
-            _ => None,
-        };
-        let (arg, value) = (context(ContextKind::InvalidArg)?, context(ContextKind::InvalidValue)?);
-        let name = arg.strip_prefix("--")?.split(' ').next()?;
+        let (name, value, why) = rejected_value(error)?;
         let setting = settings.get(name).filter(|setting| setting.values.iter().any(|one| one == value))?;
-        let why = match (std::error::Error::source(error), error.get(ContextKind::ValidValue)) {
-            (Some(source), _) => source.to_string(),
-            (None, _) if value.is_empty() => "it is empty; give a value, or remove the line".to_owned(),
-            (None, Some(ContextValue::Strings(valid))) => format!("use one of {}", valid.join(", ")),
-            (None, _) => "see --help".to_owned(),
-        };
         Some(self.error(setting.line, format_args!("{name} can't be {value:?}: {why}")))
     }
 }

@@ -1,75 +1,161 @@
-//! Connecting to a cluster: addresses, certificates, and the name that others see.
+//! Connecting to a cluster: the addresses, the credentials, and the name that others see.
 
-use std::time::Duration;
+use std::{cmp::Ordering, time::Duration};
 
-use leasehold::{AgentBuilder, AgentName, Client, ClientBuilder, Tls};
-
-use crate::{
-    args::{AgentArgs, ConnectArgs, TlsArgs},
-    error::CliError,
-    permissions,
+use leasehold::{
+    Client, ClientBuilder, ConnectError, Secret, Ticket, Tls,
+    environment::values::process_name,
+    local::{Local, LocalError},
 };
+
+use crate::{args::ConnectArgs, credentials, error::CliError, variables};
 
 /// How long a query looks for an agent that answers.
 pub(crate) const QUERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client for a query, which doesn't wait for long.
 pub(crate) async fn connect(args: &ConnectArgs, name: Option<&str>) -> Result<Client, CliError> {
-    Ok(client_builder(args, name)?.short_lived().connect_within(QUERY_CONNECT_TIMEOUT).connect().await?)
+    let connector = Connector::new(args, name)?;
+    Ok(connector.connect(|builder| builder.short_lived().connect_within(QUERY_CONNECT_TIMEOUT)).await?)
 }
 
-/// A client with this name. Without a name, the client uses the name in its certificate, or `host/pid` if there is no
-/// certificate.
-pub(crate) fn client_builder(args: &ConnectArgs, name: Option<&str>) -> Result<ClientBuilder, CliError> {
-    let tls = certificates(&args.tls)?;
-    let name = match (name, &tls) {
-        (Some(name), _) => name.to_owned(),
-        (None, None) => default_name(),
-        (None, Some(tls)) => {
-            let certificate = tls.certificate().map_err(CliError::usage)?;
-            certificate.identity.map_or_else(default_name, |(_, name)| name.as_str().to_owned())
-        }
-    };
-    let mut builder = Client::builder(name).agents(&args.connect);
-    if let Some(tls) = tls {
-        builder = builder.tls(tls);
+/// The given addresses, or else those at which the agents find each other. So commands work beside an agent.
+pub(crate) fn addresses_or_discovered(given: &[String]) -> Vec<String> {
+    if given.is_empty() {
+        variables::value("LEASEHOLD_DISCOVER").into_iter().collect()
+    } else {
+        given.to_vec()
     }
-    Ok(if args.tls.danger_plaintext { builder.danger_plaintext() } else { builder })
 }
 
-/// Adds the certificates and the permissions of callers to an agent.
-pub(crate) fn secure_agent(
-    mut builder: AgentBuilder,
-    args: &AgentArgs,
+/// The settings of a client. They are read once, because a ticket may come from a pipe.
+pub(crate) struct Connector {
+    name: String,
+    /// `None` with `--local`.
+    cluster: Option<Cluster>,
+}
+
+struct Cluster {
+    addresses: Vec<String>,
+    ticket: Option<Ticket>,
+    secret: Option<Secret>,
     tls: Option<Tls>,
-) -> Result<AgentBuilder, CliError> {
-    if let Some(tls) = tls {
-        builder = builder.tls(tls);
-    }
-    builder = builder.permissions(permissions::load(args)?);
-    Ok(if args.tls.danger_plaintext { builder.danger_plaintext() } else { builder })
+    plaintext: bool,
 }
 
-/// The certificates of this process, if it has any.
-pub(crate) fn certificates(args: &TlsArgs) -> Result<Option<Tls>, CliError> {
-    let flags = [("--tls-ca", &args.tls_ca), ("--tls-cert", &args.tls_cert), ("--tls-key", &args.tls_key)];
-    if let [(_, Some(ca)), (_, Some(cert)), (_, Some(key))] = flags {
-        return Ok(Some(Tls::from_files(ca, cert, key)));
-    }
-    let missing: Vec<&str> = flags.iter().filter(|(_, path)| path.is_none()).map(|(flag, _)| *flag).collect();
-    if missing.len() == flags.len() {
-        return Ok(None);
-    }
-    Err(CliError::usage(format!(
-        "TLS needs all of --tls-ca, --tls-cert and --tls-key; add {}",
-        missing.join(" and ")
-    )))
+/// Why there is no client.
+pub(crate) struct NotConnected {
+    pub(crate) error: CliError,
+    pub(crate) is_retryable: bool,
 }
 
-/// `host/pid`, or `leasehold/pid` if the host's name can't be part of a client's.
-fn default_name() -> String {
-    let pid = std::process::id();
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let name = format!("{host}/{pid}");
-    AgentName::new(&name).map_or_else(|_| format!("leasehold/{pid}"), |name| name.as_str().to_owned())
+impl Connector {
+    /// Without a name, the client uses that in its ticket or certificate, or else `host/pid`.
+    pub(crate) fn new(args: &ConnectArgs, name: Option<&str>) -> Result<Self, CliError> {
+        let cluster = if is_local(args)? { None } else { Some(Cluster::new(args)?) };
+        let name = match (name, &cluster) {
+            (Some(name), _) => name.to_owned(),
+            (None, Some(Cluster { ticket: Some(ticket), .. })) => ticket.name().as_str().to_owned(),
+            (None, Some(Cluster { tls: Some(tls), .. })) => {
+                let certificate = tls.certificate().map_err(CliError::usage)?;
+                certificate.identity.map_or_else(process_name, |(_, name)| name.as_str().to_owned())
+            }
+            (None, _) => process_name(),
+        };
+        let ticket = cluster.as_ref().and_then(|cluster| cluster.ticket.as_ref());
+        if let Some(own) = ticket.map(|ticket| ticket.name().as_str()).filter(|own| *own != name) {
+            return Err(CliError::usage(format!(
+                "the ticket is for {own:?}, so this client can't be {name:?}; leave out --as, or make a ticket for that name"
+            )));
+        }
+        Ok(Self { name, cluster })
+    }
+
+    /// The number of addresses that were given, at least 1.
+    pub(crate) fn address_count(&self) -> u32 {
+        let lists = self.cluster.iter().flat_map(|cluster| &cluster.addresses);
+        let items = lists.flat_map(|list| list.split([',', ';']).flat_map(str::split_whitespace));
+        u32::try_from(items.count()).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// `None` with `--local`.
+    pub(crate) fn builder(&self) -> Option<ClientBuilder> {
+        let Cluster { addresses, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
+        let mut builder = ticket.clone().map_or_else(|| Client::builder(&self.name), Client::from_ticket);
+        if let Some(secret) = secret {
+            builder = builder.secret(secret.clone());
+        }
+        if let Some(tls) = tls {
+            builder = builder.tls(tls.clone());
+        }
+        if *plaintext {
+            builder = builder.danger_plaintext();
+        }
+        Some(builder.agents(addresses))
+    }
+
+    /// Connects once. The cluster of `--local` has its own timeouts, so `adjust` doesn't apply to it.
+    pub(crate) async fn connect(
+        &self,
+        adjust: impl FnOnce(ClientBuilder) -> ClientBuilder,
+    ) -> Result<Client, NotConnected> {
+        if let Some(builder) = self.builder().map(adjust) {
+            return Ok(builder.connect().await?);
+        }
+        let program = std::env::current_exe().map_err(|error| NotConnected {
+            error: CliError::new(format!("can't find this program to start the cluster of --local: {error}")),
+            is_retryable: false,
+        })?;
+        Ok(Local::new().program(program).connect(self.name.as_str()).await?)
+    }
+}
+
+/// Whether `--local` applies. A ticket names another cluster, as `--connect` does.
+fn is_local(args: &ConnectArgs) -> Result<bool, CliError> {
+    if !args.local {
+        return Ok(false);
+    }
+    match args.origins.of("local").cmp(&credentials::ticket_origin(args)) {
+        Ordering::Equal => Err(variables::contradiction("--local (LEASEHOLD_LOCAL)", "a ticket")),
+        order => Ok(order.is_gt()),
+    }
+}
+
+impl Cluster {
+    fn new(args: &ConnectArgs) -> Result<Self, CliError> {
+        let ticket = credentials::ticket(args)?;
+        let (secret, tls) = match ticket {
+            Some(_) => (None, None),
+            None => (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?),
+        };
+        let in_ticket = ticket.as_ref().map(Ticket::addresses).filter(|_| args.connect.is_empty());
+        let addresses = addresses_or_discovered(in_ticket.unwrap_or(&args.connect));
+        if addresses.is_empty() {
+            return Err(CliError::usage(
+                "no cluster is given; name its agents with --connect or LEASEHOLD_CONNECT, or give a ticket with their addresses; for this machine alone, give --local",
+            ));
+        }
+        Ok(Self { addresses, ticket, secret, tls, plaintext: args.tls.danger_plaintext })
+    }
+}
+
+impl From<ConnectError> for NotConnected {
+    fn from(error: ConnectError) -> Self {
+        Self { is_retryable: error.is_retryable(), error: error.into() }
+    }
+}
+
+impl From<LocalError> for NotConnected {
+    fn from(error: LocalError) -> Self {
+        match error {
+            LocalError::Connect(error) => error.into(),
+            error => Self { is_retryable: error.is_retryable(), error: CliError::new(error) },
+        }
+    }
+}
+
+impl From<NotConnected> for CliError {
+    fn from(failure: NotConnected) -> Self {
+        failure.error
+    }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use leasehold::{
     AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
-    StartError, StorageError, http::HttpError,
+    StartError, StorageError, errors::InitError, http::HttpError,
 };
 use rustix::io::Errno;
 
@@ -96,17 +96,22 @@ impl From<&ConfigError> for CliError {
         let flags = error.faults.iter().filter_map(|fault| match fault {
             ConfigFault::NotAFounder { .. } => Some("--founder or --advertise"),
             ConfigFault::MissingFounders { .. } => Some("--missing-founder"),
-            ConfigFault::NoFounders => Some("--founder or --join"),
+            ConfigFault::NoFounders => Some("--discover, --founder or --join"),
+            ConfigFault::Expect { .. } => Some("--expect"),
+            ConfigFault::ExpectWithoutDiscover => Some("--discover"),
+            ConfigFault::TtlMax { .. } => Some("--ttl or --ttl-max"),
+            ConfigFault::NoListenAddress => Some("--listen"),
             ConfigFault::Plaintext { .. } => {
-                Some("--tls-ca, --tls-cert and --tls-key, or --danger-plaintext")
+                Some("LEASEHOLD_SECRET or --secret-file, or --tls-ca, --tls-cert and --tls-key, or --danger-plaintext")
             }
             ConfigFault::Quota { .. } => Some("--quota"),
             ConfigFault::NoAdvertisedAddress { .. } => Some("--advertise"),
-            ConfigFault::AllowWithoutTls => Some("--tls-ca, --tls-cert and --tls-key"),
+            ConfigFault::AllowWithoutTls => Some("LEASEHOLD_SECRET or --secret-file, or --tls-ca, --tls-cert and --tls-key"),
             ConfigFault::VotersMax { .. } => Some("--voters-max"),
             ConfigFault::DeadAfter { .. } => Some("--dead-after and --forget-after"),
             ConfigFault::MemoryTtl { .. } => Some("--data-dir, --ttl or --memory-ttl-max"),
             ConfigFault::Duration { setting: "memory_ttl_max", .. } => Some("--memory-ttl-max"),
+            ConfigFault::Duration { setting: "ttl_max", .. } => Some("--ttl-max"),
             _ => None,
         });
         let flags: Vec<&str> = flags.collect();
@@ -123,6 +128,15 @@ impl From<ConnectError> for CliError {
             ConnectError::Config(config) => {
                 unresolved_address(&config).unwrap_or_else(|| Self::from(&config))
             }
+            error => Self::new(error),
+        }
+    }
+}
+
+impl From<InitError> for CliError {
+    fn from(error: InitError) -> Self {
+        match error {
+            InitError::Config(config) => ConnectError::Config(config).into(),
             error => Self::new(error),
         }
     }
@@ -164,7 +178,7 @@ impl From<HttpError> for CliError {
     fn from(error: HttpError) -> Self {
         match error {
             HttpError::Plaintext { .. } => Self::usage(format!(
-                "{error} (on the command line, use --tls-ca, --tls-cert and --tls-key, or --danger-plaintext)"
+                "{error} (on the command line, use LEASEHOLD_SECRET or --secret-file, or --tls-ca, --tls-cert and --tls-key, or --danger-plaintext)"
             )),
             HttpError::NoToken { .. } => {
                 Self::usage(format!("{error} (on the command line, use --http-token-file)"))

@@ -5,10 +5,17 @@
 pub(crate) const WIDTH: usize = 80;
 
 pub(crate) const PROGRAM: &str = "\
+A cluster of identical replicas, and a command that runs on one host at a time:
+  export LEASEHOLD_SECRET=$(leasehold secret)       # once; keep it safe
+  leasehold agent --discover app:7100 --expect 3    # on every replica
+  leasehold run nightly --connect app:7100 -- ./job
+On one machine, with no set-up:
+  leasehold run nightly --local -- ./job
+
 Exit codes:
   0    success
   1    an error; standard error says what failed and what to do
-  2    a mistake on the command line or in the --config file
+  2    a mistake on the command line, in a variable or in the --config file
   69   run: no agent answered, or no majority of them is connected
   74   agent: the storage failed or is full, and the agent stopped
   75   run: the lease was not acquired in time
@@ -25,10 +32,11 @@ Configuration file:
   without its dashes. Keys at the top apply to every command with such a flag;
   keys in a table such as [run] apply to that command. The command line takes
   precedence over environment variables, and these over the file. An empty
-  environment variable counts as not set.
+  environment variable counts as not set, and an unknown one that begins with
+  LEASEHOLD_ gets a warning.
 
 Size limits of files: 1 MiB for --config and for each certificate or key file,
-16 MiB for --permissions, and 64 KiB for a token.
+16 MiB for --permissions, and 64 KiB for a token or a ticket.
 
 Example:
   leasehold status --connect 127.0.0.1:7101";
@@ -38,14 +46,29 @@ The agent prints one line, `ready …`, on standard output when it serves. It
 logs to standard error; --log-format json is for programs. RUST_LOG sets the
 level [default: info].
 
-Cluster: agents that are started with the same --founder list form a cluster.
-Further agents join it with --join. They start as learners. The leader makes
-them voters while there are fewer than --voters-max, and replaces dead voters.
-An agent that lost its data directory joins again as a new member.
+Replicas: give every agent the same line, and the same LEASEHOLD_SECRET:
+  leasehold agent --discover app:7100 --expect 3
+They form a cluster when the name leads to at least 3 agents, all of them
+answer, and none knows a cluster. The first lease is granted --ttl-max later.
+Without --expect, they wait for `leasehold init`. A waiting agent says why in
+its log and in /readyz. Further replicas join by themselves. At SIGTERM, an
+agent hands its vote over, so give it 10 s to stop. With a data directory, the
+voters don't shrink below --expect unless the agent has --leave-on-stop.
 
-TLS: an agent that other machines can reach needs certificates, and so does
-every client; `leasehold certs` creates them. The agent reloads the files when
-they change, and warns 30 days before its certificate expires.
+Fixed addresses: agents that are started with the same --founder list form a
+cluster. Further agents join it with --join, or with that same list.
+
+New agents start as learners. The leader makes them voters while there are fewer
+than --voters-max, and replaces dead voters. An agent that lost its data
+directory joins again as a new member.
+
+TLS: an agent that other machines can reach needs the cluster's secret (see
+`leasehold secret`) or certificates (see `leasehold certs`). Clients need the
+secret, a ticket or a certificate. The agent reloads the files when they change,
+and warns 30 days before its certificate expires.
+
+Variables: each flag has one, shown above. That of a flag without a value is
+true or false.
 
 HTTP: --http answers /livez, /readyz, /metrics and, for leases, the paths that
 /v1/openapi.json describes. On loopback there is no TLS, and everybody on the
@@ -55,13 +78,13 @@ certificates, and each request needs a token or a certificate of the cluster.
 
 Permissions: --permissions FILE limits clients, readers and HTTP tokens to some
 leases. Only those in the file are accepted:
-  [client.billing]          # the name in the certificate
+  [client.billing]          # the name in the ticket or certificate
   acquire = [\"invoices/*\"]  # also to read; `revoke` and `read` are lists, too
   [token.deploy]
   file = \"/etc/leasehold/deploy.token\"
   acquire = [\"deploy\"]
-SIGHUP reads this file, the tokens and the certificates again. Connections of
-callers that are no longer permitted are closed at once.
+SIGHUP reads this file, the tokens, the secret file and the certificates again.
+Connections of callers that are no longer permitted are closed at once.
 
 Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
   connections              1024
@@ -85,6 +108,50 @@ failed or is full, 2 for wrong settings, 1 for other errors.
 Example:
   leasehold agent --name a --listen 127.0.0.1:7101 \\
     --founder 127.0.0.1:7101 --data-dir a";
+
+pub(crate) const SECRET: &str = "\
+The secret gives a cluster mutual TLS without certificate files. Give it to
+every agent, in LEASEHOLD_SECRET or in the file of --secret-file. Whoever has it
+can do everything, under any name. So keep it like a password, let only its
+owner read its file, and give clients a ticket instead (`leasehold ticket`). A
+secret that this command didn't make is refused.
+
+To replace it without a stop, give every agent both, separated by a comma: first
+OLD,NEW, then NEW,OLD, then only NEW. Make new tickets before the last step. A
+running agent reads its secret file again when it changes, and at SIGHUP.
+
+Example:
+  leasehold secret > secret";
+
+pub(crate) const TICKET: &str = "\
+A ticket contains the addresses of the agents, a name, a role and a key, but not
+the secret. A client needs nothing else: put the ticket into LEASEHOLD_TICKET,
+or into the file of --ticket-file. Keep it like a password.
+
+This command needs the secret, and no running agent. A ticket works until it
+expires, or until the secret is replaced. To shut out one client earlier, or to
+limit it to some leases, see --permissions of `leasehold agent`.
+
+Example:
+  leasehold ticket billing --role client --secret-file secret \\
+    --connect 127.0.0.1:7101";
+
+pub(crate) const INIT: &str = "\
+Agents with --discover and without --expect wait for this command. Run it once,
+when they have started. It needs the secret or a member's certificate. The new
+cluster grants leases at once.
+
+Danger: if there was a cluster before, whose agents have lost their data, all
+its leases must have ended, and none of its agents may run. Otherwise a name can
+have two holders. So never put this command into a start script.
+
+Fields of --json: cluster.
+
+Exit codes: 0 if the cluster was formed; 1 if an agent knows a cluster already,
+and for other errors.
+
+Example:
+  leasehold init --connect 127.0.0.1:7101";
 
 pub(crate) const STATUS: &str = "\
 Lines with `!` say what is wrong with an agent, and what to do.
@@ -200,7 +267,12 @@ pub(crate) const RUN: &str = "\
 Environment: the command gets LEASEHOLD_NAME, LEASEHOLD_TOKEN and
 LEASEHOLD_LEASE_ID. The token grows with every grant: pass it to the storage
 that the command writes to, and let that refuse smaller tokens. The lease id is
-a secret; anyone who has it can release the lease.
+a secret; anyone who has it can release the lease. The command also inherits all
+variables of `run`, including LEASEHOLD_SECRET and LEASEHOLD_TICKET. To keep one
+from it, run `env -u LEASEHOLD_SECRET COMMAND`.
+
+One machine: with --local, no cluster needs to run. The lease then excludes only
+other processes of this user on this machine.
 
 Waiting: `run` waits for a cluster that is down as it does for the lease: for
 ever, or up to --wait. With --no-wait it fails after about 10 s, because only
@@ -270,7 +342,8 @@ pub(crate) const MCP: &str = "\
 A program such as Claude Code or Cursor starts this command, and talks to it on
 standard input and output. Its language model can then claim files, tasks or
 anything else that has a name, see who has claimed them and why, wait for them,
-and hand them over. Claims are leases: `leasehold leases` lists them.
+and hand them over. Claims are leases: `leasehold leases` lists them. If all AI
+agents run on this machine, --local needs no cluster.
 
 The claims end with this process: at once when its input is closed or it gets
 SIGTERM, and after the ttl if it is killed.
@@ -320,7 +393,8 @@ exits with code 0. Exit code 1 if it can't leave within 10 s because the
 cluster needs its vote; then it keeps running.
 
 If no other agent can take over its vote, and the cluster survives fewer
-failures without it, this needs --yes.
+failures without it, this needs --yes. A dead voter doesn't prevent it while a
+majority is connected: both lose their votes in one change.
 
 Example:
   leasehold leave agent-4 --connect 127.0.0.1:7101";

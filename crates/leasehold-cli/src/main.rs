@@ -2,24 +2,25 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | `args.rs`, `help.rs`, `config_file.rs` | the flags, what `--help` says, and the file that can set flags |
+//! | `args.rs`, `args/`, `help.rs` | the flags, and what `--help` says |
+//! | `variables.rs`, `config_file.rs` | the environment variables and the file that can set flags |
 //! | `aliases.rs` | old spellings, which the help doesn't show |
 //! | `commands/` | one module for each command, or for a few that belong together |
 //! | `input/` | files, paths, lists and names as people write them |
-//! | `connect.rs` | connecting to a cluster, with or without TLS |
+//! | `connect.rs`, `credentials.rs` | connecting to a cluster; secrets, tickets and certificates |
 //! | `permissions.rs` | which leases the callers of an agent may use |
 //! | `http.rs` | the port of `agent --http`, with its metrics |
 //! | `service_manager.rs` | tells systemd when an agent has started |
 //! | `outages.rs` | reports when the cluster can't serve |
 //! | `output.rs`, `error.rs` | what is printed, and with which exit code the program ends |
-//! | `runtime.rs`, `signals.rs`, `duration.rs` | timers, signals, and durations such as `10s` |
+//! | `runtime.rs`, `signals.rs` | timers and signals |
 
 mod aliases;
 mod args;
 mod commands;
 mod config_file;
 mod connect;
-mod duration;
+mod credentials;
 mod error;
 mod help;
 mod http;
@@ -31,6 +32,7 @@ mod permissions;
 mod runtime;
 mod service_manager;
 mod signals;
+mod variables;
 
 use std::{ffi::OsString, process::ExitCode};
 

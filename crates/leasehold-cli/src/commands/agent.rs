@@ -2,13 +2,13 @@
 
 use std::{io, str::FromStr as _};
 
-use leasehold::{Agent, AgentBuilder, Quotas, Timing, Tls};
+use leasehold::{Agent, AgentBuilder, Quotas, Secret, Timing, Tls, environment::unknown_variables};
 use rustix::process::Signal;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use crate::{
     args::{AgentArgs, LogFormat, Profile},
-    connect,
+    credentials,
     error::{CliError, STORAGE_FAILED},
     http::HttpSettings,
     output, permissions,
@@ -26,11 +26,14 @@ const OPENRAFT_LOG_LEVEL: &str = "openraft=error";
 /// Runs the agent until a signal ends it, or until it stops by itself.
 pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
     log_to_stderr(args.log_format);
+    for warning in unknown_variables() {
+        tracing::warn!("{warning}");
+    }
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
-    let tls = connect::certificates(&args.tls)?;
+    let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);
     // Before signals are handled, so that they can end the wait for a pipe.
-    let builder = connect::secure_agent(builder(&args), &args, tls.clone())?;
+    let builder = builder(&args, secret.clone(), tls.clone()).permissions(permissions::load(&args)?);
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;
     // Also after `nohup`, which ignores the signal.
     let mut hangups = Signals::listen_always([Signal::HUP])?;
@@ -39,12 +42,18 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
         Either::Second(_) => return Ok(()),
     };
     // HTTP also answers while the agent starts, so that probes see the reason if it isn't ready.
-    let http = http.listen(&agent).await?;
+    let http = match http.listen(&agent).await {
+        Ok(http) => http,
+        Err(error) => {
+            agent.shutdown().await;
+            return Err(error);
+        }
+    };
     service_manager::notify_started();
     let background = select2(http.run(), async {
         loop {
             hangups.next().await;
-            reload(&agent, &args, tls.as_ref());
+            reload(&agent, &args, secret.as_ref(), tls.as_ref());
         }
     });
     match select2(run(&agent, &mut signals), background).await {
@@ -53,8 +62,13 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
     }
 }
 
-/// Reads the certificates and the permissions again. Invalid files change nothing.
-fn reload(agent: &Agent, args: &AgentArgs, tls: Option<&Tls>) {
+/// Reads the secret, the certificates and the permissions again. Invalid files change nothing.
+fn reload(agent: &Agent, args: &AgentArgs, secret: Option<&Secret>, tls: Option<&Tls>) {
+    match secret.map(Secret::reload) {
+        Some(Err(error)) => tracing::error!(%error, "the old secret stays in use; correct the file"),
+        Some(Ok(true)) => tracing::info!("new connections use the new secret"),
+        Some(Ok(false)) | None => {}
+    }
     match tls.map(Tls::reload) {
         Some(Err(error)) => tracing::error!(%error, "the old certificates stay in use; correct the files"),
         Some(Ok(true)) => tracing::info!("new connections use the new certificates"),
@@ -73,7 +87,11 @@ fn reload(agent: &Agent, args: &AgentArgs, tls: Option<&Tls>) {
 async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
     match select2(agent.ready(), signals.next()).await {
         Either::First(ready) => ready?,
-        Either::Second(_) => return Ok(()),
+        // An agent that isn't ready may have a vote already, which it must hand over.
+        Either::Second(signal) => {
+            stop(agent, Some(signal)).await;
+            return Ok(());
+        }
     }
     service_manager::notify_serving();
     let status = agent.status();
@@ -90,11 +108,7 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
         error.print();
     }
     let stopped = select2(signals.next(), agent.stopped()).await;
-    if let Either::First(signal) = &stopped {
-        tracing::info!(?signal, "stopping");
-    }
-    service_manager::notify_stopping();
-    agent.shutdown().await;
+    stop(agent, if let Either::First(signal) = stopped { Some(signal) } else { None }).await;
     match stopped {
         Either::Second(reason) if !agent.has_left() => Err(CliError::with_exit_code(
             STORAGE_FAILED,
@@ -104,7 +118,15 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
     }
 }
 
-fn builder(args: &AgentArgs) -> AgentBuilder {
+async fn stop(agent: &Agent, signal: Option<Signal>) {
+    if let Some(signal) = signal {
+        tracing::info!(?signal, "stopping");
+    }
+    service_manager::notify_stopping();
+    agent.shutdown().await;
+}
+
+fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentBuilder {
     let timing = match args.profile {
         Profile::Default => Timing::default(),
         Profile::FastLan => Timing::fast_lan(),
@@ -114,14 +136,36 @@ fn builder(args: &AgentArgs) -> AgentBuilder {
     for (name, value) in args.quotas.iter().flatten() {
         quotas.set(name, *value);
     }
-    let mut builder = Agent::builder(&args.name)
-        .listen(&args.listen)
+    let mut builder = AgentBuilder::default()
+        .discover(&args.discover)
         .founders(&args.founders)
         .missing_founders(&args.missing_founders)
         .join(&args.join)
         .learner_only(args.learner_only)
+        .leave_on_stop(args.leave_on_stop)
         .timing(timing)
         .quotas(quotas);
+    if let Some(name) = &args.name {
+        builder = builder.name(name);
+    }
+    if let Some(address) = &args.listen {
+        builder = builder.listen(address);
+    }
+    if let Some(count) = args.expect {
+        builder = builder.expect(count);
+    }
+    if let Some(ttl) = args.ttl_max {
+        builder = builder.ttl_max(ttl);
+    }
+    if let Some(secret) = secret {
+        builder = builder.secret(secret);
+    }
+    if let Some(tls) = tls {
+        builder = builder.tls(tls);
+    }
+    if args.tls.danger_plaintext {
+        builder = builder.danger_plaintext();
+    }
     if let Some(voters) = args.voters_max {
         builder = builder.voters_max(voters);
     }

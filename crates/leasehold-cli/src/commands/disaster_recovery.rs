@@ -16,7 +16,6 @@ use leasehold::{
 use serde_json::{Value, json};
 
 use crate::{
-    duration,
     error::CliError,
     help,
     output::{self, Table},
@@ -66,7 +65,7 @@ struct RecoverArgs {
     #[arg(long, conflicts_with = "wait_out")]
     holders_gone: bool,
     /// First wait for old leases to expire: give the longest ttl (plus lock delay) in use
-    #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
+    #[arg(long, value_parser = leasehold::environment::values::parse_duration, value_name = "DURATION")]
     wait_out: Option<Duration>,
     /// Don't ask for confirmation; needs --cluster
     #[arg(long, requires = "cluster")]

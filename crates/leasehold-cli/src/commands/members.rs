@@ -143,18 +143,19 @@ pub(crate) async fn remove(args: MemberArgs) -> Result<(), CliError> {
 pub(crate) async fn leave(VoterArgs { member: args, yes }: VoterArgs) -> Result<(), CliError> {
     let (client, member, members) = find_member(&args).await?;
     let voters = count_voters(&members);
+    // The leader takes the votes of dead voters away in the same change, so they count neither before nor after it.
+    let live = members.iter().filter(|other| is_voter(other) && other.is_reachable(&client.timing())).count();
+    let (survived_now, survived_then) = (live.saturating_sub(voters / 2 + 1), live.saturating_sub(2) / 2);
     // The leader gives the vote to such a learner.
     let has_successor = members
         .iter()
         .any(|other| other.may_vote && !is_voter(other) && other.is_reachable(&client.timing()));
-    if !yes && is_voter(&member) && !has_successor && voters > 1 && voters % 2 == 1 {
+    if !yes && is_voter(&member) && !has_successor && survived_then < survived_now {
         client.close().await;
         return Err(CliError::new(format!(
-            "without {}, the cluster has {} voters and survives {} failures instead of {}; add another agent first, or give --yes",
+            "without {}, the cluster has {} voters and survives {survived_then} failures instead of {survived_now}; add another agent first, or give --yes",
             member.agent,
-            voters - 1,
-            voters / 2 - 1,
-            voters / 2,
+            live - 1,
         )));
     }
     let result = client.leave(member.node).await;

@@ -7,6 +7,7 @@ pub(crate) mod chaos;
 pub(crate) mod demo;
 pub(crate) mod disaster_recovery;
 mod history;
+mod init;
 pub(crate) mod local_server;
 mod manual;
 #[cfg(feature = "mcp")]
@@ -17,9 +18,12 @@ pub(crate) mod migrate;
 mod query;
 mod revoke;
 pub(crate) mod run;
+pub(crate) mod secret;
 mod watch;
 
 use std::process::ExitCode;
+
+use leasehold::environment::unknown_variables;
 
 use crate::{
     args::Command,
@@ -28,13 +32,20 @@ use crate::{
 };
 
 pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
-    let warnings = names::warnings(&command);
+    let mut warnings = names::warnings(&command);
+    // An agent logs them.
+    if !matches!(command, Command::Agent(_)) {
+        warnings.extend(unknown_variables().iter().map(|warning| format!("warning: {warning}")));
+    }
     // `run` reports them itself, perhaps as JSON.
     if !matches!(command, Command::Run(_)) {
         warnings.iter().for_each(|warning| print_error(warning));
     }
     match command {
         Command::Agent(args) => agent::agent(*args).await?,
+        Command::Secret(args) => secret::secret(&args)?,
+        Command::Ticket(args) => secret::ticket(&args)?,
+        Command::Init(args) => init::init(args).await?,
         Command::Status(args) => query::status(args).await?,
         Command::Holder(args) => query::holder(args).await?,
         Command::Leases(args) => query::leases(args).await?,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, Datelike as _, Utc};
 use leasehold::{
     Clock as _, HolderInfo, Mode, Name, ReadError, StatusReport, SystemClock, WaiterInfo, http::json,
     limits::TLS_EXPIRY_WARNING, look_alike::escape,
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{HolderArgs, LeasesArgs, QueryArgs},
-    connect::{client_builder, connect},
+    connect::{Connector, connect},
     error::{CliError, NO_MAJORITY},
     output::{self, Table},
     runtime,
@@ -30,8 +30,8 @@ type StatusResult = Result<(StatusReport, Option<DateTime<Utc>>), ReadError>;
 /// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy.
 pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
-    let client =
-        client_builder(&args.connect, None)?.short_lived().connect_within(CONNECT_TIMEOUT).connect().await?;
+    let connector = Connector::new(&args.connect, None)?;
+    let client = connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await?;
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
     let remaining =
@@ -142,7 +142,14 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
                 status.version.clone(),
                 expiry.map_or_else(
                     || if has_tls { "unknown" } else { "none" }.to_owned(),
-                    |time| output::format_date(time).to_string(),
+                    // A certificate from a secret has the last date that X.509 can express.
+                    |time| {
+                        if time.year() < 9999 {
+                            output::format_date(time).to_string()
+                        } else {
+                            "no end".to_owned()
+                        }
+                    },
                 ),
             ]),
             Err(_) => table.add_row(["?".to_owned(), address.clone(), "no answer".to_owned()]),

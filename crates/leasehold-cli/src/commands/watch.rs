@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::{
     args::WatchArgs,
-    connect::{QUERY_CONNECT_TIMEOUT, client_builder},
+    connect::{Connector, QUERY_CONNECT_TIMEOUT},
     error::{CliError, print_error},
     outages::report_outages,
     output,
@@ -24,10 +24,8 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
         Name::new(name).map_err(CliError::usage)?;
     }
     let start = async {
-        let client = client_builder(&args.query.connect, None)?
-            .connect_within(QUERY_CONNECT_TIMEOUT)
-            .connect()
-            .await?;
+        let connector = Connector::new(&args.query.connect, None)?;
+        let client = connector.connect(|builder| builder.connect_within(QUERY_CONNECT_TIMEOUT)).await?;
         let watch = match &args.name {
             Some(name) => client.watch(name).await?,
             None => client.watch_prefix(args.prefix.as_deref().unwrap_or_default()).await?,

@@ -18,7 +18,7 @@ use rustix::{
 pub(crate) const CONFIG_BYTES_MAX: usize = 1 << 20;
 /// The largest file of `--permissions`.
 pub(crate) const PERMISSIONS_BYTES_MAX: usize = 16 << 20;
-/// The largest file with a token.
+/// The largest file with a token or a ticket.
 pub(crate) const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for a program to open a named pipe for writing. After that, it may take any time to write.
 const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };

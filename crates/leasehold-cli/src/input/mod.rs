@@ -5,11 +5,9 @@
 //! | `file.rs` | reads a file up to its size limit, in the encodings that editors use |
 //! | `path.rs` | paths that no shell has expanded |
 //! | `toml_syntax.rs` | explains syntax errors in TOML |
-//! | `quotas.rs` | the list of `--quota` |
 //! | `names.rs` | warns about names that look like others |
 
 pub(crate) mod file;
 pub(crate) mod names;
 pub(crate) mod path;
-pub(crate) mod quotas;
 pub(crate) mod toml_syntax;

@@ -19,6 +19,7 @@ pub(crate) fn warnings(command: &Command) -> Vec<String> {
             vec![Some(&args.name), Some(&args.to), args.revocation.revoked_by.as_ref()]
         }
         Command::Promote(args) | Command::Leave(args) => vec![Some(&args.member.member)],
+        Command::Ticket(args) => vec![Some(&args.name)],
         Command::Remove(args) => vec![Some(&args.member)],
         Command::Certs(CertsArgs { command: CertsCommand::Issue(args) }) => {
             args.names.iter().map(Some).collect()

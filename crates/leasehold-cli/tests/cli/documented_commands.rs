@@ -18,7 +18,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::harness::{TIMEOUT, command};
+use crate::harness::{Process, TIMEOUT, command, free_addresses};
 
 const MARK: &str = "<!-- run by";
 const NEEDS_CLUSTER: &str = "with the cluster of deployment.md -->";
@@ -275,6 +275,34 @@ fn the_marked_commands_of_every_document_work() {
         count += commands.len();
     }
     assert!(count >= 8, "only {count} commands were found");
+}
+
+/// The block runs as one script, as if it was pasted. Then the replicas end one after the other.
+#[test]
+fn first_example_of_the_readme_works_until_its_last_replica_ends() {
+    const ENDING: &str = r#"
+        for replica in $(jobs -p); do
+            leasehold run orders -- sh -c 'echo "token $LEASEHOLD_TOKEN"'
+            kill $replica
+            wait $replica
+        done"#;
+    let commands = blocks(&repository().join("README.md")).remove(0).commands;
+    assert_eq!(commands.iter().filter(|command| command.starts_with("leasehold agent ")).count(), 3);
+    let mut script =
+        format!("set -e; trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{}{ENDING}", commands.join("\n"));
+    for (port, address) in (7101..).zip(free_addresses::<3>()) {
+        script = script.replace(&format!("127.0.0.1:{port}"), &address);
+    }
+    let session = Session::new(&[]);
+    // At its time limit, `timeout` also ends the replicas.
+    let mut bash = command("timeout");
+    bash.args([&(TIMEOUT.as_secs() - 1).to_string(), "bash", "-c", &script]);
+    let output = Process::spawn(bash.current_dir(session.dir.path()).env("PATH", &session.path)).wait();
+    output.assert(0, &[]);
+    let tokens: Vec<u64> =
+        output.stdout.lines().filter(|line| line.starts_with("token ")).map(parse_token).collect();
+    assert!(tokens.len() == 4 && tokens.is_sorted_by(|a, b| a < b), "{output:?}");
+    assert_eq!(output.stdout.matches("ready agent=").count(), 3, "{output:?}");
 }
 
 /// The worked example, as a module of this test. It checks what it prints.

@@ -64,7 +64,7 @@ fn agent_explains_why_it_does_not_start() {
         &[&AgentName::new("").unwrap_err().to_string(), "nowhere", "host:port"],
     );
     fail(
-        &["agent", "--name", "a", "--listen", &address, "--founder", &other],
+        &["agent", "--name", "a", "--listen", &address, "--founder", &other, "--danger-fixed-membership"],
         2,
         &["--founder or --advertise"],
     );

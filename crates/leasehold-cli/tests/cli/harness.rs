@@ -39,11 +39,10 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     static RESET_SIGNALS: Once = Once::new();
     RESET_SIGNALS.call_once(reset_ignored_signals);
     let mut command = Command::new(program);
-    for variable in ["LEASEHOLD_CONNECT", "LEASEHOLD_CONFIG", "NO_COLOR", "RUST_LOG"] {
-        command.env_remove(variable);
-    }
-    for file in ["CA", "CERT", "KEY"] {
-        command.env_remove(format!("LEASEHOLD_TLS_{file}"));
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("LEASEHOLD_") || name == "NO_COLOR" || name == "RUST_LOG" {
+            command.env_remove(name);
+        }
     }
     command
 }

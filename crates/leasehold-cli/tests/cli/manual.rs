@@ -172,11 +172,13 @@ fn every_example_works() {
     for name in commands(&text(&["--help"])) {
         let example = example(&text(&[&name, "--help"]));
         assert!(example.starts_with(&format!("leasehold {name}")), "{example}");
-        let address = if name == "agent" { &free_address } else { &agent.address };
+        let address = if matches!(&*name, "agent" | "init") { &free_address } else { &agent.address };
         // Create what the example refers to.
         let member = matches!(&*name, "promote" | "remove" | "leave").then(|| start_member(&agent, &name));
         let holder = matches!(&*name, "revoke" | "transfer").then(|| agent.hold("orders", "holder", &[]));
         let standby = (name == "transfer").then(|| agent.queue("orders", "standby", &[]));
+        let _waiting =
+            (name == "init").then(|| Process::spawn(&mut leasehold(&["agent", "--discover", address])));
         let mut shell = command("sh");
         shell.args(["-c", &format!("exec {}", example.replace("127.0.0.1:7101", address))]);
         let process = Process::spawn(shell.current_dir(dir.path()).env("PATH", &path));
@@ -233,6 +235,9 @@ fn start_member(agent: &SingleAgent, command: &str) -> Process {
 fn check_result(name: &str, stdout: &str, dir: &Path) {
     let file = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
     match name {
+        "secret" => assert!(file("secret").parse::<leasehold::Secret>().is_ok()),
+        "ticket" => assert_eq!(stdout.parse::<leasehold::Ticket>().unwrap().name().as_str(), "billing"),
+        "init" => assert!(stdout.starts_with("formed the cluster "), "{stdout}"),
         "status" => assert!(stdout.contains("single"), "{stdout}"),
         "holder" => assert!(stdout.contains("\"orders\" is free"), "{stdout}"),
         "leases" => assert!(stdout.contains("no lease is held"), "{stdout}"),

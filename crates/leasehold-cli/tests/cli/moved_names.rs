@@ -16,7 +16,7 @@ use crate::harness::{NO_EARLIER_CLUSTER, Process, json_lines, leasehold, pause, 
 const NAMES: [&str; 3] = ["db1", "db2", "db3"];
 
 /// The arguments of `unshare` for a user who may mount in a namespace of its own. `None` if this isn't permitted.
-fn unshare_args() -> Option<&'static [&'static str]> {
+pub(crate) fn unshare_args() -> Option<&'static [&'static str]> {
     let is_permitted = |args: &&[&str]| {
         let script = "mount --bind /etc/hosts /etc/hosts";
         let output =
@@ -27,7 +27,7 @@ fn unshare_args() -> Option<&'static [&'static str]> {
 }
 
 /// The same command with another `/etc/hosts`.
-fn with_hosts(unshare: &[&str], hosts: &Path, command: &Command) -> Command {
+pub(crate) fn with_hosts(unshare: &[&str], hosts: &Path, command: &Command) -> Command {
     let mut wrapped = Command::new("unshare");
     wrapped.args(unshare).args(["sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(hosts);
     wrapped.arg(command.get_program()).args(command.get_args());

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    convert::identity,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::text::{describe_holder, describe_loss, quote};
 use crate::{
     args::McpArgs,
-    connect::client_builder,
+    connect::{Connector, NotConnected},
     error::{CliError, print_error},
     runtime::{Either, select2},
 };
@@ -33,6 +34,7 @@ pub(super) type Answer = Result<String, String>;
 
 pub(super) struct Session {
     args: McpArgs,
+    connector: Connector,
     /// Empty until an agent of the cluster has answered.
     client: OnceCell<Client>,
     claims: Mutex<Claims>,
@@ -53,26 +55,22 @@ struct Claim {
 impl Session {
     /// Connects to the cluster. If no agent answers, each call tries again.
     pub(super) async fn start(args: McpArgs) -> Result<Self, CliError> {
-        let connected = client_builder(&args.connect, args.holder.as_deref())?.connect().await;
-        let client = match connected {
-            Err(error) if error.is_retryable() => {
-                print_error(&format!("{error}; each call tries again"));
+        let connector = Connector::new(&args.connect, args.holder.as_deref())?;
+        let client = match connector.connect(identity).await {
+            Err(NotConnected { error, is_retryable: true }) => {
+                print_error(&format!("{}; each call tries again", error.message()));
                 None
             }
             connected => Some(connected?),
         };
-        Ok(Self { args, client: OnceCell::new_with(client), claims: Mutex::default() })
+        Ok(Self { args, connector, client: OnceCell::new_with(client), claims: Mutex::default() })
     }
 
     async fn client(&self) -> Result<&Client, String> {
-        let connect = async || {
-            let builder = client_builder(&self.args.connect, self.args.holder.as_deref())?;
-            Ok::<_, CliError>(builder.connect().await?)
-        };
         self.client
-            .get_or_try_init(connect)
+            .get_or_try_init(|| self.connector.connect(identity))
             .await
-            .map_err(|error| format!("{}. Nothing has changed. {TRY_AGAIN}", error.message()))
+            .map_err(|failure| format!("{}. Nothing has changed. {TRY_AGAIN}", failure.error.message()))
     }
 
     /// Releases all claims.

@@ -1,16 +1,19 @@
 //! Acquires the lease, and reports the position in the queue during the wait.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{
+    convert::{Infallible, identity},
+    future::pending,
+    time::Duration,
+};
 
 use leasehold::{
-    AcquireError, Client, Clock as _, ConnectError, Lease, LeaseRequest, Mode, Moment, Name, ReadError,
-    SystemClock,
+    AcquireError, Client, Clock as _, Lease, LeaseRequest, Mode, Moment, Name, ReadError, SystemClock,
 };
 
 use super::reporter::{QueueReport, Reporter};
 use crate::{
     args::RunArgs,
-    connect::client_builder,
+    connect::{Connector, NotConnected},
     error::{CliError, UNAVAILABLE},
     outages::report_outages,
     runtime::{self, Either, select2},
@@ -18,6 +21,8 @@ use crate::{
 
 /// How long to look for an agent before the wait is reported, for each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two attempts to connect, in case they fail at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Without `--json`, the queue is reported only if the wait takes longer than this.
 const SHOW_QUEUE_AFTER: Duration = Duration::from_secs(1);
 /// Query the queue at least this often, in case a query failed and no change follows.
@@ -56,18 +61,15 @@ fn request(client: &Client, name: &Name, args: &RunArgs) -> LeaseRequest {
 pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<Client, CliError> {
     let start = SystemClock.now();
     let mut is_reported = false;
+    let connector = Connector::new(&args.connect, args.holder.as_deref())?;
+    if args.no_wait {
+        return connector.connect(identity).await.map_err(connect_error);
+    }
     loop {
-        let builder = client_builder(&args.connect, args.holder.as_deref())?;
-        if args.no_wait {
-            return builder.connect().await.map_err(connect_error);
-        }
         let elapsed = SystemClock.now().since(start);
         let remaining = args.wait.map_or(Duration::MAX, |wait| wait.saturating_sub(elapsed));
-        let items =
-            args.connect.connect.iter().flat_map(|list| list.split(';').flat_map(str::split_whitespace));
-        let addresses = u32::try_from(items.count()).unwrap_or(u32::MAX);
-        let within = CONNECT_TIMEOUT.saturating_mul(addresses.max(1)).min(remaining);
-        match builder.connect_within(within).connect().await {
+        let within = CONNECT_TIMEOUT.saturating_mul(connector.address_count()).min(remaining);
+        match connector.connect(|builder| builder.connect_within(within)).await {
             Ok(client) => {
                 // In whole seconds, because an error shows the rest.
                 let elapsed = Duration::from_secs(SystemClock.now().since(start).as_secs());
@@ -75,22 +77,23 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
                 return Ok(client);
             }
             Err(error)
-                if !error.is_retryable()
+                if !error.is_retryable
                     || args.wait.is_some_and(|wait| SystemClock.now().since(start) >= wait) =>
             {
                 return Err(connect_error(error));
             }
-            Err(error) => {
+            Err(NotConnected { error, .. }) => {
                 if !std::mem::replace(&mut is_reported, true) {
-                    reporter.note(&format!("waiting for the cluster: {error}"));
+                    reporter.note(&format!("waiting for the cluster: {}", error.message()));
                 }
+                runtime::sleep(RETRY_PAUSE).await;
             }
         }
     }
 }
 
-fn connect_error(error: ConnectError) -> CliError {
-    if error.is_retryable() { CliError::with_exit_code(UNAVAILABLE, error) } else { error.into() }
+fn connect_error(NotConnected { error, is_retryable }: NotConnected) -> CliError {
+    if is_retryable { CliError::with_exit_code(UNAVAILABLE, error.message()) } else { error }
 }
 
 /// Acquires the lease. `started` is the start of this program: with `--once-per`, the tick of the schedule.

@@ -1,0 +1,87 @@
+//! The flags for connections: addresses, secrets, tickets and certificates.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use clap::{ArgMatches, Args, FromArgMatches, parser::ValueSource};
+
+/// How to reach the cluster.
+#[derive(Args)]
+pub(crate) struct ConnectArgs {
+    #[command(flatten)]
+    pub(crate) origins: Origins,
+    /// Addresses or DNS names of agents, separated by commas; one that answers is enough [default: those in the ticket,
+    /// or LEASEHOLD_DISCOVER]
+    #[arg(long, env = "LEASEHOLD_CONNECT", value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub(crate) connect: Vec<String>,
+    /// Use this user's cluster on this machine alone, and start it if it doesn't run
+    #[arg(long, env = "LEASEHOLD_LOCAL", conflicts_with = "connect")]
+    pub(crate) local: bool,
+    /// The file with a ticket from `leasehold ticket`. Or put the ticket itself into LEASEHOLD_TICKET
+    #[arg(long, env = "LEASEHOLD_TICKET_FILE", value_name = "FILE")]
+    pub(crate) ticket_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) secret: SecretFileArgs,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+}
+
+/// No flag has the secret as its value, because every user of a machine can read the command lines.
+#[derive(Args)]
+pub(crate) struct SecretFileArgs {
+    #[command(flatten)]
+    pub(crate) origins: Origins,
+    /// The file with the cluster's secret from `leasehold secret`. Or put the secret itself into LEASEHOLD_SECRET
+    #[arg(long, env = "LEASEHOLD_SECRET_FILE", value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+}
+
+/// Certificates, for both sides of a connection.
+#[derive(Args)]
+pub(crate) struct TlsArgs {
+    /// TLS: certificates of the authorities to trust
+    #[arg(long, env = "LEASEHOLD_TLS_CA", value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// TLS: this process's certificate
+    #[arg(long, env = "LEASEHOLD_TLS_CERT", value_name = "FILE")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// TLS: this process's private key
+    #[arg(long, env = "LEASEHOLD_TLS_KEY", value_name = "FILE")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Dangerous: connect to other machines without TLS. Only for fully trusted networks
+    #[arg(long, env = "LEASEHOLD_DANGER_PLAINTEXT")]
+    pub(crate) danger_plaintext: bool,
+}
+
+/// Whether each value comes from the command line, from a variable or from the file. This decides between a flag and a
+/// variable that has no flag. It must be the first field of its struct, because clap removes the values that it has read.
+pub(crate) struct Origins(BTreeMap<String, ValueSource>);
+
+impl Origins {
+    /// The origin of the field with this name. A larger one takes precedence.
+    pub(crate) fn of(&self, field: &str) -> Option<ValueSource> {
+        self.0.get(field).copied()
+    }
+}
+
+impl FromArgMatches for Origins {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let origins =
+            matches.ids().filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
+        Ok(Self(origins.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Origins {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}

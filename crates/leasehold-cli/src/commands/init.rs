@@ -1,0 +1,25 @@
+//! `init`: lets agents that have found each other form a cluster.
+
+use serde_json::json;
+
+use crate::{
+    args::QueryArgs,
+    connect::Connector,
+    error::{CliError, print_error},
+    output,
+};
+
+pub(crate) async fn init(args: QueryArgs) -> Result<(), CliError> {
+    let Some(builder) = Connector::new(&args.connect, None)?.builder() else {
+        return Err(CliError::usage("the cluster of --local forms by itself; use it without `init`"));
+    };
+    print_error(
+        "warning: a cluster that `init` forms grants leases at once; if it replaces an older cluster, the leases of that one must have ended, or a name can have two holders",
+    );
+    let cluster = builder.init().await?.to_string();
+    output::print_line(&if args.json {
+        json!({ "cluster": cluster }).to_string()
+    } else {
+        format!("formed the cluster {cluster}")
+    })
+}

@@ -1,0 +1,108 @@
+//! Environment variables: every flag of an agent has one, and mistakes in them are named.
+
+use std::fs;
+
+use crate::{
+    harness::{Process, free_addresses, json_lines, leasehold},
+    replicas::{first_line, output, printed, ready},
+    single_agent::SingleAgent,
+};
+
+#[test]
+fn flag_precedes_a_variable_and_that_the_file_also_if_they_exclude_each_other() {
+    let ([address, dead, http], dir) = (free_addresses(), tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("token"), "0123456789abcdef").unwrap();
+    let config =
+        format!("name = \"file\"\njoin = {dead:?}\nlearner-only = true\nttl = \"3s\"\nhttp = {http:?}");
+    fs::write(dir.path().join("agent.toml"), config).unwrap();
+    let start = |flags: &[&str], variables: &[(&str, &str)]| {
+        let mut agent = leasehold(&[&["agent"], flags].concat());
+        let common = [
+            ("CONFIG", "agent.toml"),
+            ("AGENT_NAME", "variable"),
+            ("LISTEN", &address),
+            ("LEARNER_ONLY", "off\r"),
+            ("HTTP_TOKEN_FILE", "token"),
+            ("MEMORY_TTL_MAX", "1ms"),
+            ("LOG_FORMAT", "json"),
+            // These are meant for other commands.
+            ("CONNECT", &dead),
+            ("LOCAL", "true"),
+            ("NAME", "orders"),
+        ];
+        agent.envs(common.iter().chain(variables).map(|(name, value)| (format!("LEASEHOLD_{name}"), value)));
+        Process::spawn(agent.current_dir(dir.path()))
+    };
+    let mut agent = start(&[], &[("FOUNDER", &address), ("DATA_DIR", "one"), ("DATADIR", "x")]);
+    assert_eq!([ready(&mut agent, "agent"), ready(&mut agent, "storage")], ["variable", "disk"]);
+    assert!(
+        printed(&mut leasehold(&["status", "--json", "--connect", &address])).contains("\"ttl_ms\":3000")
+    );
+    let log: Vec<String> = json_lines(&agent.stderr()).iter().map(ToString::to_string).collect();
+    let warnings: Vec<&String> = log.iter().filter(|line| line.contains("is unknown")).collect();
+    assert!(warnings.len() == 1 && warnings[0].contains("did you mean LEASEHOLD_DATA_DIR?"), "{log:?}");
+    agent.kill();
+
+    let flags = ["--name", "flag", "--founder", &address, "--data-dir", "two", "--ttl", "2s"];
+    let mut agent = start(&flags, &[("DISCOVER", &dead), ("EXPECT", "3"), ("TTL", "soon")]);
+    assert!(first_line(&mut agent).starts_with("ready agent=flag "));
+}
+
+#[test]
+fn every_flag_of_an_agent_has_a_variable_that_gets_no_warning() {
+    let help = printed(&mut leasehold(&["agent", "--help"])) + &printed(&mut leasehold(&["run", "--help"]));
+    let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let variables: Vec<&str> = words.filter(|word| word.starts_with("LEASEHOLD_")).collect();
+    let agent_flags = help.lines().take_while(|line| !line.contains("--help"));
+    let flags: Vec<&str> =
+        agent_flags.filter_map(|line| line.strip_prefix("      --")?.split(' ').next()).collect();
+    assert!(flags.len() > 25, "{flags:?}");
+    let manual =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md")).unwrap();
+    for flag in flags {
+        let name = if flag == "name" { "agent-name" } else { flag };
+        let variable = format!("LEASEHOLD_{}", name.to_uppercase().replace('-', "_"));
+        assert!(variables.contains(&&*variable) && manual.contains(&format!("`{variable}`")), "{variable}");
+    }
+    let output = output(leasehold(&["man"]).envs(variables.iter().map(|name| (name, "1"))));
+    assert_eq!((output.code, &*output.stderr), (0, ""));
+}
+
+#[test]
+fn wrong_variable_is_named() {
+    let fail = |command: &str, variables: &[(&str, &str)], expected: &[&str]| {
+        let variables = variables.iter().map(|(name, value)| (format!("LEASEHOLD_{name}"), value));
+        output(leasehold(&[command]).envs(variables)).assert(2, expected);
+    };
+    let [address] = free_addresses();
+    fail("agent", &[("TTL_MAX", "10")], &["LEASEHOLD_TTL_MAX can't be \"10\"", "no unit"]);
+    fail("agent", &[("EXPECT", "three")], &["LEASEHOLD_EXPECT can't be \"three\""]);
+    fail("agent", &[("PROFILE", "lan")], &["LEASEHOLD_PROFILE", "fast-lan"]);
+    fail("agent", &[("LEAVE_ON_STOP", "perhaps")], &["LEASEHOLD_LEAVE_ON_STOP", "true or false"]);
+    fail("agent", &[("DISCOVER", &address), ("JOIN", &address)], &["LEASEHOLD_DISCOVER and LEASEHOLD_JOIN"]);
+    fail("agent", &[("EXPECT", "3")], &["--discover"]);
+    fail("agent", &[("DISCOVER", &address), ("EXPECT", "0\r")], &["--expect"]);
+    fail("agent", &[("DISCOVER", &address), ("TTL_MAX", "2s"), ("TTL", "3s")], &["--ttl-max"]);
+    fail("status", &[("LOCAL", "1"), ("CONNECT", &address)], &["LEASEHOLD_CONNECT and LEASEHOLD_LOCAL"]);
+    fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["--local", "a ticket"]);
+    // The cluster of this machine is never a fallback.
+    fail(
+        "status",
+        &[("LOCAL", "0"), ("CONECT", &address)],
+        &["did you mean LEASEHOLD_CONNECT?", "--connect"],
+    );
+}
+
+#[test]
+fn unknown_variable_is_a_note_among_the_events_of_run() {
+    let agent = SingleAgent::start("10s");
+    let mut run = leasehold(&["run", "orders", "--json", "--connect", &agent.address, "--", "true"]);
+    let output = output(run.env("LEASEHOLD_SECRTE", "hunter2").env("LEASEHOLD_LOCAL", "true"));
+    let note = &json_lines(&output.stderr)[0];
+    assert!(note["detail"].as_str().unwrap().contains("did you mean LEASEHOLD_SECRET?"), "{output:?}");
+    assert!(output.code == 0 && !output.stderr.contains("hunter2"), "{output:?}");
+    assert!(
+        agent.output(&["history", "orders"]).stdout.contains("released"),
+        "--connect didn't precede the variable"
+    );
+}

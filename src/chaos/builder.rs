@@ -24,6 +24,7 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 /// | [`voters_max`](Self::voters_max) | 5 | the maximum number of voters |
 /// | [`fixed_membership`](Self::fixed_membership) | no | whether the membership never changes |
 /// | [`in_memory`](Self::in_memory) | no | whether the agents have no data directories |
+/// | [`discover`](Self::discover) | no | whether the agents find each other by a DNS name |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the timing of the cluster |
 /// | [`link_conditions`](Self::link_conditions) | [`LinkConditions::default`] | the conditions on all links |
 /// | [`disk_latency`](Self::disk_latency) | [`DiskLatency::default`] | the latency of all disks |
@@ -58,6 +59,7 @@ impl SimBuilder {
                 spares: 0,
                 fixed_membership: false,
                 in_memory: false,
+                expect: None,
                 voters_max: 5,
                 timing: Timing::default(),
                 link_conditions: LinkConditions::default(),
@@ -113,6 +115,29 @@ impl SimBuilder {
     /// several clusters, one after the other.
     pub fn in_memory(mut self) -> Self {
         self.cluster.in_memory = true;
+        self
+    }
+
+    /// Lets all agents and [clients](Sim::client) find each other by a DNS name that lists every agent with a process, and
+    /// form a cluster when they are [`expect`](crate::AgentBuilder::expect) or more. [`NemesisOp::Dns`] spoils its answers.
+    ///
+    /// To scale the fleet, start [spares](Self::spares), which have new names and addresses, and [stop](NemesisOp::Stop)
+    /// agents. As [in memory](Self::in_memory), the checkers of the log apply only while there is one cluster.
+    ///
+    /// ```
+    /// use leasehold::chaos::{NemesisOp, Sim};
+    ///
+    /// let report = Sim::builder().agents(3).spares(1).in_memory().discover(3).run(|sim| async move {
+    ///     sim.nemesis(NemesisOp::Restart(3));
+    ///     let lease = sim.ready(3).await.acquire("orders.db").await.unwrap();
+    ///     (0..3).for_each(|agent| sim.nemesis(NemesisOp::Stop(agent)));
+    ///     sim.sleep(2 * lease.ttl()).await;
+    ///     lease.check().is_ok()
+    /// });
+    /// assert!(report.unwrap().value);
+    /// ```
+    pub fn discover(mut self, expect: usize) -> Self {
+        self.cluster.expect = Some(expect);
         self
     }
 

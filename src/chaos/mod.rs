@@ -24,7 +24,7 @@
 //! | path | contents |
 //! | --- | --- |
 //! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers |
-//! | `environment/` | the simulated disks and network, and the machines of the agents |
+//! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
 //! | `builder.rs`, `sim.rs` | the settings of a run, the interface for its script, its report |
 //! | `faults.rs`, `swarm.rs` | the kinds of faults; a random plan of faults for each seed |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
@@ -64,7 +64,8 @@ pub use self::{
     check::Violation,
     checked_run::{CheckedRun, Failure, Seeds, Summary, run_seeds},
     environment::{
-        CopyMethod, DiskFault, DiskLatency, FailpointEffect, FailpointRule, LinkConditions, NemesisOp,
+        CopyMethod, DiskFault, DiskLatency, DnsConditions, FailpointEffect, FailpointRule, LinkConditions,
+        NemesisOp,
     },
     faults::{Fault, FaultPlan, SPARE_AGENTS, ScheduledFault, Target},
     history::History,

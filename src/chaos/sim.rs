@@ -26,7 +26,7 @@ use super::{
     trace::{Trace, TraceEvent, Tracer},
 };
 use crate::{
-    Agent, Lease, Mode, Moment,
+    Agent, AgentBuilder, Lease, Mode, Moment,
     runtime::{self, clock, failpoint, injected_bug, simulation, watch},
     types::NodeId,
 };
@@ -270,8 +270,15 @@ impl Sim {
         self.cluster().ready(agent).await
     }
 
+    /// The agent, also while it starts: for [`Agent::waiting_for`] and [`Agent::init`]. `None` until its port is open.
+    #[must_use]
+    pub fn handle(&self, agent: usize) -> Option<Agent> {
+        self.cluster().handle(agent)
+    }
+
     /// A [`Client`](crate::Client) on the machine of this agent, with its clock and its links. It connects to the other
-    /// founders. Connect and use it in [`spawn_on`](Self::spawn_on) of the same agent.
+    /// founders, or to the DNS name if the agent [discovers](SimBuilder::discover) the others. Connect and use it in
+    /// [`spawn_on`](Self::spawn_on) of the same agent, or in the script if it shall outlive all agents.
     pub fn client(&self, agent: usize, name: &str) -> crate::ClientBuilder {
         self.cluster().client(agent, name)
     }
@@ -292,6 +299,17 @@ impl Sim {
     /// on.
     pub fn set_missing_founders(&self, agent: usize, missing: impl IntoIterator<Item = usize>) {
         self.cluster().set_missing_founders(agent, missing.into_iter().collect());
+    }
+
+    /// Lets the agent [discover](SimBuilder::discover) the others, from its next start on. Without `expect`, a new cluster
+    /// needs [`Agent::init`].
+    pub fn set_discovery(&self, agent: usize, expect: Option<usize>) {
+        self.cluster().set_discovery(agent, expect);
+    }
+
+    /// Changes other settings of the agent, from its next start on. Replaces the function of an earlier call.
+    pub fn configure(&self, agent: usize, change: impl Fn(AgentBuilder) -> AgentBuilder + 'static) {
+        self.cluster().configure(agent, Rc::new(change));
     }
 
     /// Gives the agent the name of another one, from its next start on, as if its machine replaced the other's.
@@ -349,7 +367,8 @@ impl Sim {
     }
 
     /// Whether the agent has a process, running or paused.
-    pub(crate) fn has_process(&self, agent: usize) -> bool {
+    #[must_use]
+    pub fn has_process(&self, agent: usize) -> bool {
         self.cluster().has_process(agent)
     }
 

@@ -14,7 +14,7 @@ use leasehold::{
     },
 };
 
-use crate::{MS, S, batching, deployment, redeployment, schedules, slow_links, swarm};
+use crate::{MS, S, batching, deployment, fleet, redeployment, schedules, slow_links, swarm};
 
 /// Each bug must be found with this many seeds.
 pub(crate) const SEEDS_MAX: u64 = 200;
@@ -72,6 +72,10 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if deployment::BUGS.contains(&bug) {
         deployment::run(seed, bug, is_injected).unwrap();
+        return Ok(());
+    }
+    if fleet::BUGS.contains(&bug) {
+        fleet::run_story_of(seed, bug, is_injected).unwrap();
         return Ok(());
     }
     if bug == InjectedBug::NewClusterGrantsAtOnce {

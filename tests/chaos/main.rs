@@ -10,6 +10,7 @@
 //! | `copied_disks.rs` | agents recognize copied disks |
 //! | `deployment.rs` | restarts, new addresses, replaced and missing machines, and a client that takes all memory |
 //! | `redeployment.rs` | clusters without data directories survive restarts |
+//! | `fleet/` | agents that discover each other form a cluster, which grows and shrinks |
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
 //! | `schedules.rs` | each tick of a schedule runs once, with outages and slow jobs |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
@@ -37,6 +38,7 @@ mod cluster;
 mod copied_disks;
 mod deployment;
 mod failpoints;
+mod fleet;
 mod injected_bugs;
 #[cfg(extended_tests)]
 mod linearizability;

@@ -2,6 +2,8 @@
 //!
 //! Agent `n` runs on machine `n + 1` of the executor. Machine 0 is the harness.
 
+mod process;
+
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -13,25 +15,24 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    backend::{ApplyRecorder, SimBackend},
     disk::{DiskCopy, DiskLatency, SimDisk},
+    dns::DNS_NAME,
     failpoints::{FailpointEffect, Failpoints},
     link_conditions::LinkConditions,
     nemesis_op::NemesisOp,
     network::{ProcessEnd, SimNetwork},
 };
 #[cfg(feature = "test-support")]
-use crate::codec::{FORMAT_VERSION, OLDEST_FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
+use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
-    Agent, Client, ClientBuilder, Timing,
+    Agent, AgentBuilder, Client, ClientBuilder, Timing,
     chaos::{
         executor::{Executor, MachineClock, MachineState, Rng, RngStream},
         recorder::Recorder,
         trace::{TraceEvent, Tracer},
     },
     raft::Compaction,
-    runtime::injected_bug::injected,
-    types::{Drift, Moment, NodeId},
+    types::{Moment, NodeId},
 };
 
 /// The settings of a simulated cluster.
@@ -45,6 +46,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) fixed_membership: bool,
     /// Whether the agents have no data directories.
     pub(crate) in_memory: bool,
+    /// How many agents form a cluster by discovery. `None`: the agents have a list of founders.
+    pub(crate) expect: Option<usize>,
     /// The maximum number of voters.
     pub(crate) voters_max: usize,
     pub(crate) timing: Timing,
@@ -58,10 +61,15 @@ pub(crate) struct ClusterConfig {
     pub(crate) mixed_releases: bool,
 }
 
+/// Changes the settings of an agent.
+type Configure = Rc<dyn Fn(AgentBuilder) -> AgentBuilder>;
+
 /// The state of one agent.
 #[derive(Default)]
 struct AgentSlot {
     agent: Option<Agent>,
+    /// The agent until it is ready.
+    starting: Option<Agent>,
     /// Why its last start failed.
     error: Option<String>,
     starts: u32,
@@ -74,6 +82,10 @@ struct AgentSlot {
     missing_founders: Vec<usize>,
     /// The agent whose name it has. `None`: its own.
     name_of: Option<usize>,
+    /// Whether it finds the others by DNS.
+    discovers: bool,
+    expect: Option<usize>,
+    configure: Option<Configure>,
 }
 
 struct Shared {
@@ -89,18 +101,14 @@ struct Shared {
     rng: RefCell<Rng>,
     /// Notified when an agent started, or failed to.
     changed: Notify,
+    /// Notified when an agent has opened its port, or failed to.
+    stoppable: Notify,
     failpoints: Failpoints,
     /// The present address of each agent.
     addresses: RefCell<Vec<String>>,
     /// Members whose disks were wiped or replaced.
     without_data: RefCell<BTreeSet<NodeId>>,
 }
-
-/// The number of election timeouts after which a silent voter counts as dead. A silent learner is removed after twice
-/// that time. This is nearly the shortest time allowed, so that both happen within a simulated minute.
-const DEAD_AFTER_ELECTIONS: u32 = 11;
-/// An agent that joins gets the addresses of all founders, and of at most this many others.
-const OTHER_ADDRESSES_MAX: usize = 2;
 
 /// Clones are the same cluster.
 #[derive(Clone)]
@@ -161,7 +169,12 @@ impl SimCluster {
             recorder: recorder.clone(),
             slots: RefCell::new(
                 (0..config.agents + config.spares)
-                    .map(|agent| AgentSlot { joins: agent >= config.agents, ..AgentSlot::default() })
+                    .map(|agent| AgentSlot {
+                        joins: agent >= config.agents,
+                        discovers: config.expect.is_some(),
+                        expect: config.expect,
+                        ..AgentSlot::default()
+                    })
                     .collect(),
             ),
             addresses: RefCell::new((0..config.agents + config.spares).map(first_address).collect()),
@@ -172,6 +185,7 @@ impl SimCluster {
             disks,
             rng: RefCell::new(rng),
             changed: Notify::new(),
+            stoppable: Notify::new(),
         }))
     }
 
@@ -188,7 +202,7 @@ impl SimCluster {
     /// Sets the list of founders that the agent gets, from its next start on.
     pub(crate) fn set_founders(&self, agent: usize, founders: Vec<usize>) {
         if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
-            (slot.joins, slot.founders) = (false, Some(founders));
+            (slot.joins, slot.discovers, slot.founders) = (false, false, Some(founders));
         }
     }
 
@@ -196,6 +210,20 @@ impl SimCluster {
     pub(crate) fn set_missing_founders(&self, agent: usize, missing: Vec<usize>) {
         if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
             slot.missing_founders = missing;
+        }
+    }
+
+    /// Lets the agent discover the others, from its next start on.
+    pub(crate) fn set_discovery(&self, agent: usize, expect: Option<usize>) {
+        if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
+            (slot.discovers, slot.expect) = (true, expect);
+        }
+    }
+
+    /// Changes the settings of the agent, from its next start on.
+    pub(crate) fn configure(&self, agent: usize, configure: Configure) {
+        if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
+            slot.configure = Some(configure);
         }
     }
 
@@ -259,6 +287,11 @@ impl SimCluster {
         self.0.slots.borrow().get(agent)?.agent.clone()
     }
 
+    /// The agent, also while it starts.
+    pub(crate) fn handle(&self, agent: usize) -> Option<Agent> {
+        self.agent(agent).or_else(|| self.0.slots.borrow().get(agent)?.starting.clone())
+    }
+
     /// Why the last start of the agent failed.
     pub(crate) fn start_error(&self, agent: usize) -> Option<String> {
         self.0.slots.borrow().get(agent)?.error.clone()
@@ -301,6 +334,8 @@ impl SimCluster {
                 disks[*agent].cut_power();
             }
             NemesisOp::Restart(agent) => self.start(*agent),
+            NemesisOp::Stop(agent) => self.stop(*agent),
+            NemesisOp::Dns(conditions) => network.dns().set_conditions(conditions.clone()),
             NemesisOp::Pause(agent) => executor.pause(machine(*agent)),
             NemesisOp::Suspend(agent) => executor.suspend(machine(*agent)),
             NemesisOp::Resume(agent) => executor.resume(machine(*agent)),
@@ -376,126 +411,17 @@ impl SimCluster {
         self.0.addresses.borrow().get(agent).cloned().unwrap_or_default()
     }
 
-    /// Ends the agent's process. The machine reboots if its power was cut.
-    fn end_process(&self, agent: usize, how: ProcessEnd) {
-        let endpoint = self.0.network.remove(&self.address(agent), how);
-        self.0.recorder.record_process_end(agent);
-        // First drop the tasks, then their shared state. Its destructors can't start more tasks.
-        self.0.executor.kill(machine(agent));
-        let agent_handle = self.0.slots.borrow_mut().get_mut(agent).map(|slot| slot.agent.take());
-        drop(agent_handle);
-        drop(endpoint);
-        if how == ProcessEnd::PowerLost {
-            let reading = uptime(&mut self.0.rng.borrow_mut());
-            self.0.executor.clocks().reboot(machine(agent), reading);
-        }
-    }
-
-    /// Starts the agent on its disk.
-    pub(crate) fn start(&self, agent: usize) {
-        let Shared { executor, tracer, recorder, network, config, .. } = &*self.0;
-        if executor.machine_state(machine(agent)) != MachineState::Off {
-            self.end_process(agent, ProcessEnd::Killed);
-        }
-        let address = self.address(agent);
-        network.power_up(&address);
-        executor.switch_on(machine(agent));
-        #[cfg(feature = "test-support")]
-        executor.install_program(machine(agent), self.choose_release());
-        let disk = self.0.disks[agent].clone();
-        let (incarnation, joins, learner_only, founders, missing) = {
-            let mut slots = self.0.slots.borrow_mut();
-            let Some(slot) = slots.get_mut(agent) else { return };
-            slot.starts += 1;
-            slot.error = None;
-            let founders = slot.founders.clone().unwrap_or_else(|| (0..config.agents).collect());
-            (slot.starts, slot.joins, slot.learner_only, founders, slot.missing_founders.clone())
-        };
-        recorder.record_process_start(agent);
-        tracer.note(TraceEvent::Started { agent, incarnation });
-        let (network, recorder, compaction) = (network.clone(), recorder.clone(), config.compaction);
-        let apply_recorder =
-            ApplyRecorder { agent, incarnation, tracer: tracer.clone(), recorder: recorder.clone() };
-        let backend = SimBackend { agent, network, disk, compaction, recorder, in_memory: config.in_memory };
-        let clock = MachineClock { clocks: executor.clocks().clone(), machine: machine(agent) };
-        let mut timing = config.timing;
-        if !config.in_memory {
-            // There was no cluster before, so the first leases needn't wait for the end of older ones.
-            timing.memory_ttl_max = Duration::ZERO;
-        }
-        injected!(NoDriftMargin => timing.clock_drift_max = Drift::from_ppm(0).unwrap_or(timing.clock_drift_max));
-        let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
-        injected!(MissingFounderAwaited => let missing = Vec::new());
-        let name_of = self.0.slots.borrow()[agent].name_of.unwrap_or(agent);
-        let builder = Agent::builder(format!("agent-{name_of}"))
-            .listen(&address)
-            .timing(timing)
-            .voters_max(config.voters_max)
-            .dead_after(dead_after)
-            .forget_after(dead_after * 2)
-            .clock(Arc::new(clock))
-            .apply_listener(Arc::new(apply_recorder))
-            .backend(Arc::new(backend));
-        let builder = match joins {
-            false => builder
-                .founders(founders.into_iter().map(first_address))
-                .missing_founders(missing.into_iter().map(first_address)),
-            true => {
-                let known = (0..self.count().min(config.agents + OTHER_ADDRESSES_MAX)).map(first_address);
-                builder.join(known.filter(|other| *other != address)).learner_only(learner_only)
-            }
-        };
-        let builder = if config.fixed_membership { builder.danger_fixed_membership() } else { builder };
-        let cluster = self.clone();
-        executor.spawn_reporting(executor.process(machine(agent)), async move {
-            let result = builder.start().await;
-            cluster.record_start(agent, result.map_err(|error| error.to_string()));
-        });
-    }
-
-    /// A client on the machine of this agent, which connects to the agents on the other machines.
+    /// A client on the machine of this agent, which connects to the agents on the other machines, or to their DNS name.
     pub(crate) fn client(&self, agent: usize, name: &str) -> ClientBuilder {
         let clock = MachineClock { clocks: self.0.executor.clocks().clone(), machine: machine(agent) };
         let others =
             (0..self.0.config.agents).filter(|other| *other != agent).map(|other| self.address(other));
+        let discovers = self.0.slots.borrow().get(agent).is_some_and(|slot| slot.discovers);
         let network = self.0.network.clone();
         Client::builder(name)
-            .agents(others)
+            .agents(if discovers { vec![DNS_NAME.to_owned()] } else { others.collect() })
             .clock(Arc::new(clock))
             .any_network(Arc::new(move |name, identity| Arc::new(network.caller(agent, name, identity))))
-    }
-
-    /// The format version of the program that an agent is started with. Some agents go back to an older one, as long as
-    /// the cluster doesn't use a newer one.
-    #[cfg(feature = "test-support")]
-    fn choose_release(&self) -> u8 {
-        if !self.0.config.mixed_releases {
-            return FORMAT_VERSION;
-        }
-        let chosen = match self.0.rng.borrow_mut().below(8) {
-            0 => OLDEST_FORMAT_VERSION,
-            1 => FORMAT_VERSION,
-            _ => ARTIFICIAL_VERSION,
-        };
-        self.0.disks.iter().map(|disk| disk.version()).fold(chosen, u8::max)
-    }
-
-    /// Records the result of a start.
-    fn record_start(&self, agent: usize, result: Result<Agent, String>) {
-        if result.is_ok() {
-            self.0.recorder.record_agent_ready(agent);
-        }
-        self.0.tracer.note(match &result {
-            Ok(_) => TraceEvent::Ready { agent },
-            Err(error) => TraceEvent::NotStarted { agent, error: error.clone() },
-        });
-        if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
-            match result {
-                Ok(agent) => slot.agent = Some(agent),
-                Err(error) => slot.error = Some(error),
-            }
-        }
-        self.0.changed.notify_waiters();
     }
 
     /// Ends all agents, at the end of a run.
@@ -503,6 +429,8 @@ impl SimCluster {
         for agent in 0..self.count() {
             self.end_process(agent, ProcessEnd::PowerLost);
         }
+        // The script's functions may own the simulation.
+        self.0.slots.borrow_mut().iter_mut().for_each(|slot| slot.configure = None);
     }
 }
 

@@ -133,6 +133,10 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         answer
     }
 
+    async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        self.0.resolve(address).await
+    }
+
     async fn shutdown(&self) {
         self.0.shutdown().await;
     }

@@ -5,14 +5,17 @@
 //! | `disk.rs`, `journal.rs` | a disk with its cache, and a journal on it |
 //! | `link_conditions.rs` | delay, loss, duplication and reordering of messages |
 //! | `network.rs`, `connection.rs`, `transport.rs` | listening agents; connections and their messages; the transport |
+//! | `dns.rs` | the DNS name of all agents |
 //! | `failpoint_layers.rs`, `failpoints.rs` | failpoints around journal and transport; the faults that happen there |
 //! | `backend.rs` | the storage and network of one agent |
 //! | `cluster.rs`, `nemesis_op.rs` | the agents and their machines; the operations of the nemesis |
+//! | `cluster/process.rs` | starts, stops and ends the process of an agent |
 
 mod backend;
 mod cluster;
 mod connection;
 mod disk;
+mod dns;
 mod failpoint_layers;
 mod failpoints;
 mod journal;
@@ -30,6 +33,7 @@ pub(crate) use self::{
 };
 pub use self::{
     disk::{CopyMethod, DiskFault, DiskLatency},
+    dns::DnsConditions,
     failpoints::{FailpointEffect, FailpointRule},
     link_conditions::LinkConditions,
     nemesis_op::NemesisOp,

@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use super::{
     disk::{CopyMethod, DiskFault},
+    dns::DnsConditions,
     failpoints::FailpointRule,
     link_conditions::LinkConditions,
 };
@@ -109,7 +110,7 @@ pub enum NemesisOp {
         /// founders.
         joins: bool,
     },
-    /// Ends the processes of two founders. Each has the other's address from then on.
+    /// Ends the processes of two agents. Each has the other's address from then on.
     SwapAddresses(usize, usize),
     /// Copies what is on the agent's disk. An earlier copy of it is forgotten.
     CopyDisk(usize),
@@ -130,6 +131,11 @@ pub enum NemesisOp {
         /// Whether it never votes.
         learner_only: bool,
     },
+    /// Shuts the agent down, as `SIGTERM` does, also while it starts. Its [process](crate::chaos::Sim::has_process) ends
+    /// when that is done.
+    Stop(usize),
+    /// Changes the answers of the DNS name by which agents [discover](crate::chaos::SimBuilder::discover) each other.
+    Dns(DnsConditions),
 }
 
 impl NemesisOp {
@@ -139,6 +145,7 @@ impl NemesisOp {
             Self::Crash(agent)
             | Self::PowerLoss(agent)
             | Self::Restart(agent)
+            | Self::Stop(agent)
             | Self::Pause(agent)
             | Self::Suspend(agent)
             | Self::Resume(agent)
@@ -160,9 +167,11 @@ impl NemesisOp {
             | Self::LinkConditionsBetween { from, to, .. } => {
                 vec![*from, *to]
             }
-            Self::HealAll | Self::LinkConditions(_) | Self::ArmFailpoints(_) | Self::DisarmFailpoints => {
-                Vec::new()
-            }
+            Self::HealAll
+            | Self::Dns(_)
+            | Self::LinkConditions(_)
+            | Self::ArmFailpoints(_)
+            | Self::DisarmFailpoints => Vec::new(),
         }
     }
 }

@@ -32,6 +32,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     connection::SimConnection,
+    dns::Dns,
     link_conditions::{LinkConditions, Links, MessageFate},
     transport::SimTransport,
 };
@@ -67,6 +68,7 @@ pub(super) struct Shared {
     pub(super) tracer: Tracer,
     links: Mutex<Links>,
     endpoints: Mutex<Endpoints>,
+    pub(super) dns: Mutex<Dns>,
     pub(super) messages: AtomicU64,
 }
 
@@ -114,6 +116,7 @@ impl SimNetwork {
             tracer,
             links: Mutex::new(Links::new(seed, conditions)),
             endpoints: Mutex::default(),
+            dns: Mutex::new(Dns::new(seed)),
             messages: AtomicU64::new(0),
         };
         Self { shared: Arc::new(shared) }
@@ -127,6 +130,11 @@ impl SimNetwork {
     /// Changes the conditions on the links.
     pub(super) fn change(&self, change: impl FnOnce(&mut Links)) {
         change(&mut lock(&self.shared.links));
+    }
+
+    /// The DNS name of all agents.
+    pub(super) fn dns(&self) -> MutexGuard<'_, Dns> {
+        lock(&self.shared.dns)
     }
 
     /// The longest time for which a message waited for a slow link.

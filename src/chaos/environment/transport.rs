@@ -1,6 +1,6 @@
 //! An agent's transport on the simulated network.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 
 use super::{
     connection::{Reply, SimConnection},
-    network::{Endpoint, Shared},
+    dns::DNS_NAME,
+    network::{Endpoint, Shared, lock},
 };
 use crate::{
     runtime::{failpoint::failpoint, sleep, timeout},
@@ -58,16 +59,32 @@ impl SimTransport {
         Ok(connection)
     }
 
+    /// Connects to the first host behind the address that accepts.
     async fn connect(&self, to: &Peer, class: ConnectionClass) -> Result<Arc<SimConnection>, NotSentReason> {
+        let unresolved = |error: io::Error| NotSentReason::Unresolved { detail: error.to_string() };
+        for host in self.resolve(&to.address).await.map_err(unresolved)? {
+            match self.connect_to_host(&host, class).await {
+                Err(NotSentReason::Unreachable { .. }) => {}
+                connected => return connected,
+            }
+        }
+        Err(no_listener())
+    }
+
+    async fn connect_to_host(
+        &self,
+        to: &str,
+        class: ConnectionClass,
+    ) -> Result<Arc<SimConnection>, NotSentReason> {
         let shared = &self.shared;
         let caller = self.endpoint.agent;
-        let Some(host_agent) = shared.agent_at(&to.address) else { return Err(no_listener()) };
+        let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
         let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
         sleep(there.delay).await;
-        if shared.is_cut(caller, host_agent) || there.lost.is_some() || shared.has_no_power(&to.address) {
+        if shared.is_cut(caller, host_agent) || there.lost.is_some() || shared.has_no_power(to) {
             return pending().await;
         }
-        let host = shared.listening(&to.address);
+        let host = shared.listening(to);
         let handshake = match &host {
             None => Err(no_listener()),
             Some(host) => {
@@ -168,6 +185,18 @@ impl Transport for SimTransport {
         // Boxed, because it is large and would be moved from future to future.
         let attempt = Box::pin(self.attempt(to, class, (method, payload, within), &progress));
         complete_call(to, within, self.endpoint.closing(), &progress, attempt).await
+    }
+
+    async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        if address != DNS_NAME {
+            return Ok(vec![address.to_owned()]);
+        }
+        let (delay, fails) = lock(&self.shared.dns).fate_of_query();
+        sleep(delay).await;
+        if fails {
+            return Err(io::Error::other("temporary failure in name resolution"));
+        }
+        lock(&self.shared.dns).answer(self.endpoint.agent, self.shared.tracer.now())
     }
 
     async fn shutdown(&self) {

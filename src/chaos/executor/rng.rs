@@ -36,6 +36,8 @@ pub(crate) enum RngStream {
     SwarmBandwidth,
     /// The copied disks in a swarm.
     SwarmCopies,
+    /// The answers of DNS.
+    Dns,
 }
 
 impl RngStream {
@@ -55,6 +57,7 @@ impl RngStream {
             Self::SwarmAddresses => (12, 0, 0),
             Self::SwarmBandwidth => (13, 0, 0),
             Self::SwarmCopies => (12, 0, 0),
+            Self::Dns => (14, 0, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

@@ -1,0 +1,375 @@
+//! [`Fleet`]: starts and stops replicas that use leases. A failure is reported with the events that led to it.
+
+use std::{
+    cell::RefCell, collections::BTreeMap, env, fmt::Write as _, io, ops::Deref, panic::AssertUnwindSafe,
+    pin::pin, rc::Rc, time::Duration,
+};
+
+use futures_util::{
+    FutureExt as _,
+    future::{Either, join, join_all, select},
+};
+use leasehold::{
+    Client, ClusterHandle, ClusterId, Lease,
+    chaos::{InjectedBug, NemesisOp, Sim, TraceEvent},
+};
+use tracing_subscriber::{Layer as _, filter::Targets, layer::SubscriberExt as _};
+
+use super::observer::Observer;
+use crate::{
+    MS, S,
+    seeds::{run_seeds, seeds},
+};
+
+pub(super) const EXPECT: usize = 3;
+pub(super) const TTL_MAX: Duration = Duration::from_secs(4);
+/// The number of machines. The last two have no agents.
+pub(super) const MACHINES: usize = 80;
+pub(super) const CLIENT: usize = MACHINES - 1;
+pub(super) const OTHER_CLIENT: usize = MACHINES - 2;
+/// Without faults, all agents can acquire leases after this time, also if they have to form a new cluster.
+const SETTLED_WITHIN: Duration = Duration::from_secs(30);
+/// A process that isn't paused ends this long after `SIGTERM`, whatever the others do.
+const STOPPED_WITHIN: Duration = Duration::from_secs(15);
+/// No script takes this long, unless it waits for ever.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A level, such as `debug`. The agents' logs become a part of the report.
+const LOG_VAR: &str = "LEASEHOLD_SIM_LOG";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Storage {
+    Memory,
+    Disks,
+}
+
+/// The settings of a run.
+#[derive(Clone, Copy)]
+pub(super) struct Setup {
+    pub(super) seed: u64,
+    pub(super) storage: Storage,
+    pub(super) bug: Option<InjectedBug>,
+}
+
+/// Runs a story with some seeds.
+pub(super) fn tell(storage: Storage, story: impl AsyncFn(&Fleet) + Sync) {
+    run_seeds(seeds(1, 30), |seed| Setup { seed, storage, bug: None }.run(&story));
+}
+
+impl Setup {
+    /// Runs a script. The first line of the error is the reason.
+    pub(super) fn run(self, script: impl AsyncFnOnce(&Fleet)) -> Result<(), String> {
+        let mut builder =
+            Sim::builder().seed(self.seed).spares(MACHINES - EXPECT).discover(EXPECT).start_no_agents();
+        if self.storage == Storage::Memory {
+            builder = builder.in_memory();
+        }
+        if let Some(bug) = self.bug {
+            builder = builder.inject_bug(bug);
+        }
+        let _log = env::var(LOG_VAR).ok().map(|level| {
+            let lines = tracing_subscriber::fmt::layer().without_time().with_ansi(false).with_writer(|| LogWriter);
+            let lines = lines.with_filter(
+                Targets::new().with_target("leasehold", level.parse::<tracing::Level>().unwrap()),
+            );
+            tracing::subscriber::set_default(tracing_subscriber::registry().with(lines))
+        });
+        let report = builder.run(async |sim: Sim| {
+            (0..MACHINES).for_each(|agent| sim.configure(agent, |builder| builder.ttl_max(TTL_MAX)));
+            let fleet = Fleet { sim, storage: self.storage, state: Rc::default() };
+            RUNNING.set(Some(fleet.clone()));
+            let script = fleet.within(SCRIPT_TIMEOUT, "the script ends", script(&fleet));
+            let panic = AssertUnwindSafe(script).catch_unwind().await.err().map(|payload| {
+                let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
+                text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
+            });
+            RUNNING.set(None);
+            let violation = fleet.state.borrow_mut().violation.take();
+            violation.or(panic).map_or(Ok(()), |reason| Err(fleet.report(&reason)))
+        });
+        RUNNING.set(None);
+        report.map_err(|error| error.to_string())?.value
+    }
+}
+
+thread_local! {
+    static RUNNING: RefCell<Option<Fleet>> = const { RefCell::new(None) };
+}
+
+/// Adds the agents' logs to the events of the run on this thread.
+struct LogWriter;
+
+impl io::Write for LogWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if let Some(fleet) = RUNNING.with_borrow(Clone::clone) {
+            fleet.tell(String::from_utf8_lossy(line).trim_end());
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Clones are the same fleet.
+#[derive(Clone)]
+pub(super) struct Fleet {
+    sim: Sim,
+    pub(super) storage: Storage,
+    state: Rc<RefCell<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    observer: Observer,
+    /// The first rule that a grant has broken.
+    violation: Option<String>,
+    /// The leases that processes have lost although nobody stopped them.
+    losses: Vec<String>,
+    /// The agents whose present process got `SIGTERM`, with the time.
+    stopping: BTreeMap<usize, Duration>,
+    /// Unlike the trace, these are not pushed out by messages.
+    events: Vec<(Duration, String)>,
+}
+
+impl Deref for Fleet {
+    type Target = Sim;
+
+    fn deref(&self) -> &Sim {
+        &self.sim
+    }
+}
+
+impl Fleet {
+    /// Adds an event to the report.
+    pub(super) fn tell(&self, text: impl Into<String>) {
+        self.state.borrow_mut().events.push((self.now(), text.into()));
+    }
+
+    /// Performs an operation of the nemesis, and adds it to the report.
+    pub(super) fn apply(&self, op: NemesisOp) {
+        self.tell(op.to_string());
+        self.nemesis(op);
+    }
+
+    /// Starts replicas. Each holds a lease of its own, and competes for a common one.
+    pub(super) fn start(&self, agents: impl IntoIterator<Item = usize>) {
+        for agent in agents {
+            self.state.borrow_mut().stopping.remove(&agent);
+            self.apply(NemesisOp::Restart(agent));
+            let fleet = self.clone();
+            drop(self.spawn_on(agent, async move {
+                let handle = fleet.ready(agent).await;
+                fleet.tell(format!("agent {agent} is ready in {}", handle.status().cluster));
+                fleet.use_leases(agent, &handle).await;
+            }));
+        }
+    }
+
+    /// Sends `SIGTERM` to replicas.
+    pub(super) fn stop(&self, agents: impl IntoIterator<Item = usize>) {
+        for agent in agents {
+            self.state.borrow_mut().stopping.entry(agent).or_insert(self.now());
+            self.apply(NemesisOp::Stop(agent));
+        }
+    }
+
+    /// Continues a paused replica. The time for its stop begins again.
+    pub(super) fn resume(&self, agent: usize) {
+        self.state.borrow_mut().stopping.entry(agent).and_modify(|since| *since = self.now());
+        self.apply(NemesisOp::Resume(agent));
+    }
+
+    /// Ends replicas, with all their data.
+    pub(super) fn wipe(&self, agents: impl IntoIterator<Item = usize>) {
+        agents.into_iter().for_each(|agent| self.apply(NemesisOp::Wipe { agent, joins: false }));
+    }
+
+    /// Cuts all links between two groups of machines.
+    pub(super) fn partition(&self, one: &[usize], other: &[usize]) {
+        self.tell(format!("a partition between {one:?} and {other:?}"));
+        for (one, other) in one.iter().flat_map(|one| other.iter().map(move |other| (*one, *other))) {
+            self.nemesis(NemesisOp::Cut { from: one, to: other });
+            self.nemesis(NemesisOp::Cut { from: other, to: one });
+        }
+    }
+
+    /// The replicas that have a process, and got no `SIGTERM`.
+    pub(super) fn running(&self) -> Vec<usize> {
+        let state = self.state.borrow();
+        (0..MACHINES)
+            .filter(|agent| self.has_process(*agent) && !state.stopping.contains_key(agent))
+            .collect()
+    }
+
+    /// The replicas that got `SIGTERM`, and still have a process.
+    pub(super) fn stopping(&self) -> Vec<usize> {
+        self.state.borrow().stopping.keys().copied().filter(|agent| self.has_process(*agent)).collect()
+    }
+
+    /// Waits until the processes that got `SIGTERM` have ended.
+    pub(super) async fn stopped(&self) {
+        while let Some(agent) = self.stopping().first() {
+            let since = self.state.borrow().stopping[agent];
+            assert!(self.now() < since + STOPPED_WITHIN, "agent {agent} doesn't stop");
+            self.sleep(20 * MS).await;
+        }
+    }
+
+    /// Waits until all running replicas are in one cluster, and each has got a lease from it.
+    pub(super) async fn settled(&self) -> ClusterId {
+        self.settled_within(SETTLED_WITHIN).await
+    }
+
+    pub(super) async fn settled_within(&self, limit: Duration) -> ClusterId {
+        let attempts = async {
+            loop {
+                let probes = self.running().into_iter().map(|agent| {
+                    let fleet = self.clone();
+                    self.spawn_on(agent, async move {
+                        let handle = fleet.agent(agent)?;
+                        let request = handle.lease(&format!("probe/{agent}")).wait_at_most(S);
+                        fleet.observe(request.acquire().await.ok()?);
+                        Some(handle.status().cluster)
+                    })
+                });
+                let clusters: Vec<_> =
+                    join_all(probes).await.into_iter().map(|found| found.ok().flatten()).collect();
+                if let Some(cluster) =
+                    clusters[0].filter(|_| clusters.iter().all(|other| *other == clusters[0]))
+                {
+                    return cluster;
+                }
+                self.sleep(200 * MS).await;
+            }
+        };
+        self.within(limit, "all agents get leases from one cluster", attempts).await
+    }
+
+    /// The numbers of the agents that vote, according to this one.
+    pub(super) fn voters(&self, agent: usize) -> Vec<usize> {
+        let members = self.agent(agent).map(|agent| agent.status().members).unwrap_or_default();
+        let voters = members.iter().filter(|member| member.voter);
+        let mut voters: Vec<usize> =
+            voters.map(|member| member.agent["agent-".len()..].parse().unwrap()).collect();
+        voters.sort_unstable();
+        voters
+    }
+
+    /// Fails if the future takes longer than this.
+    pub(super) async fn within<T>(&self, limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
+        match select(pin!(future), pin!(self.sleep(limit))).await {
+            Either::Left((output, _)) => output,
+            Either::Right(_) => panic!("not within {limit:?}: {what}"),
+        }
+    }
+
+    /// Fails if the condition doesn't become true in this time.
+    pub(super) async fn until(&self, limit: Duration, what: &str, condition: impl Fn() -> bool) {
+        let polls = async {
+            while !condition() {
+                self.sleep(50 * MS).await;
+            }
+        };
+        self.within(limit, what, polls).await;
+    }
+
+    /// A client that outlives all agents.
+    pub(super) async fn connect(&self, machine: usize) -> Client {
+        let builder = self.client(machine, &format!("client-{machine}"));
+        builder.connect_within(SCRIPT_TIMEOUT).connect().await.unwrap()
+    }
+
+    /// Runs a script while a client uses leases as the replicas do.
+    pub(super) async fn with_client(&self, script: impl Future<Output = ()>) {
+        let client = async { self.use_leases(CLIENT, &*self.connect(CLIENT).await).await };
+        select(pin!(script), pin!(client)).await;
+    }
+
+    /// Checks a new lease against all others.
+    pub(super) fn observe(&self, lease: Lease) -> Rc<Lease> {
+        let lease = Rc::new(lease);
+        // The check of a lease may write to the log, which needs the state.
+        let mut observer = std::mem::take(&mut self.state.borrow_mut().observer);
+        let result = observer.add(&lease);
+        self.state.borrow_mut().observer = observer;
+        if let Err(violation) = result
+            && self.state.borrow().violation.is_none()
+        {
+            self.tell(&violation);
+            self.state.borrow_mut().violation = Some(violation);
+        }
+        lease
+    }
+
+    pub(super) fn observer<T>(&self, use_it: impl FnOnce(&mut Observer) -> T) -> T {
+        use_it(&mut self.state.borrow_mut().observer)
+    }
+
+    /// Fails if a surviving process has lost a lease, or a second cluster has granted one. Waits for a ttl first, so that
+    /// every lease needs a renewal.
+    pub(super) async fn assert_nothing_lost(&self) {
+        self.sleep(TTL_MAX).await;
+        let losses = self.state.borrow().losses.clone();
+        assert!(losses.is_empty(), "survivors lost leases: {losses:?}");
+        assert_eq!(self.observer(|observer| observer.clusters()), 1, "a new cluster was formed");
+    }
+
+    /// Never ends.
+    async fn use_leases(&self, machine: usize, handle: &ClusterHandle) {
+        let own = format!("own/{machine}-{}", self.starts(machine));
+        let hold = async {
+            loop {
+                if let Ok(lease) = handle.acquire(&own).await {
+                    let reason = self.observe(lease).lost().await.reason;
+                    if !self.state.borrow().stopping.contains_key(&machine) {
+                        self.tell(format!("{own} is lost: {reason:?}"));
+                        self.state.borrow_mut().losses.push(format!("{own}: {reason:?}"));
+                    }
+                }
+                self.sleep(200 * MS).await;
+            }
+        };
+        let compete = async {
+            loop {
+                if let Ok(lease) = handle.acquire("common").await {
+                    let _ = self.observe(lease).guard(self.sleep(self.random_duration(MS, 2 * S))).await;
+                }
+                self.sleep(self.random_duration(100 * MS, S)).await;
+            }
+        };
+        join(hold, compete).await;
+    }
+
+    /// The reason, the events, and the state of each process.
+    fn report(&self, reason: &str) -> String {
+        let mut events = self.state.borrow().events.clone();
+        let mut last_change = None;
+        for (at, event) in self.trace().events {
+            let is_news = match &event {
+                TraceEvent::Reconfigured { index, voters, .. } => {
+                    let change = Some((*index, voters.clone()));
+                    std::mem::replace(&mut last_change, change.clone()) != change
+                }
+                TraceEvent::NotStarted { .. } | TraceEvent::Note(_) => true,
+                _ => false,
+            };
+            events.extend(is_news.then(|| (at, event.to_string())));
+        }
+        events.sort_by_key(|(at, _)| *at);
+        let mut report = format!("{reason} ({:?}, at {:.3?})\n", self.storage, self.now());
+        for (at, text) in events {
+            writeln!(report, "{:9.3} {text}", at.as_secs_f64()).unwrap();
+        }
+        for (agent, handle) in (0..MACHINES).filter_map(|agent| Some((agent, self.handle(agent)?))) {
+            let (status, voters, waits) = (handle.status(), self.voters(agent), handle.waiting_for());
+            let (cluster, role, term) = (status.cluster, status.role, status.term);
+            writeln!(
+                report,
+                "agent {agent}: {role:?} of {cluster}, term {term}, voters {voters:?}, waits: {waits:?}"
+            )
+            .unwrap();
+        }
+        report
+    }
+}

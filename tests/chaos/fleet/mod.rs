@@ -1,0 +1,70 @@
+//! Agents that discover each other form one cluster, which grows and shrinks with them.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `harness.rs` | starts and stops replicas that use leases, and reports a failure |
+//! | `observer.rs` | checks every grant against the leases of all clusters |
+//! | `forming.rs` | when a cluster forms, and when it must not |
+//! | `scaling.rs` | growing and shrinking, in memory and with data directories |
+//! | `older_clusters.rs` | a new cluster and the leases of an older one |
+//! | `any_pace.rs` | random scaling with random faults |
+
+use leasehold::chaos::InjectedBug;
+
+use self::harness::{Setup, Storage};
+
+mod any_pace;
+mod forming;
+mod harness;
+mod observer;
+mod older_clusters;
+mod scaling;
+
+/// The bugs that have a story here.
+pub(crate) const BUGS: [InjectedBug; 7] = [
+    InjectedBug::FormsAfterTimeout,
+    InjectedBug::FormsWithoutListedAgent,
+    InjectedBug::FleetSkipsWait,
+    InjectedBug::TtlMaxNotEnforced,
+    InjectedBug::StopsWithoutLeaving,
+    InjectedBug::OlderLeasesIgnored,
+    InjectedBug::OlderClusterGoesOn,
+];
+
+/// Runs the story that finds this bug, with or without the bug.
+pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Result<(), String> {
+    let setup = |storage| Setup { seed, storage, bug: is_injected.then_some(bug) };
+    let (memory, disks) = (setup(Storage::Memory), setup(Storage::Disks));
+    match bug {
+        InjectedBug::FormsAfterTimeout => {
+            memory.run(async |fleet| forming::start_out_of_reach(fleet, 3).await)
+        }
+        InjectedBug::FormsWithoutListedAgent => {
+            memory.run(async |fleet| forming::start_out_of_reach(fleet, 1).await)
+        }
+        InjectedBug::FleetSkipsWait | InjectedBug::TtlMaxNotEnforced => {
+            disks.run(older_clusters::lose_all_data)
+        }
+        InjectedBug::StopsWithoutLeaving => memory.run(scaling::grow_and_shrink),
+        InjectedBug::OlderLeasesIgnored => disks.run(older_clusters::meet_an_old_client),
+        InjectedBug::OlderClusterGoesOn => memory.run(older_clusters::hide_the_voters),
+        _ => unreachable!("{bug:?} has no story"),
+    }
+}
+
+/// The stories pass without the bugs in their own tests. A bug must break the rule that it is about.
+#[test]
+#[ignore = "takes long without optimisation; .ci/run runs it"]
+fn bugs_of_a_fleet_are_found() {
+    for bug in BUGS {
+        let expected = match bug {
+            InjectedBug::FormsAfterTimeout | InjectedBug::FormsWithoutListedAgent => "two clusters",
+            InjectedBug::StopsWithoutLeaving => "survivors lost leases",
+            InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
+            _ => "two holders",
+        };
+        let report = run_story_of(0, bug, true).err().unwrap_or_default();
+        let reason = report.lines().next().unwrap_or_default();
+        assert!(reason.contains(expected), "{bug:?} is not found by {expected:?}: {report}");
+    }
+}

@@ -1,0 +1,175 @@
+//! Growing and shrinking, in memory and with data directories.
+
+use leasehold::chaos::NemesisOp;
+
+use super::harness::{CLIENT, Fleet, Storage, TTL_MAX, tell};
+use crate::S;
+
+/// 3, 9, 2, 1 and 5 replicas. No founder is among the last ones.
+pub(super) async fn grow_and_shrink(fleet: &Fleet) {
+    fleet.start(0..3);
+    let cluster = fleet.settled().await;
+    let script = async {
+        fleet.start(3..9);
+        fleet.settled().await;
+        fleet.until(5 * S, "five agents vote", || fleet.voters(8).len() == 5).await;
+        for stopped in [0..7, 7..8] {
+            fleet.stop(stopped);
+            fleet.stopped().await;
+            fleet.assert_nothing_lost().await;
+        }
+        assert_eq!(fleet.voters(8), [8]);
+        fleet.start(9..13);
+        assert_eq!(fleet.settled().await, cluster);
+        fleet.until(5 * S, "all agents vote", || fleet.voters(8) == [8, 9, 10, 11, 12]).await;
+        fleet.assert_nothing_lost().await;
+    };
+    fleet.with_client(script).await;
+}
+
+#[test]
+fn cluster_in_memory_grows_and_shrinks_without_losing_a_lease() {
+    tell(Storage::Memory, grow_and_shrink);
+}
+
+#[test]
+fn client_follows_the_name_while_all_agents_are_replaced() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        let client = fleet.connect(CLIENT).await;
+        let lease = fleet.observe(client.acquire("orders.db").await.unwrap());
+        for old in [0, 3] {
+            fleet.start(old + 3..old + 6);
+            fleet.settled().await;
+            fleet.stop(old..old + 3);
+            fleet.stopped().await;
+        }
+        fleet.assert_nothing_lost().await;
+        lease.check().unwrap();
+    });
+}
+
+#[test]
+fn stop_after_a_crash_takes_the_dead_voter_along() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        let first = fleet.random_below(3) as usize;
+        let [crashed, stopped, last] = [0, 1, 2].map(|n| (first + n) % 3);
+        fleet.apply(NemesisOp::Crash(crashed));
+        fleet.stop([stopped]);
+        fleet.stopped().await;
+        fleet.assert_nothing_lost().await;
+        assert_eq!(fleet.voters(last), [last]);
+    });
+}
+
+#[test]
+fn all_agents_stop_at_once_and_new_ones_form_a_cluster() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        let old = fleet.settled().await;
+        let client = fleet.connect(CLIENT).await;
+        let lease = fleet.observe(client.acquire("orders.db").await.unwrap());
+        fleet.stop(0..3);
+        fleet.stopped().await;
+        fleet.start(3..6);
+        assert_ne!(fleet.settled().await, old);
+        assert!(fleet.observe(client.acquire("orders.db").await.unwrap()).token() > lease.token());
+    });
+}
+
+#[test]
+fn cluster_forms_anew_after_a_crash_that_leaves_no_majority() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        let old = fleet.settled().await;
+        let survivor = fleet.ready(0).await;
+        let lease = fleet.observe(survivor.acquire("orders.db").await.unwrap());
+        fleet.apply(NemesisOp::Crash(1));
+        fleet.apply(NemesisOp::PowerLoss(2));
+        fleet.start([3]);
+        fleet.sleep(15 * S).await;
+        assert!(fleet.agent(3).is_none(), "two agents have formed a cluster");
+        // A new name at an old address.
+        fleet.apply(NemesisOp::SwapAddresses(1, 4));
+        fleet.start([4]);
+        assert_ne!(fleet.settled().await, old);
+        assert!(fleet.observe(survivor.acquire("orders.db").await.unwrap()).token() > lease.token());
+    });
+}
+
+#[test]
+fn voters_with_data_directories_shrink_to_expect_and_return_after_a_full_stop() {
+    tell(Storage::Disks, async |fleet| {
+        fleet.start(0..3);
+        let cluster = fleet.settled().await;
+        fleet.start(3..6);
+        fleet.settled().await;
+        fleet.until(5 * S, "five agents vote", || fleet.voters(5).len() == 5).await;
+        for (stopped, voters) in [(0..1, &[1, 2, 3, 4, 5][..]), (1..3, &[3, 4, 5]), (3..4, &[3, 4, 5])] {
+            fleet.stop(stopped);
+            fleet.stopped().await;
+            fleet.sleep(S).await;
+            assert_eq!(fleet.voters(5), voters);
+        }
+        fleet.assert_nothing_lost().await;
+        for agent in [4, 5] {
+            fleet.stop([agent]);
+            fleet.stopped().await;
+        }
+        // Any majority of the last voters is enough, also at other addresses.
+        fleet.apply(NemesisOp::SwapAddresses(3, 6));
+        fleet.apply(NemesisOp::SwapAddresses(4, 7));
+        fleet.start([3, 4]);
+        assert_eq!(fleet.settled().await, cluster);
+        // Its directory names only members that are gone, or have moved.
+        fleet.start([0]);
+        assert_eq!(fleet.settled().await, cluster);
+    });
+}
+
+#[test]
+fn leave_on_stop_goes_below_expect() {
+    tell(Storage::Disks, async |fleet| {
+        (0..3)
+            .for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).leave_on_stop(true)));
+        fleet.start(0..3);
+        fleet.settled().await;
+        fleet.stop(0..2);
+        fleet.stopped().await;
+        fleet.assert_nothing_lost().await;
+        assert_eq!(fleet.voters(2), [2]);
+    });
+}
+
+#[test]
+fn running_cluster_moves_from_founders_to_discovery() {
+    for storage in [Storage::Memory, Storage::Disks] {
+        tell(storage, async |fleet| {
+            for agent in 0..3 {
+                fleet.set_founders(agent, 0..3);
+                fleet.configure(agent, |builder| builder.ttl(TTL_MAX));
+            }
+            fleet.start(0..3);
+            let cluster = fleet.settled().await;
+            let script = async {
+                for agent in 0..3 {
+                    fleet.stop([agent]);
+                    fleet.stopped().await;
+                    fleet.set_discovery(agent, Some(3));
+                    fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX));
+                    fleet.start([agent]);
+                    assert_eq!(fleet.settled().await, cluster);
+                }
+                fleet.start(3..6);
+                fleet.settled().await;
+                fleet.stop(0..3);
+                fleet.stopped().await;
+                fleet.assert_nothing_lost().await;
+            };
+            fleet.with_client(script).await;
+        });
+    }
+}

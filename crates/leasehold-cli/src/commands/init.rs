@@ -1,5 +1,7 @@
 //! `init`: lets agents that have found each other form a cluster.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use crate::{
@@ -9,6 +11,9 @@ use crate::{
     output,
 };
 
+/// Longer than that of a query, because the agents may have been started a moment ago, and all of them must answer.
+const INIT_TIMEOUT: Duration = Duration::from_secs(20);
+
 pub(crate) async fn init(args: QueryArgs) -> Result<(), CliError> {
     let Some(builder) = Connector::new(&args.connect, None)?.builder() else {
         return Err(CliError::usage("the cluster of --local forms by itself; use it without `init`"));
@@ -16,7 +21,7 @@ pub(crate) async fn init(args: QueryArgs) -> Result<(), CliError> {
     print_error(
         "warning: a cluster that `init` forms grants leases at once; if it replaces an older cluster, the leases of that one must have ended, or a name can have two holders",
     );
-    let cluster = builder.init().await?.to_string();
+    let cluster = builder.connect_within(INIT_TIMEOUT).init().await?.to_string();
     output::print_line(&if args.json {
         json!({ "cluster": cluster }).to_string()
     } else {

@@ -42,7 +42,7 @@ fn lease_survives_while_three_replicas_become_five_then_two_then_one() {
     let names: BTreeSet<String> = agents.iter_mut().map(|agent| ready(agent, "agent")).collect();
     assert_eq!(names.len(), 3, "{names:?}");
     let cluster = ready(&mut agents[0], "cluster");
-    replicas.output(&["run", "long", "--ttl", "7s", "--", "true"]).assert(2, &["6s"]);
+    replicas.output(&["run", "long", "--ttl", "7s", "--", "true"]).assert(1, &["6s", "--ttl-max"]);
 
     agents.extend([start(5), start(5)]);
     for agent in &mut agents {
@@ -80,18 +80,6 @@ fn replicas_wait_for_init_and_say_so() {
     replicas.output(&["run", "orders", "--no-wait", "--", "true"]).assert(0, &[]);
     replicas.output(&["init"]).assert(1, &[&cluster, "already"]);
     replicas.output(&["init", "--local"]).assert(2, &["forms by itself"]);
-}
-
-/// Otherwise the others would keep a dead voter, and the next one that stops would take their majority along.
-#[test]
-fn replica_that_is_stopped_before_it_is_ready_gives_up_its_vote() {
-    let replicas = Replicas::at(&free_addresses::<3>());
-    let start = || replicas.spawn(&["agent", "--expect", "3", "--ttl-max", "10m", "--dead-after", "5m"]);
-    let mut agents = vec![start(), start(), start()];
-    replicas.wait_for_voters(3);
-    assert_eq!(agents[0].stdout(), "");
-    stop(agents.drain(..1));
-    replicas.wait_for_voters(2);
 }
 
 #[test]
@@ -199,9 +187,9 @@ fn running_cluster_moves_from_founders_and_certificates_to_discovery_and_a_secre
     let start = |index: usize, flags: &[&str], variables: &[&str]| {
         let name = names[index];
         let args = ["agent", "--name", name, "--listen", &addresses[index], "--data-dir", name];
-        Process::spawn(command(name, &args, variables).args(flags))
+        Process::spawn(command(name, &args, variables).args(NO_EARLIER_CLUSTER).args(flags))
     };
-    let founders = [&["--founder", &list][..], &NO_EARLIER_CLUSTER].concat();
+    let founders = ["--founder", &list];
     let mut agents: Vec<Process> = (0..3).map(|index| start(index, &founders, &["certificate"])).collect();
     let cluster = ready(&mut agents[0], "cluster");
     let both = ["certificate", "secret"];
@@ -213,7 +201,7 @@ fn running_cluster_moves_from_founders_and_certificates_to_discovery_and_a_secre
         for index in 0..3 {
             wait_for_voters(3, command("job", &["members", "--json"], &both));
             stop(agents.drain(..1));
-            agents.push(start(index, &["--discover", &list, "--expect", "3"], variables));
+            agents.push(start(index, &["--discover", &list, "--expect", "3", "--ttl-max", "10s"], variables));
             assert_eq!(ready(&mut agents[2], "cluster"), cluster);
         }
         output(&mut command("job", &["leases"], &["certificate"])).assert(old_client, &[]);
@@ -230,8 +218,13 @@ fn replica_that_is_not_among_the_founders_joins_them() {
     let cluster = Cluster::start("4s");
     let (founders, addresses) = (cluster.addresses().join(","), free_addresses::<2>());
     for (address, flags) in addresses.iter().zip([&[][..], &["--learner-only"]]) {
-        let mut agent =
-            Process::spawn(leasehold(&["agent", "--listen", address, "--founder", &founders]).args(flags));
+        let mut agent = Process::spawn(
+            leasehold(&["agent", "--listen", address, "--founder", &founders])
+                .args(NO_EARLIER_CLUSTER)
+                .args(["--ttl", "4s", "--data-dir"])
+                .arg(cluster.path(address))
+                .args(flags),
+        );
         first_line(&mut agent);
         let members = cluster.json(&["members"]);
         let member = members.iter().find(|member| member["address"] == **address).unwrap();

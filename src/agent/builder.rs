@@ -51,6 +51,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`leave_on_stop`](Self::leave_on_stop) | `false` | whether a shutdown leaves the cluster |
 /// | [`start_within`](Self::start_within) | unlimited | the timeout of `start` |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
+/// | `secret` (feature `tls`) | none | one secret instead of certificates |
 /// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
 /// | [`allow`](Self::allow) | every certificate of the authority | the names that may connect, for each role |
 /// | [`permissions`](Self::permissions) | everything that the role permits | the leases that each caller may use |
@@ -322,7 +323,8 @@ impl AgentBuilder {
     }
 
     /// **Danger.** Allows addresses beyond loopback without TLS. Anyone who can reach them can read and change
-    /// everything that is sent, and can revoke leases. Only for fully trusted networks. No effect with certificates.
+    /// everything that is sent, and can revoke leases. Only for fully trusted networks. No effect with certificates. With a
+    /// secret, the agent accepts both, so that a running cluster can move to the secret.
     pub fn danger_plaintext(mut self) -> Self {
         self.backends.security.plaintext_anywhere = true;
         self

@@ -60,20 +60,14 @@ impl AgentSettings {
         if self.backends.is_in_process() { TTL_MAX } else { self.timing.memory_ttl_max }
     }
 
-    /// The longest ttl of an older cluster that a new one waits for. Its founders may have lost their data, and clients may
-    /// still hold leases of the cluster before. There is none inside one process, and an operator who forms a cluster by command
-    /// knows that there is none.
-    pub(super) fn awaited_ttl(&self) -> Duration {
-        if self.backends.is_in_process() || self.is_formed_by_command() {
+    /// How long a new cluster of founders grants nothing. They may have lost their data, and clients may still hold leases of the
+    /// cluster before. There is none inside one process.
+    pub(super) fn wait_for_older_leases(&self) -> Duration {
+        if self.backends.is_in_process() {
             Duration::ZERO
         } else {
-            self.ttl_max.unwrap_or(self.timing.memory_ttl_max)
+            self.timing.clock_drift_max.lengthen(self.ttl_max.unwrap_or(self.timing.memory_ttl_max))
         }
-    }
-
-    /// How long a new cluster grants nothing.
-    pub(super) fn wait_for_older_leases(&self) -> Duration {
-        self.timing.clock_drift_max.lengthen(self.awaited_ttl())
     }
 
     fn is_formed_by_command(&self) -> bool {

@@ -183,7 +183,7 @@ impl ClientBuilder {
         // Without the certificate of a client, the agents accept it only as a reader.
         let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
         let Self { addresses, network, security, is_short_lived, .. } = self;
-        Ok(Connector { addresses, name, role, network, security, is_short_lived })
+        Ok(Connector { addresses, name, role, network, security, is_short_lived, lookup: Default::default() })
     }
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {

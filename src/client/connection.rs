@@ -22,7 +22,7 @@ use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
-use super::hosts::{self, Hosts};
+use super::hosts::{Hosts, Lookup};
 use crate::{
     codec,
     config::Timing,
@@ -65,6 +65,7 @@ pub(super) struct Connector {
     pub(super) network: Option<Network>,
     pub(super) security: Security,
     pub(super) is_short_lived: bool,
+    pub(super) lookup: Lookup,
 }
 
 impl Connector {
@@ -86,6 +87,11 @@ impl Connector {
             }
         };
         (transport, identity)
+    }
+
+    /// The agents behind the addresses now.
+    pub(super) async fn hosts(&self, transport: &dyn Transport) -> Vec<String> {
+        self.lookup.expand(transport, &self.addresses, ATTEMPT_TIMEOUT).await
     }
 
     /// Connects to the first agent that answers. Also returns all agents, with that one as the current one.
@@ -117,7 +123,9 @@ impl Connector {
             if remaining.is_zero() {
                 return Err(failure);
             }
-            let hosts = hosts::expand(transport, &self.addresses).await;
+            // A slow name must not delay the others. It is looked up again for its connection.
+            let hosts =
+                self.lookup.expand(transport, &self.addresses, NEXT_AGENT_DELAY.min(remaining / 4)).await;
             match self.ask_agents(transport, &hosts, remaining.min(ATTEMPT_TIMEOUT)).await {
                 Err(error) if error.is_retryable() => failure = error,
                 result => return result.map(|(at, status)| (Hosts::new(hosts, at), status)),
@@ -211,7 +219,7 @@ impl Connector {
         let caller = transport.as_ref();
         let result = repeat_init(clock, within, |timeout| async move {
             // Sorted, so that two commands at the same time reach the same agent.
-            let mut hosts = hosts::expand(caller, &self.addresses).await;
+            let mut hosts = self.hosts(caller).await;
             hosts.sort();
             let mut result = Err(InitError::Unavailable { detail: "there is no address".to_owned() });
             for host in hosts {
@@ -240,8 +248,13 @@ impl Connector {
         ttl: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
         let (transport, identity) = self.transport();
-        let hosts = hosts::expand(transport.as_ref(), &self.addresses).await;
-        let leases = Call::older_leases(OlderLeases { cluster: old, ttl, since: LeasesSince::Formation });
+        let hosts = self.hosts(transport.as_ref()).await;
+        let leases = Call::older_leases(OlderLeases {
+            cluster: old,
+            ttl,
+            since: LeasesSince::Formation,
+            is_forwarded: false,
+        });
         let agents = join_all(hosts.iter().map(|address| async {
             let status =
                 call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()?;

@@ -206,7 +206,7 @@ impl FailoverClient {
     pub(super) async fn follow_names(self: Arc<Self>) {
         loop {
             self.agent_failed.notified().await;
-            let found = hosts::expand(&*self.connection().transport, &self.connector.addresses).await;
+            let found = self.connector.hosts(&*self.connection().transport).await;
             self.hosts.send_if_modified(|hosts| hosts.update(found));
             runtime::sleep(hosts::LOOKUP_PAUSE).await;
         }

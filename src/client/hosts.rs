@@ -1,6 +1,6 @@
 //! The agents behind the addresses of a client. A DNS name can have many, and they change.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use futures_util::future::join_all;
 
@@ -9,25 +9,40 @@ use crate::{runtime, transport::Transport, types::limits::MEMBERS_MAX};
 /// The shortest time between two lookups of a connected client.
 pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
 
-/// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
-/// connections and is of no use. Other names stay, and are resolved for each connection. Cancel-safe.
-pub(super) async fn expand(transport: &dyn Transport, addresses: &[String]) -> Vec<String> {
-    let answers = join_all(addresses.iter().map(|address| transport.resolve(address))).await;
-    let mut expanded = Vec::new();
-    for (address, answer) in addresses.iter().zip(answers) {
-        let mut hosts = answer.unwrap_or_default();
-        hosts.truncate(MEMBERS_MAX);
-        if hosts.len() < 2 {
-            expanded.push(address.clone());
-            continue;
+/// Looks up the names of a client, and remembers the last answer for each: a name service may fail while all agents run.
+#[derive(Default)]
+pub(super) struct Lookup(Mutex<BTreeMap<String, Vec<String>>>);
+
+impl Lookup {
+    /// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
+    /// connections and is of no use. Other names stay, and are resolved for each connection. Cancel-safe.
+    pub(super) async fn expand(
+        &self,
+        transport: &dyn Transport,
+        addresses: &[String],
+        within: Duration,
+    ) -> Vec<String> {
+        let answers =
+            join_all(addresses.iter().map(|address| runtime::timeout(within, transport.resolve(address))))
+                .await;
+        let (mut last, mut expanded) = (runtime::lock(&self.0), Vec::new());
+        for (address, answer) in addresses.iter().zip(answers) {
+            if let Ok(Ok(mut hosts)) = answer {
+                hosts.truncate(MEMBERS_MAX);
+                last.insert(address.clone(), hosts);
+            }
+            let Some(mut hosts) = last.get(address).filter(|hosts| hosts.len() > 1).cloned() else {
+                expanded.push(address.clone());
+                continue;
+            };
+            // Resolvers sort their answers, and then all clients would begin with the same agent.
+            let first = runtime::random_u64() % hosts.len() as u64;
+            hosts.rotate_left(usize::try_from(first).unwrap_or(0));
+            hosts.retain(|host| !expanded.contains(host));
+            expanded.extend(hosts);
         }
-        // Resolvers sort their answers, and then all clients would begin with the same agent.
-        let first = runtime::random_u64() % hosts.len() as u64;
-        hosts.rotate_left(usize::try_from(first).unwrap_or(0));
-        hosts.retain(|host| !expanded.contains(host));
-        expanded.extend(hosts);
+        expanded
     }
-    expanded
 }
 
 /// The agents that a client knows, and the one that it uses.

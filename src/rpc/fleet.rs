@@ -47,6 +47,8 @@ pub(crate) struct OlderLeases {
     /// The leases end within this time after [`since`](Self::since).
     pub(crate) ttl: Duration,
     pub(crate) since: LeasesSince,
+    /// Whether a member of the newer cluster passes on what it was told.
+    pub(crate) is_forwarded: bool,
 }
 
 /// From when the ttl of [`OlderLeases`] counts.
@@ -56,8 +58,6 @@ pub(crate) enum LeasesSince {
     Formation,
     /// From now: the older cluster still has a leader.
     Now,
-    /// From now. A member of the newer cluster passes on what it was told.
-    Forwarded,
 }
 
 /// The response to [`Request::Init`](super::Request::Init).

@@ -9,7 +9,7 @@ use crate::{
     codec::Since,
     config::Timing,
     raft::FLEET_VERSION,
-    rpc::{Changes, Filter, InitReply, Introduction, OlderLeases, PastEvent},
+    rpc::{Changes, Filter, InitReply, Introduction, LeasesSince, OlderLeases, PastEvent},
     state_machine::{
         Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
         TransferTo,
@@ -218,7 +218,10 @@ impl Request {
     /// The role with the fewest rights that can send this request.
     pub(crate) fn required_role(&self) -> Role {
         match self {
+            // It can hold back only a cluster that is younger than the ttl in it.
+            Self::OlderLeases(OlderLeases { since: LeasesSince::Formation, .. }) => Role::Client,
             Self::Join { .. }
+            | Self::OlderLeases(_)
             | Self::RemoveSelf { .. }
             | Self::Leave { .. }
             | Self::Promote { .. }
@@ -233,7 +236,6 @@ impl Request {
             | Self::Init
             | Self::SetMemoryBudget { .. } => Role::Member,
             Self::Acquire(_)
-            | Self::OlderLeases(_)
             | Self::Release { .. }
             | Self::Cancel { .. }
             | Self::Renew { .. }

@@ -140,7 +140,9 @@ impl AgentBuilder {
             }
             return StartMode::Discover(Discovery::new(discover.clone(), self.expect));
         }
-        let is_founder = founders.iter().any(|founder| founder == address);
+        // An invalid address is a fault of its own.
+        let is_founder =
+            founders.iter().any(|it| it == address) || config::normalize_address(address, true).is_none();
         faults.extend(match (founders.is_empty(), join.is_empty()) {
             (true, true) => Some(ConfigFault::NoFounders),
             (false, false) => Some(ConfigFault::FoundersAndJoin),

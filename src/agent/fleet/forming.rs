@@ -18,7 +18,10 @@
 //! renewal was before the promises, and none of its leases is longer than `ttl_max` (`ttl_limit.rs`). The new cluster grants nothing
 //! for that long. Its tokens start above the present time.
 //!
-//! Beyond the assumption there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
+//! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
+//! (`startup/stored_cluster.rs`). So it is assumed as well that a member of the newer cluster answers them then.
+//!
+//! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
 //! older one's holders, and the older one stops when they meet (`other_clusters.rs`).
 
 use std::{

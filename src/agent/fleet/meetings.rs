@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -44,6 +44,8 @@ pub(crate) struct Meetings {
     listed: Mutex<Option<Vec<String>>>,
     /// The addresses of agents that have called from another cluster with the same discovery. Discovery may hide them from this one.
     callers: Mutex<BTreeSet<String>>,
+    /// The last token in the data directory, for the time before the replica has it.
+    stored_token: OnceLock<Token>,
     /// The listed hosts that didn't answer in the last round.
     silent: Mutex<BTreeSet<String>>,
 }
@@ -74,7 +76,7 @@ impl Meetings {
             version: codec::newest_version(),
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
-        let (listed, callers, silent) = Default::default();
+        let (listed, callers, stored_token, silent) = Default::default();
         Arc::new(Self {
             settings,
             node_id,
@@ -83,6 +85,7 @@ impl Meetings {
             _identity: identity,
             listed,
             callers,
+            stored_token,
             silent,
         })
     }
@@ -90,10 +93,11 @@ impl Meetings {
     /// Describes this agent. `running` is its Raft node and its replica, once they exist.
     pub(crate) fn introduction(&self, running: Option<(&Consensus, &Replica)>) -> Introduction {
         let cluster = self.bootstrapper.cluster().map(|id| {
+            let stored = self.stored_token.get().copied();
             let Some((consensus, replica)) = running else {
-                return KnownCluster { id, has_leader: false, tokens_above: None };
+                return KnownCluster { id, has_leader: false, tokens_above: stored };
             };
-            let last_token = replica.read().table().last_token();
+            let last_token = replica.read().table().last_token().or(stored);
             // A new cluster that is still waiting will start above the present time.
             let is_new = || consensus.has_recent_quorum_ack() && !consensus.has_commands();
             let tokens_above =
@@ -114,6 +118,10 @@ impl Meetings {
 
     fn names(&self) -> Vec<String> {
         self.settings.discovery().map(|discovery| discovery.names.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_stored_token(&self, token: Token) {
+        self.stored_token.get_or_init(|| token);
     }
 
     /// Sets [`Introduction::listed`].
@@ -171,8 +179,8 @@ impl Meetings {
         *lock(&self.silent) = round.silent.keys().cloned().collect();
         round.has_met_itself = !own_hosts.is_empty();
         let present = own_address.get();
-        let is_outdated =
-            !own_address.is_advertised && !known.contains(&present) && !own_hosts.contains(&present);
+        let is_unasked = known.contains(&present) && round.listing.hosts.contains(&present);
+        let is_outdated = !own_address.is_advertised && !is_unasked && !own_hosts.contains(&present);
         if let Some(address) = own_hosts.into_iter().next().filter(|_| is_outdated) {
             tracing::info!(agent = %self.settings.name, address, "discovery has found the address of this agent");
             own_address.set(address);

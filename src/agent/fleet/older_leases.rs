@@ -4,6 +4,9 @@
 //! hidden it. Its clients and members say so when they meet the new one. The agent that is told passes it on to the other members
 //! (`other_clusters.rs`), again and again, so it counts whoever leads.
 //!
+//! An agent knows only since when it has its cluster, which is later than the formation. So a report that comes weeks later would
+//! hold back a cluster whose leader has just restarted. The tokens show by the wall clock that such a cluster is old enough.
+//!
 //! This narrows a gap, and doesn't close it: nobody may meet the new cluster, and what it has granted or queued before stays.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
@@ -12,13 +15,16 @@ use tokio::sync::Notify;
 
 use crate::{
     agent::settings::AgentSettings,
+    raft::Replica,
     rpc::{LeasesSince, OlderLeases},
-    runtime::{injected_bug::injected, lock},
-    types::{ClusterId, Moment, ceil_ms, limits::TTL_MAX},
+    runtime::{clock, injected_bug::injected, lock},
+    types::{ClusterId, Moment, Token, ceil_ms, limits::TTL_MAX},
 };
 
 /// The most older clusters that an agent without a cluster remembers.
 const REPORTS_MAX: usize = 16;
+/// How much the wall clocks of two agents may differ, before a report is taken for too late.
+const WALL_CLOCK_MARGIN: Duration = Duration::from_secs(10);
 
 /// See the module's documentation. It outlives the nodes of an agent, which brings what it knows into its next cluster.
 #[derive(Default)]
@@ -30,13 +36,12 @@ pub(crate) struct OlderLeaseWait {
 
 #[derive(Default)]
 struct State {
-    /// The present cluster, and since when the agent has it. The cluster was formed before that.
+    /// The present cluster, and since when the agent has it.
     joined: Option<(ClusterId, Moment)>,
     /// The longest ttl of each cluster that the agent was told of while it had none.
     reports: BTreeMap<ClusterId, Duration>,
-    until: Moment,
-    /// The part of the wait that this agent passes on, and its cause.
-    passed_on: Option<(ClusterId, Moment)>,
+    /// The report that lasts longest, and its end: at most one of each kind, forwarded or not.
+    waits: Vec<(OlderLeases, Moment)>,
 }
 
 impl OlderLeaseWait {
@@ -48,7 +53,10 @@ impl OlderLeaseWait {
             std::mem::take(&mut state.reports)
         };
         for (cluster, ttl) in reports {
-            self.note(settings, OlderLeases { cluster, ttl, since: LeasesSince::Formation });
+            self.note(
+                settings,
+                OlderLeases { cluster, ttl, since: LeasesSince::Formation, is_forwarded: false },
+            );
         }
     }
 
@@ -60,46 +68,59 @@ impl OlderLeaseWait {
     /// Notes the leases of another cluster. Earlier generations of the present one are a matter of the disaster recovery.
     pub(crate) fn note(&self, settings: &AgentSettings, leases: OlderLeases) {
         injected!(OlderLeasesIgnored => return);
-        let (now, ttl) = (settings.clock.now(), leases.ttl.min(TTL_MAX));
+        let leases = OlderLeases { ttl: leases.ttl.min(TTL_MAX), ..leases };
         let mut state = lock(&self.state);
         let Some((cluster, joined_at)) = state.joined else {
             if state.reports.len() < REPORTS_MAX || state.reports.contains_key(&leases.cluster) {
                 let longest = state.reports.entry(leases.cluster).or_default();
-                *longest = ttl.max(*longest);
+                *longest = leases.ttl.max(*longest);
             }
             return;
         };
         let since = match leases.since {
             _ if leases.cluster.has_same_origin(cluster) || settings.backends.is_in_process() => return,
-            LeasesSince::Formation if ttl <= settings.awaited_ttl() => return,
             LeasesSince::Formation => joined_at,
-            LeasesSince::Now | LeasesSince::Forwarded => now,
+            LeasesSince::Now => settings.clock.now(),
         };
-        let until = since + settings.timing.clock_drift_max.lengthen(ttl);
-        if until > now && state.until <= now {
-            tracing::warn!(
-                older = %leases.cluster,
-                wait = ?until.since(now),
-                "leases of an older cluster may still be held; this cluster grants nothing until they have ended"
-            );
-        }
-        state.until = state.until.max(until);
-        if leases.since != LeasesSince::Forwarded && state.passed_on.is_none_or(|(_, end)| end < until) {
-            state.passed_on = Some((leases.cluster, until));
+        let until = since + settings.timing.clock_drift_max.lengthen(leases.ttl);
+        let is_same_kind =
+            |it: &OlderLeases| (it.since, it.is_forwarded) == (leases.since, leases.is_forwarded);
+        if !state.waits.iter().any(|(it, end)| is_same_kind(it) && *end >= until) {
+            state.waits.retain(|(it, _)| !is_same_kind(it));
+            state.waits.push((leases, until));
             self.told.notify_one();
         }
     }
 
+    /// The reports that hold the cluster back now, each with the time that it still does.
+    fn active(&self, now: Moment, replica: &Replica) -> Vec<(OlderLeases, Duration)> {
+        let waits =
+            lock(&self.state).waits.iter().filter(|(_, until)| *until > now).copied().collect::<Vec<_>>();
+        let is_too_late = |leases: &OlderLeases| {
+            let began_ms = clock::wall_unix_ms().saturating_sub(ceil_ms(leases.ttl + WALL_CLOCK_MARGIN));
+            let is_older = |token| token < Token::floor_at(began_ms);
+            leases.since == LeasesSince::Formation
+                && replica.read().table().last_token().is_some_and(is_older)
+        };
+        waits
+            .into_iter()
+            .filter(|(it, _)| !is_too_late(it))
+            .map(|(it, until)| (it, until.since(now)))
+            .collect()
+    }
+
     /// How long the cluster still grants nothing.
-    pub(crate) fn left(&self, now: Moment) -> Duration {
-        lock(&self.state).until.since(now)
+    pub(crate) fn left(&self, now: Moment, replica: &Replica) -> Duration {
+        self.active(now, replica).into_iter().map(|(_, left)| left).max().unwrap_or_default()
     }
 
     /// What the other members must be told now.
-    pub(crate) fn to_pass_on(&self, now: Moment) -> Option<OlderLeases> {
-        let (cluster, until) = lock(&self.state).passed_on.filter(|(_, until)| *until > now)?;
-        let ttl = Duration::from_millis(ceil_ms(until.since(now)));
-        Some(OlderLeases { cluster, ttl, since: LeasesSince::Forwarded })
+    pub(crate) fn to_pass_on(&self, now: Moment, replica: &Replica) -> Vec<OlderLeases> {
+        let forward = |(leases, left): (OlderLeases, Duration)| {
+            let ttl = if leases.since == LeasesSince::Now { left } else { leases.ttl };
+            OlderLeases { ttl, is_forwarded: true, ..leases }
+        };
+        self.active(now, replica).into_iter().filter(|(it, _)| !it.is_forwarded).map(forward).collect()
     }
 
     /// Waits until [`to_pass_on`](Self::to_pass_on) may have something new. Cancel-safe.

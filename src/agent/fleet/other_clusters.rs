@@ -72,7 +72,7 @@ impl OtherClusters {
     pub(crate) fn leases(&self) -> OlderLeases {
         let ttl = Duration::from_millis(self.replica.read().table().longest_ttl_ms());
         let since = if self.consensus.has_quorum() { LeasesSince::Now } else { LeasesSince::Formation };
-        OlderLeases { cluster: self.cluster, ttl, since }
+        OlderLeases { cluster: self.cluster, ttl, since, is_forwarded: false }
     }
 
     /// Asks the agents that may belong to another cluster. Returns those that answer, with their addresses.
@@ -109,17 +109,30 @@ impl OtherClusters {
     /// Tells the other members of older leases, as long as they last. Runs until it is dropped.
     pub(crate) async fn pass_on_older_leases(self: Arc<Self>) {
         let AgentSettings { older_leases, clock, timing, start_mode, .. } = &*self.settings;
+        let mut has_warned = false;
         loop {
-            let Some(leases) = older_leases.to_pass_on(clock.now()) else {
+            let reports = older_leases.to_pass_on(clock.now(), &self.replica);
+            let Some(OlderLeases { cluster, ttl, .. }) = reports.iter().max_by_key(|leases| leases.ttl)
+            else {
+                has_warned = false;
                 older_leases.wait_until_told().await;
                 continue;
             };
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    older = %cluster,
+                    ?ttl,
+                    "leases of an older cluster may still be held; this cluster grants nothing until they have ended"
+                );
+            }
             let mut addresses: Vec<String> =
                 self.consensus.membership().members.into_values().map(|(member, _)| member.addr).collect();
             if addresses.is_empty() {
                 addresses = start_mode.addresses();
             }
-            self.meetings.report(&addresses, leases).await;
+            for leases in reports {
+                self.meetings.report(&addresses, leases).await;
+            }
             runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max))
                 .await;
         }

@@ -43,7 +43,7 @@ pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_gran
             && let Some(FirstGrant { tokens_above, earliest }) = first_grant
         {
             let clock_now = settings.clock.now();
-            let wait = earliest.since(clock_now).max(settings.older_leases.left(clock_now));
+            let wait = earliest.since(clock_now).max(settings.older_leases.left(clock_now, &lessor.replica));
             if !wait.is_zero() {
                 // The timer may be faster than the clock, so the clock is read again.
                 runtime::select2(watch.changed(), runtime::sleep(wait)).await;

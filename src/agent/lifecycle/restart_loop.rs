@@ -6,8 +6,8 @@
 //! | --- | --- |
 //! | its data directory is an old copy | `membership/directory_check.rs`, or the registration |
 //! | it has no data directory, and its cluster is lost | `membership/lost_cluster.rs`, or `startup/find_cluster.rs` |
-//! | it has discovery, and its cluster never got going | the same, or `startup/find_address.rs` |
-//! | it has discovery, and has met a newer cluster | `fleet/other_clusters.rs` |
+//! | it has discovery, and its cluster never got going | the same, or `startup/stored_cluster.rs` |
+//! | it has discovery, and has met a newer cluster | `fleet/other_clusters.rs`, or `startup/stored_cluster.rs` |
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
 

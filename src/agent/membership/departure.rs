@@ -106,9 +106,10 @@ async fn step_down(
         _ if !votes && silence >= settings.timing.reachable_within() * 2 => return Ok(true),
         Departure::Leave | Departure::ForGood => 0,
         Departure::MayReturn { voters_min } => {
-            let could_vote =
-                members.values().filter(|(member, is_voter)| *is_voter || !member.learner_only).count();
-            if !is_known || could_vote <= voters_min || silence >= settings.timing.reachable_within() * 2 {
+            let has_learner = members.values().any(|(member, is_voter)| !is_voter && !member.learner_only);
+            let is_at_floor =
+                !has_learner && members.values().filter(|(_, is_voter)| *is_voter).count() <= voters_min;
+            if !is_known || is_at_floor || silence >= settings.timing.reachable_within() * 2 {
                 return Ok(true);
             }
             voters_min

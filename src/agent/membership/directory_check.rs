@@ -99,7 +99,7 @@ impl DirectoryCheck {
     }
 
     /// Whether this member has received log entries.
-    fn has_log(&self) -> bool {
+    pub(crate) fn has_log(&self) -> bool {
         !self.journal.members.is_empty()
     }
 

@@ -133,7 +133,7 @@ impl LeaderHandler {
         let proposed_at = self.clock.now();
         if let Command::Acquire(acquire) = &command {
             self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
-            let left = self.settings.older_leases.left(proposed_at);
+            let left = self.settings.older_leases.left(proposed_at, &self.replica);
             if !left.is_zero() {
                 return Err(RequestError::Unavailable(format!(
                     "this cluster grants nothing for {:?}, until the leases of an older one have ended",

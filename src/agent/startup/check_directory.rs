@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{StartFailure, Startup};
+use super::{StartFailure, Startup, stored_cluster::StoredCluster};
 use crate::{
     agent::{
         membership::directory_check::{CheckedDirectory, DirectoryCheck},
@@ -50,6 +50,7 @@ pub(super) async fn run(
     startup: &Startup,
     server: Arc<AgentServer>,
     check: &DirectoryCheck,
+    stored: Option<&StoredCluster>,
 ) -> Result<CheckedStart, StartFailure> {
     let Startup { settings, identity_store, .. } = startup;
     let Some(store) = identity_store else { return Ok(CheckedStart { server, number: 0, began: None }) };
@@ -60,8 +61,22 @@ pub(super) async fn run(
         has_cluster: startup.identity.borrow().cluster.is_some(),
         has_promised: startup.bootstrapper.plan().is_some(),
     };
-    if !check.run(startup.transport.as_ref(), settings, &startup.progress, directory).await? {
-        return Err(StartFailure::OldCopy);
+    let given_up = async {
+        match stored.zip(settings.discovery()) {
+            Some((stored, discovery)) => stored.wait_until_given_up(startup, discovery).await,
+            None => std::future::pending().await,
+        }
+    };
+    match runtime::select2(
+        check.run(startup.transport.as_ref(), settings, &startup.progress, directory),
+        given_up,
+    )
+    .await
+    {
+        runtime::Either::First(Ok(true)) => {}
+        runtime::Either::First(Ok(false)) => return Err(StartFailure::OldCopy),
+        runtime::Either::First(Err(error)) => return Err(error.into()),
+        runtime::Either::Second(failure) => return Err(failure),
     }
     let number = next_start_number(store.clone(), check).await?;
     Ok(CheckedStart { server, number, began })

@@ -3,7 +3,7 @@
 //! | phase | file | at its end |
 //! | --- | --- | --- |
 //! | 1 | `open.rs` | the port and the storage are open; the node has an id |
-//! | 2 | `find_address.rs`, `check_directory.rs` | the node knows its own address; the data directory is not an old copy |
+//! | 2 | `find_address.rs`, `stored_cluster.rs`, `check_directory.rs` | the node knows its own address; the data directory is not an old copy |
 //! | 3 | `recover.rs` | the log and the lease table are in memory; the Raft node exists, and is silent |
 //! | 4 | `find_cluster.rs` | the node has a cluster: its old one, one that it joins, or one that it forms with others (`discover.rs`) |
 //! | 5 | `build.rs` | the parts of the node exist |
@@ -21,6 +21,7 @@ mod open;
 mod recover;
 mod register;
 mod run_raft;
+mod stored_cluster;
 
 use std::{
     sync::{Arc, Weak},
@@ -175,8 +176,9 @@ impl Startup {
 
     async fn run_phases(&mut self) -> Result<Arc<Node>, StartFailure> {
         let (server, check) = check_directory::prepare(self)?;
-        find_address::run(self, &server, &check).await?;
-        let checked = check_directory::run(self, server, &check).await?;
+        let stored = stored_cluster::StoredCluster::read(self, &check)?;
+        find_address::run(self, &server, stored.as_ref()).await?;
+        let checked = check_directory::run(self, server, &check, stored.as_ref()).await?;
         let raft = recover::run(self).await?;
         // Founders need each other's answers to find their cluster.
         self.transport.serve(checked.server.clone());

@@ -98,6 +98,7 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         network: None,
         security: Security::default(),
         is_short_lived: false,
+        lookup: Default::default(),
     };
     let connection = ClusterConnection {
         cluster: ClusterId::from_bits(1),

@@ -212,7 +212,8 @@ fn encoding_of_requests_matches_golden_files() {
         Request::OlderLeases(crate::rpc::OlderLeases {
             cluster: crate::types::ClusterId::from_bits(7),
             ttl: Duration::from_secs(60),
-            since: crate::rpc::LeasesSince::Forwarded,
+            since: crate::rpc::LeasesSince::Now,
+            is_forwarded: true,
         }),
     ];
     let goldens = check_all("request", all, |request| match request {

@@ -46,6 +46,7 @@ mod local;
 mod metrics;
 #[cfg(target_os = "linux")]
 mod power_loss;
+mod readme;
 mod released;
 mod secret;
 mod stores;

@@ -23,10 +23,18 @@ impl Agent {
         current.settings().renewer.end_all(&LossReason::AgentStopped);
         current.shut_down_detached();
     }
+}
+
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+impl Agent {
+    /// Whether there is a lease, a waiter or a lock delay.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.current_node()
+            .is_some_and(|node| node.replica().read().table().expiry_targets().next().is_some())
+    }
 
     /// Expires all leases and their waiters, and waits a moment for that. The caller must know that their processes have ended.
     /// After a failure, they expire by their ttl.
-    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(crate) async fn expire_all_leases(&self) {
         use crate::{rpc::Call, runtime, types::limits::RENEW_MAX};
 

@@ -1,15 +1,6 @@
 //! [`Server`]: the agent of the local cluster, in a process of its own or in that of a client.
 
-use std::{
-    fs::File,
-    net::SocketAddr,
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU16, Ordering},
-    },
-    time::Duration,
-};
+use std::{fs::File, path::PathBuf, time::Duration};
 
 use fs2::FileExt;
 
@@ -59,8 +50,6 @@ impl Server {
             }
             None => Secret::generate(),
         };
-        let port = Arc::new(AtomicU16::new(0));
-        let bound = port.clone();
         let builder = Agent::builder("local")
             .listen("127.0.0.1:0")
             .advertise(MEMBER_ADDRESS)
@@ -70,12 +59,7 @@ impl Server {
             // A restarted agent is silent for an election timeout.
             .timing(Timing::fast_lan())
             .memory_ttl_max(Duration::ZERO)
-            .secret(secret.clone())
-            .wrap_transport(Arc::new(move |transport| {
-                let address = transport.address().and_then(|address| address.parse::<SocketAddr>().ok());
-                bound.store(address.map_or(0, |address| address.port()), Ordering::Release);
-                transport
-            }));
+            .secret(secret.clone());
         let agent = match builder.start().await {
             Ok(agent) => agent,
             // The last server is still closing its files.
@@ -88,8 +72,8 @@ impl Server {
             }
             Err(error) => return Err(directory.agent_error(error)),
         };
-        let endpoint =
-            Endpoint { port: port.load(Ordering::Acquire), cluster: agent.status().cluster, secret };
+        let port = agent.listen_address().ok_or_else(|| directory.agent_error("it has no port"))?.port();
+        let endpoint = Endpoint { port, cluster: agent.status().cluster, secret };
         Ok(Some(Self { agent, endpoint, _claim: claim, _lock: lock }))
     }
 
@@ -107,7 +91,7 @@ impl Server {
 
     /// Returns with an exclusive lock on `users`, so that no client connects to a server that is ending.
     ///
-    /// Leases count too, because each start would begin their ttl again.
+    /// Leases and lock delays count too, because each start would begin their time again.
     async fn wait_until_idle(&self, directory: &Directory, users: &File) {
         let mut idle = Duration::ZERO;
         loop {
@@ -116,9 +100,7 @@ impl Server {
                 idle = Duration::ZERO;
                 continue;
             }
-            let status = self.agent.status();
-            idle =
-                if status.leases + status.waiters == 0 { idle + IDLE_CHECK_INTERVAL } else { Duration::ZERO };
+            idle = if self.agent.has_deadlines() { Duration::ZERO } else { idle + IDLE_CHECK_INTERVAL };
             // No client can find a server whose directory is gone.
             if idle >= IDLE_TIME || !idle.is_zero() && !directory.is_same(users) {
                 return;

@@ -163,6 +163,7 @@ impl Session {
     fn shell(&self, script: &str) -> std::process::Command {
         let mut shell = command("sh");
         shell.args(["-c", script]).current_dir(self.dir.path()).env("PATH", &self.path).stdin(Stdio::null());
+        shell.env("LEASEHOLD_LOCAL_DIR", self.dir.path().join("local"));
         shell.envs(self.variables.iter().map(|(name, value)| (name, value)));
         shell
     }

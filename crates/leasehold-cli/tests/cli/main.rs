@@ -27,6 +27,8 @@ mod http;
 mod input_files;
 mod input_flags;
 mod leave_running;
+#[cfg(target_os = "linux")]
+mod local;
 mod look_alike_names;
 mod manual;
 #[cfg(target_os = "linux")]

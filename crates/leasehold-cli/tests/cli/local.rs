@@ -1,0 +1,208 @@
+//! `--local`: its server process starts and ends by itself, and nothing gives a name two holders.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tempfile::TempDir;
+
+use crate::harness::{Output, Process, command, is_alive, leasehold, proc_stat, report_skipped, wait_for};
+
+const PRINT_TOKEN: [&str; 4] = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN"];
+
+/// A directory for the local cluster. Its server is killed when it is dropped.
+struct Machine(TempDir);
+
+impl Machine {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.0.path().canonicalize().unwrap().join("local")
+    }
+
+    fn spawn(&self, subcommand: &str, args: &[&str]) -> Process {
+        Process::spawn(
+            leasehold(&[subcommand, "--local"]).args(args).env("LEASEHOLD_LOCAL_DIR", self.directory()),
+        )
+    }
+
+    fn try_run(&self, args: &[&str]) -> Output {
+        self.spawn("run", &[&["--no-wait"], args, &PRINT_TOKEN].concat()).wait()
+    }
+
+    /// Holds `a` until [`finish`](Self::finish). Also returns the token.
+    fn hold(&self, ttl: &str) -> (Process, u64) {
+        let script = "echo $LEASEHOLD_TOKEN; while [ ! -e \"$0\" ]; do sleep 0.05; done";
+        let done = self.0.path().join("done");
+        let holder =
+            self.spawn("run", &["--ttl", ttl, "a", "--", "sh", "-c", script, done.to_str().unwrap()]);
+        let token = wait_for("the token", || holder.stdout().strip_suffix('\n')?.parse().ok());
+        (holder, token)
+    }
+
+    fn finish(&self, holder: Process) -> Output {
+        fs::write(self.0.path().join("done"), "").unwrap();
+        holder.wait()
+    }
+
+    fn server(&self) -> i32 {
+        wait_for("one server", || Some(servers(&self.directory())).filter(|all| all.len() == 1))[0]
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        servers(&self.directory()).into_iter().for_each(kill);
+    }
+}
+
+/// The server processes of a test's directory.
+fn servers(directory: &Path) -> Vec<i32> {
+    let end = format!("\0local-server\0{}\0", directory.display());
+    let pids =
+        fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(&end))
+    })
+    .collect()
+}
+
+fn kill(pid: i32) {
+    let _ = kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL);
+    wait_for("the end of the server", || (!is_alive(pid)).then_some(()));
+}
+
+#[track_caller]
+fn token(output: &Output) -> u64 {
+    output.stdout.trim().parse().unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+#[test]
+fn server_keeps_nothing_of_its_starter_and_ends_when_idle_with_its_data_kept() {
+    let machine = Machine::new();
+    let mut shell = command("sh");
+    shell.args(["-c", "exec \"$0\" \"$@\" 7>&1", env!("CARGO_BIN_EXE_leasehold")]);
+    shell.args(["run", "--local", "--once-per", "1h", "job"]).args(PRINT_TOKEN);
+    // This returns only when no process has the pipes open.
+    let first = shell.env("LEASEHOLD_LOCAL_DIR", machine.directory()).stdin(Stdio::null()).output().unwrap();
+    let first: u64 =
+        String::from_utf8_lossy(&first.stdout).trim().parse().unwrap_or_else(|_| panic!("{first:?}"));
+    let server = machine.server();
+    assert_eq!(proc_stat(server).unwrap()[3], server.to_string(), "it has its own session");
+    for query in [&["status"][..], &["leases"], &["members"], &["history", "job"]] {
+        let output = machine.spawn(query[0], &query[1..]).wait();
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+    wait_for("the end of the idle server", || (!is_alive(server)).then_some(()));
+
+    let again = machine.try_run(&["--once-per", "1h", "job"]);
+    assert_eq!((again.code, &*again.stdout), (0, ""), "{again:?}");
+    assert!(token(&machine.try_run(&["other"])) > first);
+}
+
+#[test]
+fn runs_that_start_together_take_turns() {
+    let machine = Machine::new();
+    let inside = machine.0.path().join("inside");
+    let args =
+        ["a", "--", "sh", "-c", "mkdir \"$0\" && sleep 0.05 && rmdir \"$0\"", inside.to_str().unwrap()];
+    let runs: Vec<Process> = (0..6).map(|_| machine.spawn("run", &args)).collect();
+    for output in runs.into_iter().map(Process::wait) {
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+}
+
+#[test]
+fn holder_starts_a_killed_server_again_and_keeps_its_lease() {
+    let machine = Machine::new();
+    let (holder, first) = machine.hold("9s");
+    let old = machine.server();
+    kill(old);
+    assert_ne!(machine.server(), old);
+    let second = machine.try_run(&["a"]);
+    assert!(second.code != 0 && second.stdout.is_empty(), "{second:?}");
+    let held = machine.finish(holder);
+    assert_eq!(held.code, 0, "{held:?}");
+    assert!(token(&machine.try_run(&["a"])) > first);
+}
+
+#[test]
+fn deleted_directory_gives_no_second_holder() {
+    let machine = Machine::new();
+    let (holder, first) = machine.hold("1h");
+    let old = machine.server();
+    fs::remove_dir_all(machine.directory()).unwrap();
+    let assert_refused = || {
+        let second = machine.try_run(&["a"]);
+        assert!(
+            second.code != 0 && second.stdout.is_empty() && second.stderr.contains("was deleted"),
+            "{second:?}"
+        );
+    };
+    assert_refused();
+    holder.signal(Signal::STOP);
+    kill(old);
+    assert_refused();
+    holder.kill();
+    assert!(token(&machine.try_run(&["a"])) > first);
+}
+
+#[test]
+fn server_is_no_part_of_a_command_that_starts_it() {
+    let (outer, inner) = (Machine::new(), Machine::new());
+    let variable = format!("LEASEHOLD_LOCAL_DIR={}", inner.directory().display());
+    let program = env!("CARGO_BIN_EXE_leasehold");
+    let output = outer.spawn("run", &["a", "--", "env", &variable, program, "leases", "--local"]).wait();
+    assert_eq!(output.code, 0, "{output:?}");
+    assert_eq!(servers(&inner.directory()).len(), 1);
+}
+
+#[test]
+fn each_user_has_one_cluster_in_any_environment_and_no_access_to_others() {
+    // No account has this id, so it has no home directory.
+    let uid = 2_000_000_000 + std::process::id();
+    if !geteuid().is_root() || Command::new("true").uid(uid).status().is_err() {
+        return report_skipped("the local cluster of another user", "it needs root");
+    }
+    let machine = Machine::new();
+    fs::set_permissions(machine.0.path(), Permissions::from_mode(0o755)).unwrap();
+    let program = machine.0.path().join("leasehold");
+    let built = env!("CARGO_BIN_EXE_leasehold");
+    fs::hard_link(built, &program).or_else(|_| fs::copy(built, &program).map(drop)).unwrap();
+    let run_as_other = |args: &[&str], variables: &[(&str, &Path)]| {
+        let mut run = command(&program);
+        run.uid(uid)
+            .gid(uid)
+            .current_dir("/")
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .envs(variables.iter().copied());
+        Process::spawn(run.args(["run", "--local", "--no-wait"]).args(args).args(PRINT_TOKEN)).wait()
+    };
+    let (holder, _) = machine.hold("1h");
+    let refused = run_as_other(&["b"], &[("LEASEHOLD_LOCAL_DIR", &machine.directory())]);
+    assert!(refused.code != 0 && refused.stderr.contains("belongs to user 0"), "{refused:?}");
+
+    let own = PathBuf::from(format!("/var/tmp/leasehold-{uid}"));
+    fs::create_dir(&own).unwrap();
+    let taken = run_as_other(&["a"], &[]);
+    fs::remove_dir(&own).unwrap();
+    assert!(taken.code != 0 && taken.stderr.contains("belongs to user 0"), "{taken:?}");
+
+    let job = ["--once-per", "1h", "a"];
+    let first = run_as_other(&job, &[]);
+    let variables =
+        ["HOME", "TMPDIR", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"].map(|name| (name, machine.0.path()));
+    let second = run_as_other(&job, &variables);
+    servers(&own).into_iter().for_each(kill);
+    fs::remove_dir_all(&own).unwrap();
+    token(&first);
+    assert_eq!((second.code, &*second.stdout), (0, ""), "{second:?}");
+    assert_eq!(machine.finish(holder).code, 0);
+}

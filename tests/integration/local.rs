@@ -18,6 +18,12 @@ async fn connect(dir: &Path, name: &str) -> Result<Client, LocalError> {
     Local::new().directory(dir.join("local")).connect(name).await
 }
 
+/// Where the last agent has listened.
+fn address(dir: &Path) -> String {
+    let endpoint = fs::read_to_string(dir.join("local/endpoint")).unwrap();
+    format!("127.0.0.1:{}", endpoint.split(' ').next().unwrap())
+}
+
 #[tokio::test]
 async fn tokens_and_last_runs_survive_the_end_of_the_agent() {
     let dir = tempfile::tempdir().unwrap();
@@ -35,7 +41,7 @@ async fn tokens_and_last_runs_survive_the_end_of_the_agent() {
             other => panic!("{start}: {other:?}"),
         }
         client.close().await;
-        assert!(std::net::TcpStream::connect(&client.addresses()[0]).is_err());
+        assert!(std::net::TcpStream::connect(address(dir.path())).is_err());
     }
     assert!(tokens[0] < tokens[1] && clusters[0] == clusters[1]);
 }
@@ -51,7 +57,7 @@ async fn next_client_takes_the_agent_over_with_its_leases() {
     let newcomer = connect(dir.path(), "newcomer").await.unwrap();
     assert_eq!(newcomer.holder("a").await.unwrap().unwrap().token, lease.token());
     newcomer.close().await;
-    let _squatter = std::net::TcpListener::bind(&newcomer.addresses()[0]);
+    let _squatter = std::net::TcpListener::bind(address(dir.path()));
     assert_eq!(holder.holder("a").await.unwrap().unwrap().token, lease.token());
     lease.release().await.unwrap();
     holder.close().await;
@@ -100,7 +106,7 @@ async fn deleted_data_gives_no_second_holder() {
 async fn agent_refuses_clients_without_its_secret() {
     let dir = tempfile::tempdir().unwrap();
     let client = connect(dir.path(), "a").await.unwrap();
-    let stranger = || Client::builder("stranger").agents(client.addresses());
+    let stranger = || Client::builder("stranger").agents([address(dir.path())]);
     for builder in [stranger(), stranger().secret(Secret::generate())] {
         let error = builder.connect().await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");

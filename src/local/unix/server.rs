@@ -18,8 +18,8 @@ use crate::{
     storage::StorageError,
 };
 
-/// The agent's address in the membership. Nobody connects to it, and it stays the same although the port changes.
-const MEMBER_ADDRESS: &str = "local:1";
+/// The agent's address in the membership and for clients. It is never resolved, and stays the same although the port changes.
+pub(super) const MEMBER_ADDRESS: &str = "local:1";
 /// A server process ends when it has had no client and no lease for this long.
 const IDLE_TIME: Duration = Duration::from_secs(10);
 /// How often it checks that.

@@ -20,6 +20,7 @@ use super::{
     claims::Claim,
     directory::{Directory, Endpoint, is_granted},
     launcher::{Launcher, PAUSE},
+    server::MEMBER_ADDRESS,
 };
 use crate::{
     client::Client,
@@ -131,7 +132,7 @@ async fn attempt(
     });
     let shared = session.clone();
     let security = Security { secret: Some(secret), ..Security::default() }.for_identity(name);
-    let builder = Client::builder(name).agents([session.address()]).connect_within(ATTEMPT_TIMEOUT);
+    let builder = Client::builder(name).agents([MEMBER_ADDRESS]).connect_within(ATTEMPT_TIMEOUT);
     let builder = builder.any_network(Arc::new(move |_, identity| {
         // With this identity, an agent of another cluster refuses the connection.
         let (identity, fixed) =

@@ -98,6 +98,7 @@ fn server_keeps_nothing_of_its_starter_and_ends_when_idle_with_its_data_kept() {
     for query in [&["status"][..], &["leases"], &["members"], &["history", "job"]] {
         let output = machine.spawn(query[0], &query[1..]).wait();
         assert_eq!(output.code, 0, "{output:?}");
+        assert!(output.stdout.matches("leader").count() <= 1, "the agent is listed twice: {output:?}");
     }
     wait_for("the end of the idle server", || (!is_alive(server)).then_some(()));
 

@@ -102,7 +102,7 @@ class Network:
         self.containers = []
 
     def start(self, alias, *args):
-        options = ["--detach", "--network", self.name, "--network-alias", alias, NO_OTHER_DNS]
+        options = ["--detach", "--pull=never", "--network", self.name, "--network-alias", alias, NO_OTHER_DNS]
         self.containers.append(docker("run", *options, *args)[:12])
         return self.containers[-1]
 

@@ -5,6 +5,7 @@ machine's Rust toolchain and its downloaded crates. The other one has only Debia
 """
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -35,7 +36,7 @@ def stand_ins(tmp_path_factory):
     for folder in ["cache", "index"]:
         shutil.copytree(cargo_home / "registry" / folder, root / "cargo/registry" / folder)
     listed = run("chroot", root, "dpkg", "--listfiles", "libc6", "libgcc-s1").splitlines()
-    libraries = [file.lstrip("/") for file in listed if ".so." in file]
+    libraries = [file.lstrip("/") for file in listed if re.search(r"\.so\.\d", file)]
     try:
         path = "PATH=/usr/local/bin:/usr/bin:/bin"
         import_image(build, root, ".", variables=f"{path}:/rust/bin CARGO_HOME=/cargo CARGO_NET_OFFLINE=true")
@@ -57,7 +58,7 @@ def built(stand_ins):
 
 
 def test_the_program_has_no_debug_tables(built, tmp_path):
-    container, program = docker("create", built), tmp_path / "leasehold"
+    container, program = docker("create", "--pull=never", built), tmp_path / "leasehold"
     docker("cp", f"{container}:/usr/local/bin/leasehold", program)
     docker("rm", "--volumes", container)
     sections = run("readelf", "--section-headers", "--wide", program)
@@ -68,7 +69,7 @@ def test_the_program_has_no_debug_tables(built, tmp_path):
 def test_three_containers_grant_a_lease_without_root_and_stop_at_sigterm(built, network, tmp_path):
     tmp_path.chmod(0o755)
     (tmp_path / "agent.toml").write_text('discover = ["app:7100"]\nexpect = 3\ndata-dir = "/data/agent"\n')
-    secret = docker("run", "--rm", "--network=none", built, "secret")
+    secret = docker("run", "--rm", "--pull=never", "--network=none", built, "secret")
     options = ["--env", f"LEASEHOLD_SECRET={secret}", "--env", "LEASEHOLD_CONNECT=app:7100"]
     containers = [network.start("app", *options, "--volume", f"{tmp_path}:/etc/leasehold:ro", built) for _ in range(3)]
     wait_for_cluster(containers)

@@ -146,4 +146,6 @@ class Project:
     def remove(self):
         if (self.folder / "compose.yaml").exists():
             print(self.compose("logs", "--tail=40", check=False))
-            self.compose("down", "--timeout=0", "--volumes", "--rmi=local")
+            self.compose("down", "--timeout=0", "--volumes")
+            # Unlike Compose, this also removes the layers.
+            docker("rmi", f"{self.folder.name}-leasehold", check=False)

@@ -166,6 +166,7 @@ def fleet(network, counter, project, tmp_path):
         "entrypoint": ["/replica.sh"],
         # A restart would hide that an agent has exited.
         "restart": "no",
+        "healthcheck": {"disable": True},
         "environment": {
             "COUNTER": "{}/{}".format(*counter.server_address),
             "LEASEHOLD_DISCOVER": f"{ALIAS}:7100",

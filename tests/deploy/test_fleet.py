@@ -1,6 +1,5 @@
 """The commands of docs/containers.md and the settings of docs/deployment.md, as they are written there."""
 
-import json
 import os
 import re
 import shutil
@@ -35,8 +34,9 @@ def test_three_commands_lead_from_an_empty_folder_to_a_lease_with_tls(project):
     cluster = wait_for_cluster(containers)
     assert all(agent["certificate_expires"] for agent in agents(containers[0]))
     other_secret = project.shell("leasehold secret")
-    stranger = ["exec", "--env", f"LEASEHOLD_SECRET={other_secret}", containers[0], "leasehold", "status", "--json"]
-    assert {json.loads(line)["reachable"] for line in docker(*stranger, check=False).splitlines()} == {False}
+    stranger = ["exec", "--env", f"LEASEHOLD_SECRET={other_secret}", containers[0], "leasehold", "status"]
+    refused = subprocess.run(["docker", *stranger], capture_output=True, text=True)
+    assert refused.returncode == 1 and "secret" in refused.stdout + refused.stderr, refused
     wait_for("the health checks", lambda: all(inspect(c)["State"]["Health"]["Status"] == "healthy" for c in containers))
     secret = (project.folder / ".env").read_text().strip().removeprefix("LEASEHOLD_SECRET=")
     assert secret not in project.compose("logs")

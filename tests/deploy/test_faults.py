@@ -19,8 +19,9 @@ from support import copy_program, docker, inspect, run, wait_for, wait_for_clust
 
 SECONDS = int(os.environ.get("LEASEHOLD_FAULT_SECONDS", "600"))
 SEED = int(os.environ.get("LEASEHOLD_SEED", random.randrange(1_000_000)))
-# Half of the default, for more faults in the same time.
-TTL_S = 5
+PROFILE = os.environ.get("LEASEHOLD_PROFILE", "default")
+# Short, for more faults in the same time.
+TTL_S = 10 if PROFILE == "wan" else 5
 EXPECT = 3
 REPLICAS_MAX = 7
 # The name of the service would also lead to the addresses on the counter's network.
@@ -170,6 +171,7 @@ def fleet(network, counter, project, tmp_path):
         "environment": {
             "COUNTER": "{}/{}".format(*counter.server_address),
             "LEASEHOLD_DISCOVER": f"{ALIAS}:7100",
+            "LEASEHOLD_PROFILE": PROFILE,
             "LEASEHOLD_TTL_MAX": f"{TTL_S}s",
         },
         "volumes": [f"{logs}:/logs"],

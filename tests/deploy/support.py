@@ -12,6 +12,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 180
+# For the tests with many agents.
+PROFILE = os.environ.get("LEASEHOLD_PROFILE", "default")
 # With this option, Docker asks no server outside about a name that it doesn't know.
 NO_OTHER_DNS = "--dns=127.0.0.1"
 

@@ -15,11 +15,10 @@ from pathlib import Path
 
 import pytest
 from fenced_counter import FencedCounter
-from support import copy_program, docker, inspect, run, wait_for, wait_for_cluster
+from support import PROFILE, copy_program, docker, inspect, run, wait_for, wait_for_cluster
 
 SECONDS = int(os.environ.get("LEASEHOLD_FAULT_SECONDS", "600"))
 SEED = int(os.environ.get("LEASEHOLD_SEED", random.randrange(1_000_000)))
-PROFILE = os.environ.get("LEASEHOLD_PROFILE", "default")
 # Short, for more faults in the same time.
 TTL_S = 10 if PROFILE == "wan" else 5
 EXPECT = 3

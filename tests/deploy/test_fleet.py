@@ -1,5 +1,6 @@
 """The commands of docs/containers.md and the settings of docs/deployment.md, as they are written there."""
 
+import json
 import os
 import re
 import shutil
@@ -9,6 +10,7 @@ import subprocess
 import pytest
 import tomllib
 from support import (
+    PROFILE,
     ROOT,
     agents,
     copy_program,
@@ -49,6 +51,8 @@ def test_three_commands_lead_from_an_empty_folder_to_a_lease_with_tls(project):
 def test_scaling_by_sigterm_keeps_the_cluster_and_its_leases(project):
     project.shell('"$SOURCE"/deploy/prepare')
     copy_program("/bin/sleep", project.folder / "image/root")
+    service = {"environment": {"LEASEHOLD_PROFILE": PROFILE}, "healthcheck": {"disable": True}}
+    (project.folder / "compose.override.yaml").write_text(json.dumps({"services": {"leasehold": service}}))
     project.scale(3)
     cluster = wait_for_cluster(project.containers())
     # Compose removes the containers with the highest numbers.

@@ -2,12 +2,14 @@
 
 use leasehold::{
     AcquireError, Error, FenceError, HolderInfo, LeaseLost, LossReason, RenewError, TransferError,
+    errors::InitError,
 };
 use pyo3::prelude::*;
 
 use crate::{process::ProcessId, reports::HolderFields};
 
 mod exceptions {
+    pyo3::import_exception!(leasehold._errors, AlreadyFormed);
     pyo3::import_exception!(leasehold._errors, AlreadyRan);
     pyo3::import_exception!(leasehold._errors, Cancelled);
     pyo3::import_exception!(leasehold._errors, LeaseLost);
@@ -40,6 +42,19 @@ impl Failure {
         Self::Python(exceptions::Rejected::new_err(text))
     }
 
+    pub(crate) fn of_init(error: InitError) -> Self {
+        match error {
+            InitError::AlreadyFormed { .. } => {
+                Self::Python(exceptions::AlreadyFormed::new_err(error.to_string()))
+            }
+            // An agent may still form the cluster.
+            InitError::Unavailable { .. } => {
+                Self::Python(exceptions::UnknownEffect::new_err(error.to_string()))
+            }
+            error => error.into(),
+        }
+    }
+
     pub(crate) fn into_python(self, py: Python<'_>) -> PyErr {
         match self {
             Self::Library(error) => to_python(py, *error),
@@ -68,6 +83,11 @@ pub(crate) fn to_python(py: Python<'_>, error: Error) -> PyErr {
         error if error.is_retryable() => exceptions::Unavailable::new_err(text),
         _ => exceptions::Rejected::new_err(text),
     }
+}
+
+/// A setting is wrong.
+pub(crate) fn rejected(error: impl ToString) -> PyErr {
+    exceptions::Rejected::new_err(error.to_string())
 }
 
 fn not_acquired(text: String, holder: HolderInfo) -> PyErr {

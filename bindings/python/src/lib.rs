@@ -5,7 +5,9 @@
 //! | --- | --- |
 //! | `process.rs` | the tokio runtime; safety after a fork |
 //! | `call.rs` | waiting for a call, with threads, asyncio and gevent |
-//! | `connection.rs` | agents and clients |
+//! | `settings.rs` | starting agents, and connecting clients |
+//! | `connection.rs`, `handle.rs` | the life of an agent or client, and its calls |
+//! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
 //! | `releasing_method.rs` | the methods of `with` blocks, which no signal can interrupt before the release |
 //! | `own_leases.rs` | noticing that a caller waits for its own lease |
@@ -15,12 +17,16 @@ mod call;
 mod connection;
 mod errors;
 mod fence;
+mod handle;
 mod lease;
 mod log;
 mod own_leases;
 mod process;
 mod releasing_method;
 mod reports;
+mod secret;
+mod settings;
+mod test_cluster;
 mod watch;
 
 /// See `python/leasehold/_native.pyi`.
@@ -31,11 +37,15 @@ mod _native {
     #[pymodule_export]
     use crate::{
         call::Call,
-        connection::{Handle, connect, start_agent},
+        connection::close_all,
         fence::{Admission, Fence},
+        handle::Handle,
         lease::Lease,
         process::{after_fork, begin_exit, next_events},
         releasing_method::ReleasingMethod,
+        secret::{generate_secret, issue_ticket, read_secret, read_ticket},
+        settings::{connect, connect_local, init_cluster, start_agent, unknown_variables},
+        test_cluster::TestCluster,
         watch::{Observer, Watch},
     };
 

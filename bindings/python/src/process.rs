@@ -25,7 +25,7 @@ use std::{
 use pyo3::{exceptions::PyOSError, prelude::*};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::log::log_to;
+use crate::{connection::OpenConnections, log::log_to};
 
 /// The library needs little CPU time. The second thread continues while the first one is busy.
 const WORKER_THREADS: usize = 2;
@@ -77,6 +77,7 @@ pub(crate) struct Process {
     id: ProcessId,
     pub(crate) runtime: Runtime,
     pub(crate) events: &'static Events,
+    pub(crate) connections: OpenConnections,
 }
 
 impl Process {
@@ -96,7 +97,8 @@ impl Process {
                     .enable_all()
                     .build()
                     .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
-                let process = Self { id: ProcessId::current(), runtime, events };
+                let connections = OpenConnections::default();
+                let process = Self { id: ProcessId::current(), runtime, events, connections };
                 Ok(current.insert(Box::leak(Box::new(process))))
             }
         }

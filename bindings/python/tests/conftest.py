@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+import sysconfig
 import textwrap
 import time
 from collections.abc import Callable, Iterator
@@ -16,21 +17,21 @@ import leasehold
 import pytest
 
 AGENT = Path(__file__).with_name("agent.py")
-REPOSITORY = Path(__file__).parents[3]
 LONG = 600
 """Seconds that never pass in a test. A lease with this ttl ends only by a release."""
 PATIENCE = 120
 """After so many seconds, a test concludes that an event will never come."""
+QUIET = "import logging; logging.getLogger('leasehold').addHandler(logging.NullHandler())\n"
+"""The first line of a program whose warnings don't count as errors."""
 
 _T = TypeVar("_T")
 _reserved_ports: list[socket.socket] = []
 
 
 def command_line() -> str:
-    """The path of the program `leasehold`."""
-    built = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/leasehold"
-    program = Path(os.environ.get("LEASEHOLD_PROGRAM", built))
-    assert program.is_file(), f"{program} is missing; run `cargo build`, or set LEASEHOLD_PROGRAM"
+    """The path of the program `leasehold`, which the wheel has installed."""
+    program = Path(sysconfig.get_path("scripts"), "leasehold")
+    assert program.is_file(), f"{program} is missing; install the package with pip"
     return str(program)
 
 
@@ -42,6 +43,12 @@ def free_addresses(count: int) -> list[str]:
         each.bind(("127.0.0.1", 0))
     _reserved_ports.extend(sockets)
     return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+
+
+def pytest_configure() -> None:
+    """No test uses the settings of the developer's own clusters."""
+    for variable in [variable for variable in os.environ if variable.startswith("LEASEHOLD_")]:
+        del os.environ[variable]
 
 
 def pytest_unconfigure() -> None:

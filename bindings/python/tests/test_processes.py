@@ -7,10 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from conftest import Program, free_addresses, wait_for_waiters
+from conftest import QUIET, Program, free_addresses, wait_for_waiters
 from leasehold import Client
 
-Run = Callable[[str], Program]
+Run = Callable[..., Program]
 
 
 def test_forked_child_has_no_lease_and_can_connect(client: Client, name: str, run: Run) -> None:
@@ -186,6 +186,6 @@ def test_forked_child_keeps_no_port_and_no_file_lock(run: Run, tmp_path: Path) -
         with start() as agent, agent.lock(name) as lease:
             fence.admit(lease.token)
         print("restarted", flush=True)
-    """)
+    """, QUIET)
     assert program.line() == "restarted"
     assert program.end() == (0, "")

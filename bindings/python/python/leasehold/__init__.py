@@ -1,20 +1,28 @@
 """Distributed locks with fencing tokens.
 
-`connect` uses a cluster that runs elsewhere, and `Agent` runs a member of the cluster in this process:
+`Agent` runs a member of the cluster in this process, `connect` uses a cluster that runs elsewhere, and `local` the one
+of this machine:
 
     import leasehold
 
-    with leasehold.connect("10.0.0.1:7101,10.0.0.2:7101") as client:
-        with client.lock("orders.db", ttl=10, blocking_timeout=30) as lease:
+    with leasehold.Agent(discover="app:7100", expect=3, secret_file="/run/secrets/leasehold") as agent:
+        with agent.lock("orders.db", ttl=10, blocking_timeout=30) as lease:
             store.append(record, token=lease.token)
 
 Methods whose names begin with `a`, such as `aacquire`, are for asyncio. The others work with threads and with gevent.
 All times are in seconds; arguments can also be a `timedelta`. The logger is `leasehold`.
+
+`leasehold.testing` has a cluster for tests.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported before it.
 """
 
 from . import _native
-from ._cluster import Agent, Client, Cluster, Election, Tls, aconnect, connect
+from ._agent import Agent
+from ._client import Client, aconnect, ainit, alocal, connect, init, local
+from ._cluster import Cluster, Election, Tls
 from ._errors import (
+    AlreadyFormed,
     AlreadyRan,
     Cancelled,
     Error,
@@ -30,12 +38,14 @@ from ._fence import Fence
 from ._lease import Lease, Lost
 from ._lock import Lock
 from ._reports import Change, Holder, Leader, Member, NameReport, Waiter
+from ._secret import Secret, Ticket
 from ._watch import Observer, Watch
 
 __version__: str = _native.VERSION
 
 __all__ = [
     "Agent",
+    "AlreadyFormed",
     "AlreadyRan",
     "Cancelled",
     "Change",
@@ -56,12 +66,18 @@ __all__ = [
     "NothingHappened",
     "Observer",
     "Rejected",
+    "Secret",
     "StaleToken",
+    "Ticket",
     "Tls",
     "Unavailable",
     "UnknownEffect",
     "Waiter",
     "Watch",
     "aconnect",
+    "ainit",
+    "alocal",
     "connect",
+    "init",
+    "local",
 ]

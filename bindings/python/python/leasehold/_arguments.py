@@ -8,11 +8,22 @@ import re
 from collections.abc import Iterable
 from datetime import timedelta
 
+from ._errors import Rejected
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
 LONGEST_TIMEOUT = 10 * 365 * 86400.0
 """A longer timeout, such as `math.inf`, `timedelta.max` or `threading.TIMEOUT_MAX`, means no limit."""
+
+_SECRET = re.compile(r"leasehold-(secret|ticket)-v\d+\.[^\s.]{32}")
+
+
+def refuse_secret(text: str, what: str) -> str:
+    """Returns the text, unless it contains a secret or a ticket. Errors and logs quote names, addresses and paths."""
+    if isinstance(text, str) and (found := _SECRET.search(text)):
+        raise Rejected(f"a {found[1]} was given as {what}; give it as the argument `{found[1]}`")
+    return text
 
 
 def seconds(duration: Duration | None) -> float | None:
@@ -28,8 +39,14 @@ def timeout_seconds(timeout: Duration | None) -> float | None:
 def address_list(addresses: str | Iterable[str]) -> list[str]:
     """Commas and white space separate addresses, also inside of a list's elements."""
     texts = [addresses] if isinstance(addresses, str) else addresses
+    texts = [refuse_secret(text, "an address") for text in texts]
     # A file from a Windows editor begins with a byte order mark.
     return [address for text in texts for address in re.findall(r"[^,\s\ufeff]+", text)]
+
+
+def variable_is_on(name: str) -> bool:
+    """Whether this environment variable is true, as the library reads it."""
+    return os.environ.get(name, "").strip().lower() in ("1", "true", "yes", "on")
 
 
 def name_list(names: str | Iterable[str]) -> list[str]:
@@ -43,7 +60,7 @@ def name_list(names: str | Iterable[str]) -> list[str]:
 
 def expanded_path(path: str | os.PathLike[str]) -> str:
     """The path, with the home directory instead of a leading `~`."""
-    written = os.fsdecode(path)
+    written = refuse_secret(os.fsdecode(path), "a path")
     expanded = os.path.expanduser(written)
     if expanded != written and os.path.lexists(written):
         # An empty data directory or fence in the home directory would forget votes and tokens.

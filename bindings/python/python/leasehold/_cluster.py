@@ -1,32 +1,27 @@
-"""`Client` and `Agent`, and the methods that they have in common."""
+"""What `Client` and `Agent` have in common."""
 
 from __future__ import annotations
 
+import logging
 import os
-import socket
-from collections.abc import Iterable
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._arguments import (
-    LONGEST_TIMEOUT,
     Duration,
-    address_list,
     expanded_path,
-    name_list,
+    refuse_secret,
     seconds,
-    timeout_seconds,
 )
 from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
 from ._events import start as start_events
-from ._greenlets import refuse_eventlet
 from ._lease import forget_lost_leases
 from ._lock import Lock
 from ._names import warn_of_look_alike
-from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
+from ._processes import close_at_exit
 from ._reports import Holder, Leader, Member, NameReport
 from ._watch import Observer, Watch
 
@@ -47,6 +42,11 @@ class Tls:
     """This process's certificate."""
     key: str | os.PathLike[str] | bytes
     """Its private key."""
+
+    def __repr__(self) -> str:
+        is_text = isinstance(self.key, str) and "-----BEGIN " in self.key
+        key = repr(self.key) if isinstance(self.key, str | os.PathLike) and not is_text else "<hidden>"
+        return f"Tls(ca={self.ca!r}, certificate={self.certificate!r}, key={key})"
 
     def _fields(self) -> tuple[Any, Any, Any]:
         ca, certificate, key = (_pem(field) for field in (self.ca, self.certificate, self.key))
@@ -69,7 +69,7 @@ class Cluster:
     def __init__(self, handle: _native.Handle) -> None:
         self._handle = handle
         start_events()
-        close_at_exit(handle)
+        close_at_exit()
 
     @property
     def name(self) -> str:
@@ -206,8 +206,10 @@ class Cluster:
         await result(self._handle.remove_member(member.node if isinstance(member, Member) else member))
 
     def close(self) -> None:
-        """Releases all leases of this agent or client, and stops it. `with`, and the end of the process, do the
-        same."""
+        """Releases all leases of this agent or client, and stops it. An agent with `discover` also hands its vote over.
+
+        `with`, and the end of the process, do the same.
+        """
         wait(self._handle.close())
         forget_lost_leases()
 
@@ -242,174 +244,14 @@ def _leases(leases: list[tuple[str, dict[str, Any]]]) -> list[tuple[str, Holder]
     return [(name, Holder.from_fields(holder)) for name, holder in leases]
 
 
-class Client(Cluster):
-    """A client of a cluster that runs elsewhere. Made by `connect` and `aconnect`."""
-
-
-def _connect(
-    agents: str | Iterable[str],
-    name: str | None,
-    connect_within: Duration,
-    tls: Tls | None,
-    danger_plaintext: bool,
-) -> _native.Call[_native.Handle]:
-    refuse_eventlet()
+def check_name(name: str | None) -> None:
+    refuse_secret(name or "", "a name")
     warn_of_look_alike(name)
-    limit = timeout_seconds(connect_within)
-    return _native.connect(
-        {
-            "agents": address_list(agents),
-            "name": name,
-            "default_name": f"{socket.gethostname()}/{os.getpid()}",
-            "connect_within": LONGEST_TIMEOUT if limit is None else limit,
-            "tls": tls and tls._fields(),
-            "danger_plaintext": danger_plaintext,
-        }
-    )
 
 
-def connect(
-    agents: str | Iterable[str],
-    *,
-    name: str | None = None,
-    connect_within: Duration = 5.0,
-    tls: Tls | None = None,
-    danger_plaintext: bool = False,
-) -> Client:
-    """Connects to a cluster.
-
-    - `agents`: the addresses of one or more agents, as a list or separated by commas: `"10.0.0.1:7101,10.0.0.2:7101"`.
-    - `name`: the name that others see as the holder. The default is the one in the certificate, or host and process id.
-    - `connect_within`: after how many seconds the call raises `Unavailable`.
-    - `tls`: the certificates. Without them, every address must be on this machine.
-    - `danger_plaintext`: allows other addresses without certificates. Only for fully trusted networks.
-    """
-    return Client(wait(_connect(agents, name, connect_within, tls, danger_plaintext)))
-
-
-async def aconnect(
-    agents: str | Iterable[str],
-    *,
-    name: str | None = None,
-    connect_within: Duration = 5.0,
-    tls: Tls | None = None,
-    danger_plaintext: bool = False,
-) -> Client:
-    """`connect` for asyncio."""
-    return Client(await result(_connect(agents, name, connect_within, tls, danger_plaintext)))
-
-
-class Agent(Cluster):
-    """An agent in this process: a member of the cluster, which needs no server.
-
-    The constructor opens the port and the data directory. Then the agent starts in the background, together with the
-    others. `with`, `async with` and `ready` wait until it can acquire leases.
-
-    - `name`: the name that others see as the holder. Give each agent its own.
-    - `listen`: the address to listen on, `host:port`.
-    - `advertise`: the address at which the others reach this agent, if it differs.
-    - `founders`: the addresses of the three or five agents that form the cluster, including this one.
-    - `missing_founders`: the founders whose machines are missing at the first start.
-    - `join`: instead of `founders`, the addresses of members of a cluster that already runs.
-    - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
-    - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for round trips of up to 300 ms.
-    - `ttl`: the default ttl of this agent's leases, in seconds.
-    - `memory_ttl_max`: the longest ttl without data directories. A new cluster waits for so long before its first
-      grant, because leases of an earlier one may still be held. The default is 10 seconds.
-    - `learner_only`: whether the agent never votes.
-    - `voters_max`: the largest number of voters.
-    - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
-    - `tls`: the certificates. Without them, every address must be on this machine.
-    - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
-    - `danger_plaintext`: allows other addresses without certificates. Only for fully trusted networks.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        *,
-        listen: str,
-        founders: str | Iterable[str] = (),
-        join: str | Iterable[str] = (),
-        missing_founders: str | Iterable[str] = (),
-        advertise: str | None = None,
-        data_dir: str | os.PathLike[str] | None = None,
-        profile: Literal["default", "fast_lan", "wan"] = "default",
-        ttl: Duration | None = None,
-        memory_ttl_max: Duration | None = None,
-        learner_only: bool = False,
-        voters_max: int | None = None,
-        start_within: Duration | None = None,
-        tls: Tls | None = None,
-        allow_members: str | Iterable[str] = (),
-        allow_clients: str | Iterable[str] = (),
-        allow_readers: str | Iterable[str] = (),
-        danger_plaintext: bool = False,
-    ) -> None:
-        refuse_eventlet()
-        warn_of_look_alike(name)
-        data_dir = None if data_dir is None else expanded_path(data_dir)
-        settings = {
-            "name": name,
-            "listen": listen.strip(),
-            "founders": address_list(founders),
-            "join": address_list(join),
-            "missing_founders": address_list(missing_founders),
-            "advertise": advertise and advertise.strip(),
-            "data_dir": data_dir,
-            "profile": profile,
-            "ttl": seconds(ttl),
-            "memory_ttl_max": seconds(memory_ttl_max),
-            "learner_only": learner_only,
-            "voters_max": voters_max,
-            "start_within": timeout_seconds(start_within),
-            "tls": tls and tls._fields(),
-            "allow_members": name_list(allow_members),
-            "allow_clients": name_list(allow_clients),
-            "allow_readers": name_list(allow_readers),
-            "danger_plaintext": danger_plaintext,
-        }
-        super().__init__(wait(_native.start_agent(settings)))
-        close_listener_after_fork(int(listen.rpartition(":")[2]))
-        if data_dir is not None:
-            close_after_fork(data_dir)
-
-    def ready(self, timeout: Duration | None = None) -> None:
-        """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds."""
-        wait(self._handle.ready(), timeout_seconds(timeout))
-
-    async def aready(self) -> None:
-        """`ready` for asyncio."""
-        await result(self._handle.ready())
-
-    def has_quorum(self) -> bool:
-        """Whether a majority of the voters is connected, as far as this agent knows. For health checks."""
-        return self._handle.has_quorum()
-
-    def leave(self) -> None:
-        """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""
-        wait(self._handle.leave())
-
-    @begins_even_if_cancelled
-    async def aleave(self) -> None:
-        """`leave` for asyncio."""
-        await result(self._handle.leave())
-
-    def __enter__(self) -> Self:
-        try:
-            self.ready()
-        except BaseException:
-            self.close()
-            raise
-        return self
-
-    async def __aenter__(self) -> Self:
-        try:
-            await self.aready()
-        except BaseException:
-            await self.aclose()
-            raise
-        return self
+def warn_of_unknown_variables() -> None:
+    for warning in _native.unknown_variables():
+        logging.getLogger("leasehold").warning("%s", warning)
 
 
 class Election:

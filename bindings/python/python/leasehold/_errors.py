@@ -42,6 +42,10 @@ class Rejected(NothingHappened):
     """The same call will fail again: a setting or an argument is wrong, or something has ended."""
 
 
+class AlreadyFormed(Rejected):
+    """`init` has found a cluster, so it has formed none."""
+
+
 class StaleToken(NothingHappened):
     """A fence has already admitted a larger token. So the lease has ended, and another process has held it since."""
 

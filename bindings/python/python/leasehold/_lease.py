@@ -39,7 +39,7 @@ class Lease:
     """
 
     def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
-        self._handle = handle  # Closed when the process ends, if it still exists then.
+        self._handle = handle
         self._native = native
         self._guards: list[TaskGuard] = []
 

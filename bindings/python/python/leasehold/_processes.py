@@ -6,15 +6,14 @@ import atexit
 import os
 import socket
 import sys
-import weakref
 from contextlib import suppress
 
 from . import _native
 
-_CLOSE_SECONDS = 5.0
-"""How long a process may take to release its leases when it ends. Later they expire."""
+_CLOSE_SECONDS = 15.0
+"""How long a process that ends may take to release its leases and to hand its votes over. The library gives up
+earlier."""
 
-_open: weakref.WeakSet[_native.Handle] = weakref.WeakSet()
 _closes_at_exit = False
 _files: set[str] = set()
 """The names that /proc has for the files and sockets that a forked child must close."""
@@ -22,8 +21,8 @@ _folders: set[str] = set()
 """The folders whose files a forked child must close, with a trailing slash."""
 
 
-def close_at_exit(handle: _native.Handle) -> None:
-    """Closes this agent or client when the process ends, which releases its leases."""
+def close_at_exit() -> None:
+    """Closes all agents and clients when the process ends, which releases their leases and hands their votes over."""
     global _closes_at_exit
     if not _closes_at_exit:
         _closes_at_exit = True
@@ -32,7 +31,6 @@ def close_at_exit(handle: _native.Handle) -> None:
         util = sys.modules.get("multiprocessing.util")
         if util is not None:
             util.Finalize(None, _close_all, exitpriority=0)
-    _open.add(handle)
 
 
 def _end() -> None:
@@ -41,11 +39,10 @@ def _end() -> None:
 
 
 def _close_all() -> None:
-    closing = [handle.close() for handle in _open]
-    _open.clear()
-    for call in closing:
+    # A forked child inherits the functions of `atexit`.
+    if _closes_at_exit:
         with suppress(TimeoutError):
-            call.wait(_CLOSE_SECONDS)
+            _native.close_all().wait(_CLOSE_SECONDS)
 
 
 def close_after_fork(path: str | os.PathLike[str]) -> None:
@@ -84,7 +81,6 @@ def _after_fork_in_child() -> None:
     global _closes_at_exit
     _native.after_fork()
     _closes_at_exit = False
-    _open.clear()
     if _files or _folders:
         for descriptor, name in _open_files():
             if name in _files or name.startswith(tuple(_folders)):

@@ -1,0 +1,223 @@
+"""`Agent`: a member of the cluster in this process."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Literal
+
+from . import _native
+from ._arguments import (
+    Duration,
+    address_list,
+    expanded_path,
+    name_list,
+    refuse_secret,
+    seconds,
+    timeout_seconds,
+    variable_is_on,
+)
+from ._cluster import Cluster, Tls, check_name, warn_of_unknown_variables
+from ._coroutines import begins_even_if_cancelled
+from ._errors import Rejected
+from ._events import result, wait
+from ._greenlets import refuse_eventlet
+from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
+from ._secret import Secret, given_secret
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
+    """Starts an agent with these arguments of `Agent`. A missing one has its default, or comes from the environment."""
+    refuse_eventlet()
+    check_name(given.get("name"))
+    conversions: list[tuple[str, Callable[[Any], object]]] = [
+        ("name expect profile learner_only leave_on_stop voters_max", lambda value: value),
+        ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
+        ("discover founders join missing_founders", address_list),
+        ("data_dir", expanded_path),
+        ("ttl ttl_max memory_ttl_max", seconds),
+        ("start_within", timeout_seconds),
+        ("tls", Tls._fields),
+    ]
+    settings: dict[str, Any] = {
+        key: None if given.get(key) is None else convert(given[key])
+        for keys, convert in conversions
+        for key in keys.split()
+    }
+    for key in ("allow_members", "allow_clients", "allow_readers"):
+        settings[key] = name_list(given.get(key, ()))
+    settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
+    settings["danger_plaintext"] = given.get("danger_plaintext", False)
+    settings["from_env"] = from_env
+    # Before the start, because a signal can end the process during it.
+    close_at_exit()
+    handle = wait(_native.start_agent(settings))
+    if (port := handle.port()) is not None:
+        close_listener_after_fork(port)
+    if data_dir := settings["data_dir"] or (from_env and os.environ.get("LEASEHOLD_DATA_DIR")):
+        close_after_fork(expanded_path(data_dir))
+    return handle
+
+
+def _refuse_weaker_variables(given: dict[str, Any]) -> None:
+    """The builder can only add to these variables, so the agent would admit more than the arguments say."""
+    conflicts = [
+        (f"allow_{role}s", variable)
+        for role in ("member", "client", "reader")
+        if f"allow_{role}s" in given and os.environ.get(variable := f"LEASEHOLD_ALLOW_{role.upper()}")
+    ]
+    if not given.get("danger_plaintext", True) and variable_is_on("LEASEHOLD_DANGER_PLAINTEXT"):
+        conflicts.append(("danger_plaintext", "LEASEHOLD_DANGER_PLAINTEXT"))
+    for argument, variable in conflicts:
+        raise Rejected(f"the argument {argument} can't replace {variable}; remove one of them")
+
+
+class Agent(Cluster):
+    """An agent in this process: a member of the cluster, which needs no server.
+
+    The constructor opens the port and the data directory. Then the agent starts in the background, together with the
+    others. `with`, `async with` and `ready` wait until it can acquire leases.
+
+    Identical replicas need only `discover`, `expect` and the secret.
+
+    - `name`: the name that others see as the holder. Give each agent its own. The default is the name in the
+      certificate, or that of the host.
+    - `discover`: DNS names or addresses of all agents, `host:port`. The agent asks them again and again.
+    - `expect`: with `discover`, so many agents form the cluster. Without it, they wait for `init`.
+    - `secret`, `secret_file`: the secret of the cluster, which encrypts all connections.
+    - `ttl_max`: the longest ttl. A new cluster waits for so long before its first grant, because leases of an
+      earlier one may still be held. With `expect`, the default is 10 seconds.
+    - `leave_on_stop`: whether `close` and the end of the process leave the cluster for good, as `leave` does.
+    - `listen`: the address to listen on, `host:port`. With `discover`, the default is the first free port in that list.
+    - `advertise`: the address at which the others reach this agent, if it differs.
+    - `founders`: instead of `discover`, the addresses of the three or five agents that form the cluster.
+    - `missing_founders`: the founders whose machines are missing at the first start.
+    - `join`: instead of `discover` and `founders`, the addresses of members of a cluster that already runs.
+    - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
+    - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for round trips of up to 300 ms.
+    - `ttl`: the default ttl of this agent's leases, in seconds.
+    - `memory_ttl_max`: as `ttl_max`, but the limit holds only without data directories. The default is 10 seconds.
+    - `learner_only`: whether the agent never votes.
+    - `voters_max`: the largest number of voters.
+    - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
+    - `tls`: certificates instead of the secret. Without either, every address must be on this machine.
+    - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
+    - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+    """
+
+    def __init__(
+        self,
+        name: str | None = None,
+        *,
+        discover: str | Iterable[str] = (),
+        expect: int | None = None,
+        secret: str | Secret | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        ttl_max: Duration | None = None,
+        leave_on_stop: bool = False,
+        listen: str | None = None,
+        founders: str | Iterable[str] = (),
+        join: str | Iterable[str] = (),
+        missing_founders: str | Iterable[str] = (),
+        advertise: str | None = None,
+        data_dir: str | os.PathLike[str] | None = None,
+        profile: Literal["default", "fast_lan", "wan"] = "default",
+        ttl: Duration | None = None,
+        memory_ttl_max: Duration | None = None,
+        learner_only: bool = False,
+        voters_max: int | None = None,
+        start_within: Duration | None = None,
+        tls: Tls | None = None,
+        allow_members: str | Iterable[str] = (),
+        allow_clients: str | Iterable[str] = (),
+        allow_readers: str | Iterable[str] = (),
+        danger_plaintext: bool = False,
+    ) -> None:
+        # Tools for errors record the local variables of each frame.
+        secret, secret_file = given_secret(secret, secret_file), None
+        given = {key: value for key, value in locals().items() if key != "self"}
+        super().__init__(_start_agent(False, given))
+
+    @classmethod
+    def from_env(cls, **settings: Any) -> Self:
+        """An agent with the settings in the environment. Arguments are those of `Agent`, and replace them.
+
+        The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as
+        `LEASEHOLD_DISCOVER` and `LEASEHOLD_SECRET`. The name is in `LEASEHOLD_AGENT_NAME`. An unknown variable that
+        begins with `LEASEHOLD_` gets a warning in the log.
+
+        `danger_plaintext=False` and the `allow_` arguments raise `Rejected` if their variable is set.
+        """
+        inspect.signature(Agent).bind(**settings)  # Raises `TypeError` for an unknown argument.
+        settings["secret"] = given_secret(settings.pop("secret", None), settings.pop("secret_file", None))
+        _refuse_weaker_variables(settings)
+        warn_of_unknown_variables()
+        return cls._of(_start_agent(True, settings))
+
+    @classmethod
+    def _of(cls, handle: _native.Handle) -> Self:
+        agent = cls.__new__(cls)
+        Cluster.__init__(agent, handle)
+        return agent
+
+    def waiting_for(self) -> str | None:
+        """For whom the agent waits, and why. `None` when it is ready. For readiness checks."""
+        return self._handle.waiting_for()
+
+    def init(self) -> str:
+        """Forms a cluster of the agents that `discover` finds, which grants leases at once. Returns its id.
+
+        Call it once, as an operator, and never at each start: the leases of an earlier cluster must have ended. Raises
+        `AlreadyFormed` if an agent knows a cluster.
+        """
+        return wait(self._handle.init())
+
+    async def ainit(self) -> str:
+        """`init` for asyncio."""
+        return await result(self._handle.init())
+
+    def ready(self, timeout: Duration | None = None) -> None:
+        """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds."""
+        try:
+            wait(self._handle.ready(), timeout_seconds(timeout))
+        except TimeoutError as error:
+            if (reason := self.waiting_for()) is not None:
+                error.args = (f"the agent is not ready: {reason}",)
+            raise
+
+    async def aready(self) -> None:
+        """`ready` for asyncio."""
+        await result(self._handle.ready())
+
+    def has_quorum(self) -> bool:
+        """Whether a majority of the voters is connected, as far as this agent knows. For health checks."""
+        return self._handle.has_quorum()
+
+    def leave(self) -> None:
+        """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""
+        wait(self._handle.leave())
+
+    @begins_even_if_cancelled
+    async def aleave(self) -> None:
+        """`leave` for asyncio."""
+        await result(self._handle.leave())
+
+    def __enter__(self) -> Self:
+        try:
+            self.ready()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.aready()
+        except BaseException:
+            await self.aclose()
+            raise
+        return self

@@ -1,0 +1,198 @@
+"""`Client`, and the functions that connect one."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+from ._arguments import (
+    LONGEST_TIMEOUT,
+    Duration,
+    address_list,
+    timeout_seconds,
+    variable_is_on,
+)
+from ._cluster import Cluster, Tls, check_name, warn_of_unknown_variables
+from ._errors import Rejected
+from ._events import result, wait
+from ._greenlets import refuse_eventlet
+from ._program import installed_program
+from ._secret import Secret, Ticket, given_secret, given_ticket
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Client(Cluster):
+    """A client of a cluster that runs elsewhere. Made by `connect`, `local` and `from_env`."""
+
+    @classmethod
+    def from_env(
+        cls, agents: str | Iterable[str] = (), *, name: str | None = None, connect_within: Duration | None = None
+    ) -> Self:
+        """Connects with the settings in the environment. The arguments replace them.
+
+        The variables are those of the command line, such as `LEASEHOLD_CONNECT`, `LEASEHOLD_SECRET`, `LEASEHOLD_TICKET`
+        and `LEASEHOLD_LOCAL`. An unknown variable that begins with `LEASEHOLD_` gets a warning in the log.
+        """
+        return cls(wait(_connect_from_env(agents, name, connect_within)))
+
+    @classmethod
+    async def afrom_env(
+        cls, agents: str | Iterable[str] = (), *, name: str | None = None, connect_within: Duration | None = None
+    ) -> Self:
+        """`from_env` for asyncio."""
+        return cls(await result(_connect_from_env(agents, name, connect_within)))
+
+
+def _default_name() -> str:
+    return f"{socket.gethostname()}/{os.getpid()}"
+
+
+def _client_settings(
+    agents: str | Iterable[str],
+    name: str | None,
+    connect_within: Duration | None,
+    tls: Tls | None = None,
+    danger_plaintext: bool = False,
+    secret: Secret | None = None,
+    ticket: Ticket | None = None,
+) -> dict[str, Any]:
+    refuse_eventlet()
+    check_name(name)
+    if ticket is not None and (secret is not None or tls is not None):
+        raise Rejected("there is a ticket, and also a secret or certificates; give only one of them")
+    limit = timeout_seconds(connect_within)
+    return {
+        "from_env": False,
+        "agents": address_list(agents),
+        "name": name,
+        "default_name": _default_name(),
+        "connect_within": LONGEST_TIMEOUT if limit is None else limit,
+        "tls": tls and tls._fields(),
+        "secret": secret,
+        "ticket": ticket,
+        "danger_plaintext": danger_plaintext,
+    }
+
+
+def _connect_from_env(
+    agents: str | Iterable[str], name: str | None, connect_within: Duration | None
+) -> _native.Call[_native.Handle]:
+    warn_of_unknown_variables()
+    settings = _client_settings(agents, name, connect_within) | {"from_env": True}
+    if connect_within is None:
+        settings["connect_within"] = None
+    others = [os.environ.get(f"LEASEHOLD_{variable}") for variable in ("CONNECT", "TICKET", "TICKET_FILE")]
+    # The library refuses both at once.
+    if variable_is_on("LEASEHOLD_LOCAL") and not settings["agents"] and not any(others):
+        return _connect_local(name)
+    return _native.connect(settings)
+
+
+def connect(
+    agents: str | Iterable[str] = (),
+    *,
+    name: str | None = None,
+    connect_within: Duration = 5.0,
+    secret: str | Secret | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    ticket: str | Ticket | None = None,
+    ticket_file: str | os.PathLike[str] | None = None,
+    tls: Tls | None = None,
+    danger_plaintext: bool = False,
+) -> Client:
+    """Connects to a cluster.
+
+    - `agents`: the addresses of one or more agents, as a list or separated by commas: `"10.0.0.1:7101,10.0.0.2:7101"`.
+      The client follows a DNS name as its addresses change. The default is those in the ticket.
+    - `name`: the name that others see as the holder. The default is the one in the ticket or the certificate, or host
+      and process id.
+    - `connect_within`: after how many seconds the call raises `Unavailable`.
+    - `secret`, `secret_file`: the secret of the cluster, which gives all rights.
+    - `ticket`, `ticket_file`: instead of the secret, a ticket, which gives the rights of its role.
+    - `tls`: instead of these, certificates. Without any of them, every address must be on this machine.
+    - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+    """
+    secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
+    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket)
+    return Client(wait(_native.connect(settings)))
+
+
+async def aconnect(
+    agents: str | Iterable[str] = (),
+    *,
+    name: str | None = None,
+    connect_within: Duration = 5.0,
+    secret: str | Secret | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    ticket: str | Ticket | None = None,
+    ticket_file: str | os.PathLike[str] | None = None,
+    tls: Tls | None = None,
+    danger_plaintext: bool = False,
+) -> Client:
+    """`connect` for asyncio."""
+    secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
+    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket)
+    return Client(await result(_native.connect(settings)))
+
+
+def _connect_local(name: str | None) -> _native.Call[_native.Handle]:
+    refuse_eventlet()
+    check_name(name)
+    # Without the program, the library would run the agent in this process, where a fork would inherit its locks.
+    if (program := installed_program()) is None:
+        raise Rejected(
+            "the cluster of this machine needs the program `leasehold`, which this installation of the package lacks; "
+            "install the package with pip, on Linux or macOS"
+        )
+    return _native.connect_local(_default_name() if name is None else name, program)
+
+
+def local(*, name: str | None = None) -> Client:
+    """Connects to the cluster of this user on this machine, and starts it if it doesn't run.
+
+    All processes of the user share its locks, also `leasehold run --local`. They exclude nothing on other machines.
+    `name` is what others see as the holder. The default is host and process id.
+    """
+    return Client(wait(_connect_local(name)))
+
+
+async def alocal(*, name: str | None = None) -> Client:
+    """`local` for asyncio."""
+    return Client(await result(_connect_local(name)))
+
+
+def init(
+    agents: str | Iterable[str],
+    *,
+    connect_within: Duration = 5.0,
+    secret: str | Secret | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    tls: Tls | None = None,
+    danger_plaintext: bool = False,
+) -> str:
+    """Makes agents that wait with `discover` form a cluster, as `Agent.init` does. Returns its id.
+
+    The arguments are those of `connect`. It needs the secret, or the certificate of a member.
+    """
+    secret = given_secret(secret, secret_file)
+    return wait(_native.init_cluster(_client_settings(agents, None, connect_within, tls, danger_plaintext, secret)))
+
+
+async def ainit(
+    agents: str | Iterable[str],
+    *,
+    connect_within: Duration = 5.0,
+    secret: str | Secret | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    tls: Tls | None = None,
+    danger_plaintext: bool = False,
+) -> str:
+    """`init` for asyncio."""
+    secret = given_secret(secret, secret_file)
+    settings = _client_settings(agents, None, connect_within, tls, danger_plaintext, secret)
+    return await result(_native.init_cluster(settings))

@@ -1,0 +1,117 @@
+"""A cluster for the tests of your program. It grants leases at once, and a test can break it.
+
+With pytest, the fixture `leasehold_cluster` is a `TestCluster` of three agents:
+
+    def test_holder_stops_when_it_is_cut_off(leasehold_cluster):
+        lease = leasehold_cluster.agent(0).lock("orders.db", ttl=2).acquire()
+        leasehold_cluster.partition(0)
+        assert lease.lost.wait(timeout=30)
+"""
+
+from __future__ import annotations
+
+import operator
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from . import _native
+from ._agent import Agent
+from ._client import Client
+from ._events import wait
+from ._greenlets import refuse_eventlet
+from ._processes import close_listener_after_fork
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+__all__ = ["TestCluster"]
+
+
+class TestCluster:
+    """A cluster of 1 to 9 agents in this process, on free ports of 127.0.0.1. `with` closes it.
+
+    The agents have the indexes 0 to `size - 1`, and the names `agent-0` and so on. They run on threads of their own, so
+    they serve asyncio, gevent and other processes alike. Their data is in a temporary directory.
+    """
+
+    __test__ = False  # pytest would collect it.
+
+    def __init__(self, size: int = 3) -> None:
+        refuse_eventlet()
+        if not 1 <= operator.index(size) <= 9:
+            raise ValueError(f"a test cluster can't have {size} agents; choose 1 to 9")
+        self._native = wait(_native.TestCluster.start(size))
+        self._agents = [Agent._of(self._native.agent(index)) for index in range(size)]
+        self._clients: list[Client] = []
+        self._close_ports_after_fork()
+
+    @property
+    def addresses(self) -> list[str]:
+        """The address of each agent, for `leasehold.connect`, also in another process. A restart keeps it."""
+        return self._native.addresses()
+
+    def agent(self, index: int) -> Agent:
+        """The agent with this index. After `restart`, that is a new one."""
+        return self._agents[self._checked(index)]
+
+    def client(self, name: str | None = None) -> Client:
+        """A new client of all agents, which is closed with the cluster. The default name is `client-0`, and so on."""
+        client = Client(wait(self._native.client(f"client-{len(self._clients)}" if name is None else name)))
+        self._clients.append(client)
+        return client
+
+    def leader(self) -> int:
+        """The index of the agent that leads a majority. Waits for an election.
+
+        Raises `Unavailable` if kills and partitions have left no majority.
+        """
+        return wait(self._native.leader())
+
+    def partition(self, *indexes: int) -> None:
+        """Cuts these agents off from the others, until `heal`. They still reach each other, and clients reach them."""
+        self._native.partition([self._checked(index) for index in indexes])
+
+    def partition_client(self, name: str) -> None:
+        """Cuts the clients with this name off from all agents, until `heal`. They may be in other processes."""
+        self._native.partition_client(name)
+
+    def heal(self) -> None:
+        """Ends all partitions. Killed agents stay dead."""
+        self._native.heal()
+
+    def kill(self, index: int) -> None:
+        """Ends the agent as a crash does: it releases no lease, and tells nobody."""
+        wait(self._native.kill(self._checked(index)))
+
+    def restart(self, index: int) -> Agent:
+        """Starts the agent again with its data, and returns the new one. If it still runs, it is killed first.
+
+        Waits until the agent is ready, if it reaches a majority.
+        """
+        self._agents[index] = Agent._of(wait(self._native.restart(self._checked(index))))
+        self._close_ports_after_fork()
+        return self._agents[index]
+
+    def close(self) -> None:
+        """Closes the clients, and stops the agents."""
+        self.heal()  # A client that is cut off would try for a while to release its leases.
+        for client in self._clients:
+            client.close()
+        wait(self._native.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def _checked(self, index: int) -> int:
+        if not 0 <= operator.index(index) < len(self._agents):
+            raise IndexError(f"there is no agent {index}; the indexes are 0 to {len(self._agents) - 1}")
+        return index
+
+    def _close_ports_after_fork(self) -> None:
+        for address in self.addresses:
+            close_listener_after_fork(int(address.rpartition(":")[2]))

@@ -1,0 +1,262 @@
+//! [`Handle`]: the calls of an agent or a client.
+
+use std::time::Duration;
+
+use leasehold::{Agent, HolderInfo, MemberReport, Mode, Name};
+use pyo3::{exceptions::PyValueError, prelude::*};
+
+use crate::{
+    call::Call,
+    connection::{AgentOrClient, Connection},
+    errors::{Failure, inherited},
+    lease::Lease,
+    own_leases::OwnLeases,
+    process::{Process, ProcessBound},
+    reports::{HolderFields, MemberFields, NameFields},
+    watch::{Observer, Watch},
+};
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct AcquireOptions {
+    ttl: Option<f64>,
+    metadata: Vec<u8>,
+    shared: bool,
+    permits: Option<u32>,
+    lock_delay: f64,
+    renew: bool,
+    once_per: Option<f64>,
+    retry_failed: bool,
+}
+
+/// An agent or client that Python uses.
+#[pyclass(frozen, module = "leasehold._native")]
+pub(crate) struct Handle {
+    connection: ProcessBound<Connection>,
+}
+
+impl Handle {
+    pub(crate) fn new(process: &'static Process, inner: AgentOrClient) -> Self {
+        Self { connection: ProcessBound::new(Connection::new(process, inner)) }
+    }
+
+    fn connection(&self) -> PyResult<Connection> {
+        self.connection.get().cloned().map_err(|parent| inherited("this agent or client", parent))
+    }
+}
+
+#[pymethods]
+impl Handle {
+    #[getter]
+    fn name(&self) -> PyResult<String> {
+        Ok(self.connection()?.name().to_string())
+    }
+
+    /// Acquires a lease. With `wait`, joins the queue if the name is not free.
+    fn acquire(
+        &self,
+        py: Python<'_>,
+        name: String,
+        wait: bool,
+        timeout: Option<f64>,
+        options: AcquireOptions,
+        own_leases: Option<OwnLeases>,
+    ) -> PyResult<Call> {
+        let connection = self.connection()?;
+        let mode = match (options.shared, options.permits) {
+            (false, None) => Mode::Exclusive,
+            (true, None) => Mode::Shared,
+            (false, Some(of)) => Mode::Permits { of },
+            (true, Some(_)) => return Err(PyValueError::new_err("a lock has either shared or permits")),
+        };
+        let mut request = connection
+            .lease(&name)
+            .mode(mode)
+            .metadata(options.metadata)
+            .lock_delay(duration(options.lock_delay)?);
+        if let Some(ttl) = options.ttl {
+            request = request.ttl(duration(ttl)?);
+        }
+        if let Some(period) = options.once_per {
+            request = request.once_per(duration(period)?);
+        }
+        if options.retry_failed {
+            request = request.retry_failed();
+        }
+        if let Some(timeout) = timeout {
+            request = request.wait_at_most(duration(timeout)?);
+        }
+        if !options.renew {
+            request = request.without_renewal();
+        }
+        Call::start(py, async move {
+            let lease = match own_leases {
+                Some(own_leases) => own_leases.acquire(&connection, &name, request, wait).await,
+                None if wait => request.acquire().await.map_err(Failure::from),
+                None => request.try_acquire().await.map_err(Failure::from),
+            };
+            lease.map(|lease| Lease::new(lease, connection))
+        })
+    }
+
+    fn holder(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(
+            py,
+            async move { connection.holder(&name).await.map(|holder| holder.map(HolderFields::from)) },
+        )
+    }
+
+    fn inspect(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move { connection.inspect(&name).await.map(NameFields::from) })
+    }
+
+    /// Returns the leases of all pages.
+    fn leases(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let mut all: Vec<(Name, HolderInfo)> = Vec::new();
+            loop {
+                let after = all.last().map(|(name, holder)| (name, holder.token));
+                let (page, more) = connection.leases(&prefix, after, usize::MAX).await?;
+                all.extend(page);
+                if !more {
+                    let all = all.into_iter().map(|(name, holder)| (name.to_string(), holder.into()));
+                    return Ok::<Vec<(_, HolderFields)>, Failure>(all.collect());
+                }
+            }
+        })
+    }
+
+    /// Returns the number of revoked leases.
+    fn revoke(&self, py: Python<'_>, name: String, reason: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move { connection.revoke(&name, &reason).await.map(|holders| holders.len()) })
+    }
+
+    fn members(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let members = connection.members().await;
+            members.map(|members| members.into_iter().map(MemberFields::from).collect::<Vec<_>>())
+        })
+    }
+
+    /// Removes the member with this agent name, address or node id.
+    fn remove_member(&self, py: Python<'_>, member: String) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let members = connection.members().await?;
+            connection.remove(find_member(&members, &member)?.node).await.map_err(Failure::from)
+        })
+    }
+
+    fn watch(
+        &self,
+        py: Python<'_>,
+        name: String,
+        prefix: bool,
+        since: Option<u64>,
+        current: bool,
+    ) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let watch =
+                if prefix { connection.watch_prefix(&name).await } else { connection.watch(&name).await };
+            watch.map(|mut watch| {
+                if let Some(index) = since {
+                    watch = watch.since(index);
+                }
+                if current {
+                    watch = watch.with_current_leases();
+                }
+                Watch::new(watch)
+            })
+        })
+    }
+
+    /// Watches the leader of an election.
+    fn observe(&self, name: &str) -> PyResult<Observer> {
+        let election = self.connection()?.election(name);
+        Ok(Observer::new(election.map_err(|error| PyValueError::new_err(error.to_string()))?.observe()))
+    }
+
+    /// Waits until an agent can acquire leases.
+    fn ready(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            match connection.agent() {
+                Some(agent) => agent.ready().await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn has_quorum(&self) -> PyResult<bool> {
+        Ok(self.connection()?.agent().is_none_or(Agent::has_quorum))
+    }
+
+    fn waiting_for(&self) -> PyResult<Option<String>> {
+        Ok(self.connection()?.agent().and_then(Agent::waiting_for))
+    }
+
+    /// The port that an agent listens on.
+    fn port(&self) -> PyResult<Option<u16>> {
+        Ok(self.connection()?.agent().and_then(Agent::listen_address).map(|address| address.port()))
+    }
+
+    /// Makes an agent form a cluster. Returns its id.
+    fn init(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let agent = connection.agent().ok_or_else(|| Failure::rejected("this is no agent".to_owned()))?;
+            agent.init().await.map(|cluster| cluster.to_string()).map_err(Failure::of_init)
+        })
+    }
+
+    /// Makes an agent leave the cluster for good.
+    fn leave(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start_to_finish(py, async move {
+            match connection.agent() {
+                Some(agent) => agent.leave().await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Stops the agent or client, and releases its leases.
+    fn close(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start_to_finish(py, async move {
+            connection.close().await;
+            Ok::<_, leasehold::Error>(())
+        })
+    }
+}
+
+fn find_member<'a>(members: &'a [MemberReport], wanted: &str) -> Result<&'a MemberReport, Failure> {
+    let mut matches = members.iter().filter(|member| {
+        [member.agent.as_str(), &member.address, &member.node.to_string()].contains(&wanted)
+    });
+    match (matches.next(), matches.next()) {
+        (Some(member), None) => Ok(member),
+        (None, _) => {
+            let names: Vec<&str> = members.iter().map(|member| member.agent.as_str()).collect();
+            Err(Failure::rejected(format!(
+                "there is no member {wanted:?}; the members are {}",
+                names.join(", ")
+            )))
+        }
+        (Some(one), Some(other)) => Err(Failure::rejected(format!(
+            "several members are called {wanted:?}; give a node id, such as {} or {}",
+            one.node, other.node
+        ))),
+    }
+}
+
+pub(crate) fn duration(seconds: f64) -> PyResult<Duration> {
+    Duration::try_from_secs_f64(seconds)
+        .map_err(|error| PyValueError::new_err(format!("{seconds} is not a duration in seconds: {error}")))
+}

@@ -1,0 +1,68 @@
+//! Makes and reads secrets and tickets, for `leasehold/_secret.py`.
+
+use std::path::PathBuf;
+
+use leasehold::{Role, Secret, Ticket};
+use pyo3::prelude::*;
+
+use crate::{errors::rejected, handle::duration};
+
+/// Python's `Secret`.
+#[derive(FromPyObject)]
+pub(crate) struct SecretSource {
+    #[pyo3(attribute("_text"))]
+    text: String,
+    /// Replaces the text.
+    #[pyo3(attribute("_path"))]
+    path: Option<PathBuf>,
+}
+
+impl SecretSource {
+    pub(crate) fn read(self) -> PyResult<Secret> {
+        self.path.map_or_else(|| self.text.parse(), Secret::from_file).map_err(rejected)
+    }
+}
+
+/// Python's `Ticket`.
+#[derive(FromPyObject)]
+pub(crate) struct TicketSource {
+    #[pyo3(attribute("_text"))]
+    text: String,
+}
+
+impl TicketSource {
+    pub(crate) fn read(self) -> PyResult<Ticket> {
+        self.text.parse::<Ticket>().map_err(rejected)
+    }
+}
+
+#[pyfunction]
+pub(crate) fn generate_secret() -> String {
+    Secret::generate().reveal()
+}
+
+/// Checks the secret, and returns its text.
+#[pyfunction]
+pub(crate) fn read_secret(secret: SecretSource) -> PyResult<String> {
+    Ok(secret.read()?.reveal())
+}
+
+#[pyfunction]
+pub(crate) fn issue_ticket(
+    secret: SecretSource,
+    name: &str,
+    role: &str,
+    addresses: Vec<String>,
+    valid_for: f64,
+) -> PyResult<String> {
+    let role: Role = role.parse().map_err(rejected)?;
+    Ok(secret.read()?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?.reveal())
+}
+
+/// Checks the ticket, and returns its name, role, addresses, and its end in seconds since 1970.
+#[pyfunction]
+pub(crate) fn read_ticket(ticket: TicketSource) -> PyResult<(String, &'static str, Vec<String>, i64)> {
+    let ticket = ticket.read()?;
+    let (name, role) = (ticket.name().to_string(), ticket.role().as_str());
+    Ok((name, role, ticket.addresses().to_vec(), ticket.expires().timestamp()))
+}

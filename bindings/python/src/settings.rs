@@ -1,0 +1,203 @@
+//! Starts agents and connects clients, with the settings that Python has collected. A setting that is `None` stays as the
+//! builder has it: its default, or the value of the environment.
+
+use std::path::PathBuf;
+
+use leasehold::{
+    Client, Role, Timing, Tls,
+    local::Local,
+    settings::{AgentBuilder, ClientBuilder},
+};
+use pyo3::{exceptions::PyValueError, prelude::*};
+
+use crate::{
+    call::Call,
+    connection::AgentOrClient,
+    errors::{Failure, rejected},
+    handle::{Handle, duration},
+    process::Process,
+    secret::{SecretSource, TicketSource},
+};
+
+/// The certificates: paths of PEM files, or their contents.
+#[derive(FromPyObject)]
+enum Certificates {
+    Texts(Vec<u8>, Vec<u8>, Vec<u8>),
+    Files(PathBuf, PathBuf, PathBuf),
+}
+
+impl From<Certificates> for Tls {
+    fn from(certificates: Certificates) -> Self {
+        match certificates {
+            Certificates::Texts(ca, certificate, key) => Self::from_pem(ca, certificate, key),
+            Certificates::Files(ca, certificate, key) => Self::from_files(ca, certificate, key),
+        }
+    }
+}
+
+/// Sets a value of a builder, if there is one.
+trait With: Sized {
+    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => set(self, value),
+            None => self,
+        }
+    }
+}
+
+impl With for AgentBuilder {}
+impl With for ClientBuilder {}
+
+/// The warnings about variables that begin with `LEASEHOLD_` and mean nothing.
+#[pyfunction]
+pub(crate) fn unknown_variables() -> Vec<String> {
+    leasehold::environment::unknown_variables()
+}
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct ClientSettings {
+    from_env: bool,
+    agents: Vec<String>,
+    name: Option<String>,
+    default_name: String,
+    connect_within: Option<f64>,
+    tls: Option<Certificates>,
+    secret: Option<SecretSource>,
+    ticket: Option<TicketSource>,
+    danger_plaintext: bool,
+}
+
+impl ClientSettings {
+    /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
+    fn builder(self) -> PyResult<ClientBuilder> {
+        let tls = self.tls.map(Tls::from);
+        let builder = if self.from_env {
+            ClientBuilder::from_env().map_err(rejected)?
+        } else if let Some(ticket) = self.ticket {
+            Client::from_ticket(ticket.read()?)
+        } else {
+            // An agent accepts only the name in the certificate. `connect` reports a certificate that can't be read.
+            let certificate = tls.as_ref().and_then(|tls| tls.certificate().ok());
+            let certified_name = certificate.and_then(|it| it.identity).map(|(_, name)| name.to_string());
+            Client::builder(certified_name.unwrap_or(self.default_name))
+        };
+        Ok(builder
+            .with(self.name, ClientBuilder::name)
+            .with(Some(self.agents).filter(|agents| !agents.is_empty()), ClientBuilder::agents)
+            .with(self.connect_within.map(duration).transpose()?, ClientBuilder::connect_within)
+            .with(tls, ClientBuilder::tls)
+            .with(self.secret.map(SecretSource::read).transpose()?, ClientBuilder::secret)
+            .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext()))
+    }
+}
+
+/// Connects a client.
+#[pyfunction]
+pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
+    let (process, builder) = (Process::current(py)?, settings.builder()?);
+    Call::start(py, async move {
+        builder.connect().await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+    })
+}
+
+/// Connects a client to the cluster of this user on this machine.
+#[pyfunction]
+pub(crate) fn connect_local(py: Python<'_>, name: String, program: Option<PathBuf>) -> PyResult<Call> {
+    let process = Process::current(py)?;
+    let mut local = Local::new();
+    if let Some(program) = program {
+        local = local.program(program);
+    }
+    Call::start(py, async move {
+        local.connect(name).await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+    })
+}
+
+/// Makes agents form a cluster. Returns its id.
+#[pyfunction]
+pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
+    let builder = settings.builder()?;
+    Call::start(py, async move { builder.init().await.map(|id| id.to_string()).map_err(Failure::of_init) })
+}
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct AgentSettings {
+    from_env: bool,
+    name: Option<String>,
+    listen: Option<String>,
+    discover: Option<Vec<String>>,
+    expect: Option<usize>,
+    founders: Option<Vec<String>>,
+    join: Option<Vec<String>>,
+    missing_founders: Option<Vec<String>>,
+    advertise: Option<String>,
+    data_dir: Option<PathBuf>,
+    profile: Option<String>,
+    ttl: Option<f64>,
+    ttl_max: Option<f64>,
+    memory_ttl_max: Option<f64>,
+    learner_only: Option<bool>,
+    leave_on_stop: Option<bool>,
+    voters_max: Option<usize>,
+    start_within: Option<f64>,
+    tls: Option<Certificates>,
+    secret: Option<SecretSource>,
+    allow_members: Vec<String>,
+    allow_clients: Vec<String>,
+    allow_readers: Vec<String>,
+    danger_plaintext: bool,
+}
+
+impl AgentSettings {
+    /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
+    fn builder(self) -> PyResult<AgentBuilder> {
+        let builder =
+            if self.from_env { AgentBuilder::from_env().map_err(rejected)? } else { AgentBuilder::default() };
+        Ok(builder
+            .with(self.name, AgentBuilder::name)
+            .with(self.listen, AgentBuilder::listen)
+            .with(self.discover, AgentBuilder::discover)
+            .with(self.expect, AgentBuilder::expect)
+            .with(self.founders, AgentBuilder::founders)
+            .with(self.join, AgentBuilder::join)
+            .with(self.missing_founders, AgentBuilder::missing_founders)
+            .with(self.advertise, AgentBuilder::advertise)
+            .with(self.data_dir, AgentBuilder::data_dir)
+            .with(self.profile.as_deref().map(timing).transpose()?, AgentBuilder::timing)
+            .with(self.ttl.map(duration).transpose()?, AgentBuilder::ttl)
+            .with(self.ttl_max.map(duration).transpose()?, AgentBuilder::ttl_max)
+            .with(self.memory_ttl_max.map(duration).transpose()?, AgentBuilder::memory_ttl_max)
+            .with(self.learner_only, AgentBuilder::learner_only)
+            .with(self.leave_on_stop, AgentBuilder::leave_on_stop)
+            .with(self.voters_max, AgentBuilder::voters_max)
+            .with(self.start_within.map(duration).transpose()?, AgentBuilder::start_within)
+            .with(self.tls.map(Tls::from), AgentBuilder::tls)
+            .with(self.secret.map(SecretSource::read).transpose()?, AgentBuilder::secret)
+            .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext())
+            .allow(Role::Member, self.allow_members)
+            .allow(Role::Client, self.allow_clients)
+            .allow(Role::Reader, self.allow_readers))
+    }
+}
+
+fn timing(profile: &str) -> PyResult<Timing> {
+    match profile {
+        "default" => Ok(Timing::default()),
+        "fast_lan" => Ok(Timing::fast_lan()),
+        "wan" => Ok(Timing::wan()),
+        other => Err(PyValueError::new_err(format!(
+            "the profile is {other:?}; it must be 'default', 'fast_lan' or 'wan'"
+        ))),
+    }
+}
+
+/// Opens the port and the storage of an agent. The rest of the start continues in the background.
+#[pyfunction]
+pub(crate) fn start_agent(py: Python<'_>, settings: AgentSettings) -> PyResult<Call> {
+    let (process, builder) = (Process::current(py)?, settings.builder()?);
+    Call::start(py, async move {
+        builder.start_in_background().await.map(|agent| Handle::new(process, AgentOrClient::Agent(agent)))
+    })
+}

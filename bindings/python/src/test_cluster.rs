@@ -1,0 +1,93 @@
+//! [`TestCluster`]: the library's type of this name.
+
+use std::sync::Arc;
+
+use leasehold::test_cluster;
+use pyo3::prelude::*;
+
+use crate::{
+    call::Call,
+    connection::AgentOrClient,
+    errors::{inherited, rejected},
+    handle::Handle,
+    process::{Process, ProcessBound},
+};
+
+/// Agents in this process, which a test can cut off and kill.
+#[pyclass(frozen, module = "leasehold._native")]
+pub(crate) struct TestCluster {
+    cluster: ProcessBound<Arc<test_cluster::TestCluster>>,
+}
+
+impl TestCluster {
+    fn cluster(&self) -> PyResult<Arc<test_cluster::TestCluster>> {
+        self.cluster.get().cloned().map_err(|parent| inherited("this test cluster", parent))
+    }
+}
+
+#[pymethods]
+impl TestCluster {
+    #[staticmethod]
+    fn start(py: Python<'_>, size: usize) -> PyResult<Call> {
+        Call::start(py, async move {
+            let cluster = test_cluster::TestCluster::start(size).await;
+            cluster.map(|cluster| Self { cluster: ProcessBound::new(Arc::new(cluster)) })
+        })
+    }
+
+    fn addresses(&self) -> PyResult<Vec<String>> {
+        Ok(self.cluster()?.addresses())
+    }
+
+    /// Dropping the handle stops the agent.
+    fn agent(&self, py: Python<'_>, index: usize) -> PyResult<Handle> {
+        let agent = self.cluster()?.agent(index).map_err(rejected)?;
+        Ok(Handle::new(Process::current(py)?, AgentOrClient::Agent(agent)))
+    }
+
+    fn client(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let (process, cluster) = (Process::current(py)?, self.cluster()?);
+        Call::start(py, async move {
+            cluster.client(name).await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+        })
+    }
+
+    fn leader(&self, py: Python<'_>) -> PyResult<Call> {
+        let cluster = self.cluster()?;
+        Call::start(py, async move { cluster.leader().await })
+    }
+
+    fn partition(&self, indexes: Vec<usize>) -> PyResult<()> {
+        self.cluster()?.partition(&indexes).map_err(rejected)
+    }
+
+    fn partition_client(&self, name: &str) -> PyResult<()> {
+        self.cluster()?.partition_client(name);
+        Ok(())
+    }
+
+    fn heal(&self) -> PyResult<()> {
+        self.cluster()?.heal();
+        Ok(())
+    }
+
+    fn kill(&self, py: Python<'_>, index: usize) -> PyResult<Call> {
+        let cluster = self.cluster()?;
+        Call::start_to_finish(py, async move { cluster.kill(index).await })
+    }
+
+    fn restart(&self, py: Python<'_>, index: usize) -> PyResult<Call> {
+        let (process, cluster) = (Process::current(py)?, self.cluster()?);
+        Call::start(py, async move {
+            cluster.restart(index).await.map(|agent| Handle::new(process, AgentOrClient::Agent(agent)))
+        })
+    }
+
+    fn close(&self, py: Python<'_>) -> PyResult<Call> {
+        let cluster = self.cluster()?;
+        Call::start_to_finish(py, async move {
+            cluster.shutdown().await;
+            Ok::<_, leasehold::Error>(())
+        })
+    }
+}

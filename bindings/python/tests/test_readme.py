@@ -1,0 +1,59 @@
+"""The examples in the README run as they are written."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import leasehold
+import pytest
+from conftest import PATIENCE, command_line, free_addresses
+from leasehold.testing import TestCluster
+
+README = Path(__file__).parents[1] / "README.md"
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```", README.read_text(), re.M | re.S)
+
+
+def block_with(language: str, text: str) -> str:
+    (block,) = (block for block in blocks(language) if text in block)
+    return block
+
+
+def test_first_example_works_in_three_processes_that_end_in_turn(tmp_path: Path) -> None:
+    """Only the ports differ, so that two runs of this test don't meet."""
+    (tmp_path / "replica.py").write_text(blocks("python")[0])
+    addresses = free_addresses(3)
+    script = re.sub(r"127\.0\.0\.1:\d+", lambda _: addresses.pop(), block_with("sh", "replica.py"))
+    variables = {**os.environ, "PATH": os.pathsep.join([os.path.dirname(command_line()), os.environ["PATH"]])}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(["sh", "-ec", script], cwd=tmp_path, env=variables, start_new_session=True, **pipes) as shell:
+        try:
+            output, errors = shell.communicate(timeout=PATIENCE)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    assert shell.returncode == 0 and "Traceback" not in errors, errors
+    holders = re.findall(r"^(\S+) has the lock, with token (\d+)$", output, re.M)
+    assert len({name for name, _ in holders}) == 3, output + errors
+    tokens = [int(token) for _, token in holders]
+    assert tokens == sorted(set(tokens))
+
+
+def test_example_for_one_machine_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEASEHOLD_LOCAL_DIR", str(tmp_path / "local"))
+    names = {"leasehold": leasehold}
+    exec(block_with("python", "leasehold.local()"), names)
+    assert names["lease"].token > 0
+
+
+def test_example_of_a_test_passes(leasehold_cluster: TestCluster) -> None:
+    names = {}
+    exec(block_with("python", "leasehold_cluster"), names)
+    names["test_holder_stops_when_it_is_cut_off"](leasehold_cluster)

@@ -84,6 +84,8 @@ def survivor(addresses: list[str]) -> Iterator[Agent]:
 @pytest.mark.parametrize("end", ENDS)
 def test_process_that_ends_hands_its_vote_over(run: Run, addresses: list[str], survivor: Agent, end: str) -> None:
     program = run(f"""
+import atexit
+atexit.register(os._exit, 7)  # After the package's own function. It leaves no time for work in the background.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 start = lambda: leasehold.Agent("third", discover={addresses!r})
 wait = sys.stdin.read
@@ -91,7 +93,7 @@ wait = sys.stdin.read
 """, QUIET)
     with survivor.lock("x", ttl=LONG) as lease:
         wait_until(lambda: len(voters(survivor)) == 3)
-        assert program.end() == (int(end == "exception"), "")
+        assert program.end() == (7, "")
         assert "third" not in voters(survivor)
         lease.extend()
 

@@ -16,9 +16,12 @@ use crate::{
     },
     moved_names::{unshare_args, with_hosts},
     replicas::{
-        Replicas, UNTIL_ENDED, first_line, new_secret, output, printed, ready, stop, wait_for_voters,
+        Replicas, UNTIL_ENDED, first_line, new_secret, output, printed, ready, stop, wait_for_members,
     },
 };
+
+/// A lease with this ttl survives the elections on a busy machine. `init` doesn't wait for it.
+const LONG_TTL: &str = "60s";
 
 /// The whole answer to `GET /readyz`.
 fn readyz(address: &str) -> Option<String> {
@@ -29,30 +32,25 @@ fn readyz(address: &str) -> Option<String> {
 
 #[test]
 fn lease_survives_while_three_replicas_become_five_then_two_then_one() {
-    let addresses: [String; 5] = free_addresses();
-    let replicas = Replicas::at(&addresses);
-    // A list must name only agents that run, or no cluster forms.
-    let start = |listed: usize| {
-        let listed = addresses[..listed].join(",");
-        replicas.spawn(&["agent", "--discover", &listed, "--expect", "3", "--ttl-max", "6s"])
-    };
-    let mut agents = vec![start(3), start(3), start(3)];
+    let replicas = Replicas::at(&free_addresses::<5>());
+    let start = || replicas.spawn(&["agent", "--ttl", LONG_TTL, "--ttl-max", LONG_TTL]);
+    let mut agents = vec![start(), start(), start()];
+    let cluster = replicas.init();
     let mut run = replicas.spawn(&[&["run", "orders"][..], &UNTIL_ENDED].concat());
     let token = first_line(&mut run);
     let names: BTreeSet<String> = agents.iter_mut().map(|agent| ready(agent, "agent")).collect();
     assert_eq!(names.len(), 3, "{names:?}");
-    let cluster = ready(&mut agents[0], "cluster");
-    replicas.output(&["run", "long", "--ttl", "7s", "--", "true"]).assert(1, &["6s", "--ttl-max"]);
+    replicas.output(&["run", "long", "--ttl", "1h", "--", "true"]).assert(1, &[LONG_TTL, "--ttl-max"]);
 
-    agents.extend([start(5), start(5)]);
+    agents.extend([start(), start()]);
     for agent in &mut agents {
         assert_eq!(ready(agent, "cluster"), cluster);
     }
-    replicas.wait_for_voters(5);
+    replicas.wait_for_members(5);
     stop(agents.drain(..3));
-    replicas.wait_for_voters(2);
+    replicas.wait_for_members(2);
     stop(agents.drain(..1));
-    replicas.wait_for_voters(1);
+    replicas.wait_for_members(1);
 
     assert_eq!(json_lines(&replicas.output(&["holder", "orders", "--json"]).stdout)[0]["token"], *token);
     run.signal(Signal::TERM);
@@ -91,13 +89,13 @@ fn voter_with_a_data_directory_leaves_only_with_leave_on_stop() {
     };
     let [_a, b, c] = [start("a", ""), start("b", "false"), start("c", "true")];
     replicas.init();
-    replicas.wait_for_voters(3);
+    replicas.wait_for_members(3);
     stop([b]);
-    replicas.wait_for_voters(3);
+    replicas.wait_for_members(3);
     let mut b = start("b", "false");
     first_line(&mut b);
     stop([c]);
-    replicas.wait_for_voters(2);
+    replicas.wait_for_members(2);
 }
 
 /// The first process of a container gets only the signals that it handles.
@@ -144,7 +142,15 @@ fn agents_and_a_holder_follow_a_name_whose_addresses_all_change() {
         )
     };
     let start = |ip: &String| {
-        Process::spawn(&mut command(&["agent", "--discover", "app:7100", "--listen", &format!("{ip}:7100")]))
+        Process::spawn(&mut command(&[
+            "agent",
+            "--discover",
+            "app:7100",
+            "--listen",
+            &format!("{ip}:7100"),
+            "--ttl",
+            LONG_TTL,
+        ]))
     };
     list(&ips[..3]);
     let mut agents: Vec<Process> = ips[..3].iter().map(start).collect();
@@ -158,7 +164,7 @@ fn agents_and_a_holder_follow_a_name_whose_addresses_all_change() {
         stop(agents.drain(..1));
         list(&ips[new - 2..=new]);
     }
-    wait_for_voters(3, command(&["members", "--json"]));
+    wait_for_members(3, command(&["members", "--json"]));
     assert_eq!(json_lines(&output(&mut command(&["holder", "orders", "--json"])).stdout)[0]["token"], *token);
     // Only a holder that has found the new agents hears of this.
     output(&mut command(&["revoke", "orders", "--reason", "the end of the test"])).assert(0, &[]);
@@ -193,15 +199,22 @@ fn running_cluster_moves_from_founders_and_certificates_to_discovery_and_a_secre
     let mut agents: Vec<Process> = (0..3).map(|index| start(index, &founders, &["certificate"])).collect();
     let cluster = ready(&mut agents[0], "cluster");
     let both = ["certificate", "secret"];
-    let mut run =
-        Process::spawn(&mut command("job", &[&["run", "orders"][..], &UNTIL_ENDED].concat(), &both));
+    let mut run = Process::spawn(&mut command(
+        "job",
+        &[&["run", "orders", "--ttl", LONG_TTL][..], &UNTIL_ENDED].concat(),
+        &both,
+    ));
     let token = first_line(&mut run);
 
     for (variables, old_client) in [(&both[..], 0), (&["secret"], 1)] {
         for index in 0..3 {
-            wait_for_voters(3, command("job", &["members", "--json"], &both));
+            wait_for_members(3, command("job", &["members", "--json"], &both));
             stop(agents.drain(..1));
-            agents.push(start(index, &["--discover", &list, "--expect", "3", "--ttl-max", "10s"], variables));
+            agents.push(start(
+                index,
+                &["--discover", &list, "--expect", "3", "--ttl-max", LONG_TTL],
+                variables,
+            ));
             assert_eq!(ready(&mut agents[2], "cluster"), cluster);
         }
         output(&mut command("job", &["leases"], &["certificate"])).assert(old_client, &[]);

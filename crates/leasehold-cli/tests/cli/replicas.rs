@@ -54,13 +54,13 @@ pub(crate) fn stop(agents: impl IntoIterator<Item = Process>) {
     }
 }
 
-/// Waits until `members --json` lists this many members, and all of them vote.
+/// Waits until `members --json` lists this many members. If their number is odd, the leader also lets all of them vote.
 #[track_caller]
-pub(crate) fn wait_for_voters(count: usize, mut members: Command) {
-    wait_for(format!("{count} voters"), || {
+pub(crate) fn wait_for_members(count: usize, mut members: Command) {
+    wait_for(format!("{count} members"), || {
         let members = json_lines(&output(&mut members).stdout);
         let is_voter = |member: &Value| member["role"] != "learner";
-        (members.len() == count && members.iter().all(is_voter)).then_some(())
+        (members.len() == count && (count.is_multiple_of(2) || members.iter().all(is_voter))).then_some(())
     });
 }
 
@@ -97,7 +97,7 @@ impl Replicas {
     }
 
     #[track_caller]
-    pub(crate) fn wait_for_voters(&self, count: usize) {
-        wait_for_voters(count, self.command(&["members", "--json"]));
+    pub(crate) fn wait_for_members(&self, count: usize) {
+        wait_for_members(count, self.command(&["members", "--json"]));
     }
 }

@@ -213,7 +213,11 @@ fn find_overridden(
     };
     let is_overridden = |arg: &Arg| {
         let mut others = command.get_arguments().filter(|other| other.get_id() != arg.get_id());
-        !is_given(arg) && others.any(|other| is_given(other) && conflict(command, arg, other))
+        // Given together, they make a learner that joins the founders. But the flag turns a learner's file into a founder's.
+        let is_made_founder = arg.get_id() == "learner_only"
+            && matches.value_source("founders") == Some(ValueSource::CommandLine);
+        !is_given(arg)
+            && (is_made_founder || others.any(|other| is_given(other) && conflict(command, arg, other)))
     };
     settings.keys().find(|name| find_flag(command, name).is_some_and(is_overridden)).cloned()
 }

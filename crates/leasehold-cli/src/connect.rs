@@ -2,6 +2,7 @@
 
 use std::{cmp::Ordering, time::Duration};
 
+use clap::parser::ValueSource;
 use leasehold::{
     Client, ClientBuilder, ConnectError, Secret, Ticket, Tls,
     environment::values::process_name,
@@ -10,6 +11,8 @@ use leasehold::{
 
 use crate::{args::ConnectArgs, credentials, error::CliError, variables};
 
+/// The variable of the agents that clients use, too.
+pub(crate) const DISCOVER: &str = "LEASEHOLD_DISCOVER";
 /// How long a query looks for an agent that answers.
 pub(crate) const QUERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -21,11 +24,7 @@ pub(crate) async fn connect(args: &ConnectArgs, name: Option<&str>) -> Result<Cl
 
 /// The given addresses, or else those at which the agents find each other. So commands work beside an agent.
 pub(crate) fn addresses_or_discovered(given: &[String]) -> Vec<String> {
-    if given.is_empty() {
-        variables::value("LEASEHOLD_DISCOVER").into_iter().collect()
-    } else {
-        given.to_vec()
-    }
+    if given.is_empty() { variables::value(DISCOVER).into_iter().collect() } else { given.to_vec() }
 }
 
 /// The settings of a client. They are read once, because a ticket may come from a pipe.
@@ -110,13 +109,15 @@ impl Connector {
     }
 }
 
-/// Whether `--local` applies. A ticket names another cluster, as `--connect` does.
+/// Whether `--local` applies. A ticket and LEASEHOLD_DISCOVER name another cluster, as `--connect` does.
 fn is_local(args: &ConnectArgs) -> Result<bool, CliError> {
     if !args.local {
         return Ok(false);
     }
-    match args.origins.of("local").cmp(&credentials::ticket_origin(args)) {
-        Ordering::Equal => Err(variables::contradiction("--local (LEASEHOLD_LOCAL)", "a ticket")),
+    let discover = variables::value(DISCOVER).map(|_| ValueSource::EnvVariable);
+    let (origin, other) = (credentials::ticket_origin(args), "a ticket").max((discover, DISCOVER));
+    match args.origins.of("local").cmp(&origin) {
+        Ordering::Equal => Err(variables::contradiction("--local (LEASEHOLD_LOCAL)", other)),
         order => Ok(order.is_gt()),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn check_arguments(args: &[OsString]) -> Result<(), CliError> {
 /// The same for the variables that this command reads.
 pub(crate) fn check_variables(command: &clap::Command) -> Result<(), CliError> {
     let mut names =
-        command.get_arguments().filter_map(clap::Arg::get_env).chain(["LEASEHOLD_DISCOVER".as_ref()]);
+        command.get_arguments().filter_map(clap::Arg::get_env).chain([crate::connect::DISCOVER.as_ref()]);
     match names.find(|name| variables::value(name).is_some_and(|value| contains_secret(&value))) {
         Some(name) => Err(CliError::usage(format!(
             "{} contains a secret or a ticket; {WHERE_SECRETS_BELONG}",

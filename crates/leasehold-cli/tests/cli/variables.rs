@@ -44,7 +44,8 @@ fn flag_precedes_a_variable_and_that_the_file_also_if_they_exclude_each_other() 
     agent.kill();
 
     let flags = ["--name", "flag", "--founder", &address, "--data-dir", "two", "--ttl", "2s"];
-    let mut agent = start(&flags, &[("DISCOVER", &dead), ("EXPECT", "3"), ("TTL", "soon")]);
+    let mut agent =
+        start(&flags, &[("DISCOVER", &dead), ("EXPECT", "3"), ("TTL", "soon"), ("LEARNER_ONLY", "")]);
     assert!(first_line(&mut agent).starts_with("ready agent=flag "));
 }
 
@@ -85,6 +86,7 @@ fn wrong_variable_is_named() {
     fail("agent", &[("DISCOVER", &address), ("TTL_MAX", "2s"), ("TTL", "3s")], &["--ttl-max"]);
     fail("status", &[("LOCAL", "1"), ("CONNECT", &address)], &["LEASEHOLD_CONNECT and LEASEHOLD_LOCAL"]);
     fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["--local", "a ticket"]);
+    fail("status", &[("LOCAL", "1"), ("DISCOVER", &address)], &["--local", "LEASEHOLD_DISCOVER"]);
     // The cluster of this machine is never a fallback.
     fail(
         "status",
@@ -105,4 +107,14 @@ fn unknown_variable_is_a_note_among_the_events_of_run() {
         agent.output(&["history", "orders"]).stdout.contains("released"),
         "--connect didn't precede the variable"
     );
+}
+
+/// Otherwise each host would run the job under a lease of its own.
+#[test]
+fn variable_of_the_replicas_precedes_local_in_the_file() {
+    let agent = SingleAgent::start("10s");
+    fs::write(agent.path("config.toml"), "local = true").unwrap();
+    let mut status = leasehold(&["status", "--config"]);
+    status.arg(agent.path("config.toml")).env("LEASEHOLD_LOCAL_DIR", agent.path("local"));
+    assert!(printed(status.env("LEASEHOLD_DISCOVER", &agent.address)).contains(&agent.address));
 }

@@ -18,7 +18,8 @@ use crate::{
 type Setter<T> = fn(AgentBuilder, T) -> AgentBuilder;
 
 impl AgentBuilder {
-    /// An agent with the settings in the environment. Later calls of the builder replace them.
+    /// An agent with the settings in the environment. Later calls of the builder replace them, except that
+    /// [`allow`](Self::allow) adds names, and that no call turns a `LEASEHOLD_DANGER_…` switch off.
     ///
     /// The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as `LEASEHOLD_DISCOVER`,
     /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
@@ -96,7 +97,8 @@ impl AgentBuilder {
 }
 
 impl ClientBuilder {
-    /// A client with the settings in the environment. Later calls of the builder replace them.
+    /// A client with the settings in the environment. Later calls of the builder replace them, but none turns
+    /// `LEASEHOLD_DANGER_PLAINTEXT` off.
     ///
     /// | setting | the first that exists of |
     /// | --- | --- |
@@ -119,7 +121,8 @@ impl ClientBuilder {
     pub fn from_env() -> Result<Self, ConfigError> {
         let mut variables = Variables::default();
         if variables.is_on("LOCAL") {
-            match ["CONNECT", "TICKET", "TICKET_FILE"].into_iter().find(|other| variables.is_set(other)) {
+            let others = ["CONNECT", "DISCOVER", "TICKET", "TICKET_FILE"];
+            match others.into_iter().find(|other| variables.is_set(other)) {
                 Some(other) => variables.exclude("LOCAL", other),
                 None => variables.refuse(
                     "LOCAL",

@@ -275,5 +275,5 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn fleet_scales_at_any_pace() {
-    run_seeds(seeds(2, 300), run);
+    run_seeds(seeds(1, 300), run);
 }

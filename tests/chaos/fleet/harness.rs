@@ -67,7 +67,8 @@ impl Setup {
             builder = builder.inject_bug(bug);
         }
         let _log = env::var(LOG_VAR).ok().map(|level| {
-            let lines = tracing_subscriber::fmt::layer().without_time().with_ansi(false).with_writer(|| LogWriter);
+            let lines =
+                tracing_subscriber::fmt::layer().without_time().with_ansi(false).with_writer(|| LogWriter);
             let lines = lines.with_filter(
                 Targets::new().with_target("leasehold", level.parse::<tracing::Level>().unwrap()),
             );

@@ -1,6 +1,6 @@
 //! Growing and shrinking, in memory and with data directories.
 
-use leasehold::chaos::NemesisOp;
+use leasehold::chaos::{DnsConditions, NemesisOp};
 
 use super::harness::{CLIENT, Fleet, Storage, TTL_MAX, tell};
 use crate::S;
@@ -33,6 +33,7 @@ fn cluster_in_memory_grows_and_shrinks_without_losing_a_lease() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/run runs it"]
 fn client_follows_the_name_while_all_agents_are_replaced() {
     tell(Storage::Memory, async |fleet| {
         fleet.start(0..3);
@@ -45,6 +46,23 @@ fn client_follows_the_name_while_all_agents_are_replaced() {
             fleet.stop(old..old + 3);
             fleet.stopped().await;
         }
+        fleet.assert_nothing_lost().await;
+        lease.check().unwrap();
+    });
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/run runs it"]
+fn leases_survive_a_crash_while_dns_is_down() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        let client = fleet.connect(CLIENT).await;
+        let lease = fleet.observe(client.acquire("orders.db").await.unwrap());
+        let used = client.status().await.unwrap().agent;
+        fleet.apply(NemesisOp::Dns(DnsConditions { failure: 1.0, ..DnsConditions::default() }));
+        fleet.apply(NemesisOp::Crash(used.as_str()["agent-".len()..].parse().unwrap()));
+        fleet.sleep(2 * TTL_MAX).await;
         fleet.assert_nothing_lost().await;
         lease.check().unwrap();
     });
@@ -145,6 +163,7 @@ fn leave_on_stop_goes_below_expect() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/run runs it"]
 fn running_cluster_moves_from_founders_to_discovery() {
     for storage in [Storage::Memory, Storage::Disks] {
         tell(storage, async |fleet| {

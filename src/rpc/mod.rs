@@ -6,6 +6,7 @@ mod fleet;
 mod message;
 mod past_event;
 mod permission;
+mod status;
 #[cfg(test)]
 mod tests;
 mod watch_event;
@@ -21,7 +22,7 @@ pub(crate) use self::{
     watch_event::{Changes, Filter},
 };
 pub use self::{
-    message::{MemberReport, MemberRole, MemberStatus, StatusReport},
     past_event::{LeaveReason, PastEvent, PastEventKind},
+    status::{MemberReport, MemberRole, MemberStatus, StatusReport},
     watch_event::{Change, ChangeKind},
 };

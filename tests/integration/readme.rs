@@ -21,7 +21,10 @@ mod example {
 
 #[tokio::test]
 async fn first_example_works_in_three_processes_until_the_last_one_ends() {
-    assert!(include_str!("../../README.md").contains(include_str!("readme/example.rs")), "the README has changed");
+    assert!(
+        include_str!("../../README.md").contains(include_str!("readme/example.rs")),
+        "the README has changed"
+    );
     let mut replica = Command::new(std::env::current_exe().unwrap());
     replica
         .args(["--exact", "readme::example::replica", "--nocapture"])

@@ -82,9 +82,13 @@ fn names_in_documents_exist() {
                 count += 1;
                 !["", "src"].iter().any(|folder| root.join(folder).join(&span).exists())
             } else {
+                // The code has the names of variables without their prefix.
+                let is_variable = |name: &str| {
+                    name.strip_prefix("LEASEHOLD_").is_some_and(|it| code.contains(&format!("\"{it}\"")))
+                };
+                let is_unknown = |name: &str| find_word(&code, name).next().is_none() && !is_variable(name);
                 // The changelog also has the names of earlier releases.
-                path != "CHANGELOG.md"
-                    && names.inspect(|_| count += 1).any(|name| find_word(&code, name).next().is_none())
+                path != "CHANGELOG.md" && names.inspect(|_| count += 1).any(is_unknown)
             };
             if is_missing {
                 missing.push(format!("{path}: {span}"));

@@ -33,6 +33,12 @@ impl Agent {
             .is_some_and(|node| node.replica().read().table().expiry_targets().next().is_some())
     }
 
+    /// Whether there is certainly none, also in the entries that the replica has not applied yet.
+    pub(crate) async fn has_no_deadlines_at_all(&self) -> bool {
+        let Some(node) = self.current_node() else { return false };
+        node.router().leader().catch_up(super::READ_TIMEOUT).await.is_ok() && !self.has_deadlines()
+    }
+
     /// Expires all leases and their waiters, and waits a moment for that. The caller must know that their processes have ended.
     /// After a failure, they expire by their ttl.
     pub(crate) async fn expire_all_leases(&self) {

@@ -85,6 +85,21 @@ async fn leases_end_when_all_their_holders_have() {
 }
 
 #[tokio::test]
+async fn lease_that_may_belong_to_a_command_lasts_although_its_client_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = connect(dir.path(), "host").await.unwrap();
+    // As `leasehold run` connects. The agent runs, so the program is not started.
+    let run =
+        Local::new().directory(dir.path().join("local")).program("unused").connect("run").await.unwrap();
+    let _lease = run.lease("a").ttl(LONG).manual_release().acquire().await.unwrap();
+    run.close().await;
+    host.close().await;
+    let next = connect(dir.path(), "next").await.unwrap();
+    assert!(matches!(next.try_acquire("a").await, Err(AcquireError::Held { .. })));
+    next.close().await;
+}
+
+#[tokio::test]
 async fn deleted_data_gives_no_second_holder() {
     for deleted in ["local", "local/data"] {
         let dir = tempfile::tempdir().unwrap();

@@ -5,6 +5,7 @@
 //! | the directory itself | each client has a shared lock on it |
 //! | `server.lock` | the server has an exclusive lock on it |
 //! | `endpoint` | one line: the port, or 0 while the server starts; the cluster id; the secret |
+//! | `commands` | exists while a lease may belong to a command, which can outlive its client |
 //! | `data/` | the agent's data directory |
 //! | `server.log` | the error with which the last server process has ended |
 //!
@@ -22,7 +23,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::unistd::{User, geteuid};
+use nix::unistd::{Uid, User, geteuid};
 
 use super::claims::Claims;
 use crate::{Secret, local::LocalError, runtime, types::ClusterId};
@@ -49,6 +50,17 @@ pub(super) struct Endpoint {
     pub(super) secret: Secret,
 }
 
+/// The home directory, if it exists and belongs to the user. One that can't be read now is an error: in another place, the user would
+/// have a second cluster.
+fn home_of(uid: Uid) -> io::Result<Option<PathBuf>> {
+    let Some(User { dir, .. }) = User::from_uid(uid)? else { return Ok(None) };
+    match fs::metadata(&dir) {
+        Ok(found) if found.uid() == uid.as_raw() => dir.canonicalize().map(Some),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(_) | Err(_) => Ok(None),
+    }
+}
+
 impl Directory {
     /// Creates this directory or that of the user, and checks that no other user can use it.
     pub(super) async fn prepare(path: Option<PathBuf>) -> Result<Self, LocalError> {
@@ -60,16 +72,16 @@ impl Directory {
 
     fn prepare_blocking(path: Option<PathBuf>) -> Result<Self, LocalError> {
         let uid = geteuid();
-        let home = User::from_uid(uid).map(|user| user.map(|user| user.dir)).map(|home| {
-            let is_own = |home: &PathBuf| fs::metadata(home).is_ok_and(|found| found.uid() == uid.as_raw());
-            home.filter(is_own).and_then(|home| home.canonicalize().ok())
-        });
+        let home = home_of(uid);
         let path = match (path, &home) {
             (Some(path), _) => path,
             (None, Ok(Some(home))) => home.join(IN_HOME).join(machine()),
             (None, Ok(None)) => Path::new(WITHOUT_HOME).join(format!("leasehold-{uid}")),
             (None, Err(error)) => {
-                return Err(fault(Path::new("~"), format!("can't read the entry of user {uid}: {error}")));
+                return Err(fault(
+                    Path::new("~"),
+                    format!("can't read the home directory of user {uid}: {error}"),
+                ));
             }
         };
         make_private(&path).map_err(|error| fault(&path, error))?;
@@ -120,6 +132,10 @@ impl Directory {
             .write(true)
             .mode(0o600)
             .open(self.path.join("server.lock"))
+    }
+
+    pub(super) fn commands_mark(&self) -> PathBuf {
+        self.path.join("commands")
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {

@@ -43,9 +43,18 @@ impl Launcher {
     /// exclusively, which proves that their holders have ended.
     ///
     /// Each start begins their ttl again. So without this they would never end, if all programs run for a shorter time.
+    ///
+    /// The command of a `leasehold run` that was killed has no lock, and goes on for its grace period. So if there may be one, the
+    /// leases last for their ttl.
     pub(super) async fn host_without_leases(&mut self) -> Result<(), LocalError> {
         if let Some(server) = Server::start(&self.directory).await? {
-            server.agent().expire_all_leases().await;
+            let mark = self.directory.commands_mark();
+            if mark.try_exists().is_ok_and(|exists| !exists) {
+                server.agent().expire_all_leases().await;
+            } else if server.agent().has_no_deadlines_at_all().await {
+                // If it stays, later leases only last longer.
+                let _ = std::fs::remove_file(mark);
+            }
             self.host(server)?;
         }
         Ok(())

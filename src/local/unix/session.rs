@@ -102,6 +102,9 @@ async fn enter(
     while !is_granted(FileExt::try_lock_shared(&*users)).map_err(fault)? {
         runtime::sleep(PAUSE).await;
     }
+    if !may_host {
+        File::create(directory.commands_mark()).map_err(fault)?;
+    }
     let begin = SystemClock.now();
     loop {
         match attempt(directory, launcher, &users, name).await {

@@ -107,6 +107,14 @@ pub(crate) fn plaintext_fault<'a>(addresses: impl IntoIterator<Item = &'a String
     (!addresses.is_empty()).then_some(ConfigFault::Plaintext { addresses })
 }
 
+/// The name of this machine. It may be empty.
+pub(crate) fn host_name() -> String {
+    #[cfg(unix)]
+    return rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    std::env::var("COMPUTERNAME").unwrap_or_default()
+}
+
 /// Whether only this machine can reach the host. Of all names, this is certain only for `localhost`.
 pub(crate) fn is_loopback(host: &str) -> bool {
     match host.parse::<IpAddr>() {

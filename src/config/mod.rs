@@ -7,7 +7,7 @@ mod quotas;
 mod timing;
 
 pub(crate) use self::address::{
-    address_items, address_list, is_loopback, is_unspecified, normalize_address, plaintext_fault,
+    address_items, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
     split_address,
 };
 pub use self::{

@@ -169,10 +169,7 @@ fn parse_names(text: &str) -> Result<Vec<String>, &'static str> {
 #[must_use]
 pub fn process_name() -> String {
     let pid = std::process::id();
-    #[cfg(unix)]
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    #[cfg(not(unix))]
-    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    let host = crate::config::host_name();
     let name = format!("{host}/{pid}");
     AgentName::new(&name).map_or_else(|_| format!("leasehold/{pid}"), |name| name.as_str().to_owned())
 }

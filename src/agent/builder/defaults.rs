@@ -43,7 +43,7 @@ impl AgentBuilder {
         }
         let usual_port =
             self.discover.first().and_then(|address| split_address(address)).map(|(_, port)| port);
-        name_on_host(&host_name(), self.listen.as_deref().unwrap_or_default(), usual_port)
+        name_on_host(&config::host_name(), self.listen.as_deref().unwrap_or_default(), usual_port)
     }
 }
 
@@ -63,16 +63,6 @@ fn name_on_host(host: &str, listen: &str, usual_port: Option<u16>) -> String {
 /// The unspecified address that accepts the most callers. On Unix, that of IPv6 accepts IPv4 as well.
 fn all_interfaces() -> &'static str {
     if cfg!(unix) && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() { "[::]" } else { "0.0.0.0" }
-}
-
-#[cfg(unix)]
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-#[cfg(not(unix))]
-fn host_name() -> String {
-    std::env::var("COMPUTERNAME").unwrap_or_default()
 }
 
 #[cfg(test)]

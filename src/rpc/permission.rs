@@ -19,7 +19,7 @@ impl Request {
         if !rights.role.covers(required) {
             return Err(format!(
                 "{} may not send this request, which needs the certificate of a {required}; `leasehold certs issue` \
-                 creates one",
+                 creates one, and with a secret `leasehold ticket NAME --role client` admits a client",
                 caller()
             ));
         }

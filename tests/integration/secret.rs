@@ -80,7 +80,7 @@ async fn assert_refused(builder: impl Fn() -> ClientBuilder, reason: &str) {
     let began = Instant::now();
     loop {
         let refused = builder().connect_within(Duration::from_millis(500)).connect().await;
-        let error = refused.err().expect("the client has connected").to_string();
+        let error = refused.expect_err("the client has connected").to_string();
         if error.contains(reason) {
             return;
         }

@@ -130,7 +130,7 @@ impl Situation<'_> {
             failures.insert(own.member.addr.clone(), "discovery doesn't list this agent".to_owned());
         }
         if !failures.is_empty() {
-            let remedy = "a cluster forms only with all of them: start them, or take them out of the name";
+            let remedy = "a cluster forms only with all of them: start them, give all the same secret, or take them out of the name";
             return wait("waiting for the agents that discovery lists", remedy, failures);
         }
         let everybody = || round.agents.values().chain([own]);

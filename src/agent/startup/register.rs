@@ -63,9 +63,8 @@ async fn become_member(
     }
     let wait = found.grants_in;
     if registration.is_founder() && !wait.is_zero() {
-        progress.note(format!(
-            "a new cluster waits for {wait:?}, until the leases of an earlier one have ended; allow the start more time"
-        ));
+        progress
+            .note(format!("a new cluster waits for {wait:?}, until the leases of an earlier one have ended"));
     } else if settings.discovery().is_some() {
         progress.note("catching up with the leader".to_owned());
     }

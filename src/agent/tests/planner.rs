@@ -168,7 +168,8 @@ fn votes(change: Option<MembershipChange>) -> Option<(BTreeSet<NodeId>, BTreeSet
 #[test]
 fn member_that_goes_takes_dead_voters_with_it_only_if_the_quorum_needs_that() {
     // The members; then who is promoted, and who is demoted when member 2 leaves, and when it stops in memory.
-    let cases: [(&str, &[u64], &[u64], &[u64]); 6] = [
+    type Ids = &'static [u64];
+    let cases: [(&str, Ids, Ids, Ids); 6] = [
         ("vv", &[], &[2], &[2]),
         ("vvv", &[], &[2], &[2, 3]),
         ("vvq", &[], &[2, 3], &[2, 3]),

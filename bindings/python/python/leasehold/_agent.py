@@ -165,7 +165,7 @@ class Agent(Cluster):
         return agent
 
     def waiting_for(self) -> str | None:
-        """For whom the agent waits, and why. `None` when it is ready. For readiness checks."""
+        """For whom the agent waits, and why. `None` once it has started; then see `has_quorum`."""
         return self._handle.waiting_for()
 
     def init(self) -> str:

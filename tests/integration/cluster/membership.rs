@@ -218,19 +218,16 @@ async fn agent_continues_after_a_failed_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn membership_changes_that_could_cost_the_quorum_are_refused() {
+async fn dead_voter_does_not_prevent_a_leave_and_a_reachable_member_is_not_removed() {
     let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let followers = cluster.followers().await;
-    let (isolated, other) = (followers[0], followers[1]);
+    let (isolated, leaving) = (followers[0], followers[1]);
+    let other = 3 - isolated - leaving;
     cluster.isolate(isolated);
-    let refused = with_timeout("the refusal", cluster.agents[other].leave()).await.unwrap_err();
-    assert!(matches!(refused, MemberError::Refused { .. }), "{refused}");
-    assert!(!cluster.agents[other].has_left());
-    with_timeout("a grant after the refusal", cluster.agents[other].acquire("x")).await.unwrap();
-    // The dead voter stays a member, because there is no replacement, and two voters tolerate no failure either.
+    with_timeout("the leave", cluster.agents[leaving].leave()).await.unwrap();
+    // With the dead voter, the last one would have no majority.
+    with_timeout("a grant by the last voter", cluster.agents[other].acquire("x")).await.unwrap();
     let node = cluster.agents[isolated].status().node;
-    let members = cluster.agents[other].members().await.unwrap();
-    assert!(members.iter().any(|member| member.node == node), "{members:?}");
     cluster.rejoin(isolated);
     with_timeout("a grant to the returning agent", cluster.agents[isolated].acquire("y")).await.unwrap();
     // A reachable member can't be removed. It must leave by itself.

@@ -230,29 +230,26 @@ fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
     assert_eq!(fourth.wait().code, 0);
 }
 
-/// The leader lists it as a learner until the change has finished, but needs its vote already.
+/// It has answered a moment ago. If the change began, the leader would need its vote.
 #[test]
-fn members_reports_no_majority_if_a_new_voter_stops_during_its_promotion() {
+fn learner_that_has_just_stopped_is_not_promoted() {
     let first = SingleAgent::start("2s");
     let [address] = free_addresses();
     let args = ["agent", "--name", "b", "--listen", &address, "--join", &first.address, "--ttl", "2s"];
     let second =
         Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(first.path("b")));
     wait_for("the second agent", || second.stdout().starts_with("ready ").then_some(()));
-    // The leader refuses the promotion if it has noticed the silence before.
-    wait_for("a promotion that can't finish", || {
-        second.signal(Signal::CONT);
-        wait_for("contact", || {
-            (first.output(&["members"]).stdout.matches(" ms ago").count() == 2).then_some(())
-        });
-        second.signal(Signal::STOP);
-        first.output(&["promote", "b", "--yes"]);
-        (first.output(&["status"]).code != 0).then_some(())
-    });
-    let output = first.output(&["members"]);
-    assert!(output.code == 1 && output.stdout.matches("voter").count() == 2, "{output:?}");
+    wait_for("contact", || (first.output(&["members"]).stdout.matches(" ms ago").count() == 2).then_some(()));
+    second.signal(Signal::STOP);
+    let promoted = first.output(&["promote", "b", "--yes"]);
+    let members = first.output(&["members"]);
+    assert!(
+        promoted.code != 0 && members.code == 0 && members.stdout.contains("learner"),
+        "{promoted:?} {members:?}"
+    );
 
     second.signal(Signal::CONT);
+    wait_for("the promotion", || (first.output(&["promote", "b", "--yes"]).code == 0).then_some(()));
     wait_for("the new voter", || first.output(&["members"]).stdout.contains("follower").then_some(()));
 }
 

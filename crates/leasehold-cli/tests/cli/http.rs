@@ -46,8 +46,11 @@ fn starting_agent_is_alive_but_not_ready() {
     let dir = tempfile::tempdir().unwrap();
     let (_agent, http) = start(&address, &format!("{address},{missing}"), &dir.path().join("data"));
     assert_eq!(get(&http, "/livez").0, 200);
-    let (status, reason) = get(&http, "/readyz");
-    assert!(status == 503 && reason.contains("majority"), "{status} {reason}");
+    wait_for("the founder that is missing", || {
+        let (status, reason) = get(&http, "/readyz");
+        assert_eq!(status, 503, "{reason}");
+        reason.contains(&missing).then_some(())
+    });
 }
 
 /// Otherwise systemd would end the first agent of a cluster while it waits for the others.

@@ -56,7 +56,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
 /// The pause before and after looking for another cluster.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
-/// How often a client with long leases asks an agent, in the time that a new cluster waits.
+/// How often a client with leases looks for a new cluster in the time that one waits, and for new members in a ttl.
 const LOOKS_PER_WAIT: u32 = 4;
 
 /// See the module's documentation.
@@ -203,10 +203,37 @@ impl FailoverClient {
     }
 
     /// Looks the names up again when an agent has failed. Runs until it is dropped.
-    pub(super) async fn follow_names(self: Arc<Self>) {
+    ///
+    /// The name service may be late or down just when the last known host stops. So a client that has leases, and a name with several
+    /// hosts, also asks for the members from time to time.
+    pub(super) async fn follow_names(self: Arc<Self>, renewer: Arc<Renewer>) {
+        let mut looked_up = self.hosts.borrow().all().to_vec();
+        let mut members: Vec<String> = Vec::new();
         loop {
-            self.agent_failed.notified().await;
-            let found = self.connector.hosts(&*self.connection().transport).await;
+            let is_fleet = !members.is_empty() || self.connector.lookup.has_many_hosts();
+            let interval = (self.timing().ttl / LOOKS_PER_WAIT).max(FOLLOW_PAUSE);
+            let is_due = async {
+                if is_fleet { runtime::sleep(interval).await } else { std::future::pending().await }
+            };
+            match runtime::select2(self.agent_failed.notified(), is_due).await {
+                Either::First(()) => looked_up = self.connector.hosts(&*self.connection().transport).await,
+                Either::Second(()) if !renewer.has_entries() => continue,
+                Either::Second(()) => {
+                    // One attempt: after a failure, the lookup must not wait for it.
+                    let at = self.hosts.borrow().current().to_owned();
+                    let Ok(status) = self.call_at(&at, &Call::status(), hosts::LOOKUP_PAUSE).await else {
+                        continue;
+                    };
+                    let addresses: Vec<String> =
+                        status.members.into_iter().map(|member| member.address).collect();
+                    // Otherwise the members have addresses that aren't meant for this client.
+                    if addresses.contains(&at) {
+                        members = addresses;
+                    }
+                }
+            }
+            let unlisted = members.iter().filter(|member| !looked_up.contains(member));
+            let found = looked_up.iter().chain(unlisted).cloned().collect();
             self.hosts.send_if_modified(|hosts| hosts.update(found));
             runtime::sleep(hosts::LOOKUP_PAUSE).await;
         }

@@ -14,6 +14,11 @@ pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
 pub(super) struct Lookup(Mutex<BTreeMap<String, Vec<String>>>);
 
 impl Lookup {
+    /// Whether a name had several hosts at the last lookup.
+    pub(super) fn has_many_hosts(&self) -> bool {
+        runtime::lock(&self.0).values().any(|hosts| hosts.len() > 1)
+    }
+
     /// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
     /// connections and is of no use. Other names stay, and are resolved for each connection. Cancel-safe.
     pub(super) async fn expand(
@@ -56,6 +61,10 @@ pub(super) struct Hosts {
 impl Hosts {
     pub(super) fn new(all: Vec<String>, current: usize) -> Self {
         Self { all, current }
+    }
+
+    pub(super) fn all(&self) -> &[String] {
+        &self.all
     }
 
     pub(super) fn count(&self) -> usize {

@@ -114,7 +114,7 @@ impl Client {
         let renewer = Renewer::new(requester.clock().clone());
         tasks.spawn(renewer.clone().run(requester.clone()));
         tasks.spawn(requester.clone().follow_cluster(renewer.clone()));
-        tasks.spawn(requester.clone().follow_names());
+        tasks.spawn(requester.clone().follow_names(renewer.clone()));
         let cluster = ClusterHandle::new(requester.clone(), renewer.clone());
         Self { shared: Arc::new(Shared { requester, renewer, cluster, tasks }) }
     }

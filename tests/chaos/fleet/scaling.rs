@@ -169,7 +169,7 @@ fn running_cluster_moves_from_founders_to_discovery() {
         tell(storage, async |fleet| {
             for agent in 0..3 {
                 fleet.set_founders(agent, 0..3);
-                fleet.configure(agent, |builder| builder.ttl(TTL_MAX).memory_ttl_max(TTL_MAX));
+                fleet.configure(agent, |builder| builder.ttl(TTL_MAX).memory_ttl_max(10 * S));
             }
             fleet.start(0..3);
             let cluster = fleet.settled().await;
@@ -178,7 +178,7 @@ fn running_cluster_moves_from_founders_to_discovery() {
                     fleet.stop([agent]);
                     fleet.stopped().await;
                     fleet.set_discovery(agent, Some(3));
-                    fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX));
+                    fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX));
                     fleet.start([agent]);
                     assert_eq!(fleet.settled().await, cluster);
                 }

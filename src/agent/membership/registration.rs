@@ -185,11 +185,11 @@ impl Registration {
             let membership = self.consensus.membership();
             let voters = || membership.members.iter().filter(|(_, (_, is_voter))| *is_voter);
             let votes = voters().any(|(node, _)| *node == self.node_id);
-            // With a data directory, it may have got the vote of another dead member. Then the former self only loses its
-            // vote when there is one more learner.
+            // With a data directory or with discovery, it may have got the vote of another member. Then the former self only
+            // loses its vote when there is one more learner.
             let former = voters()
                 .find(|(node, (member, _))| **node != self.node_id && member.agent == self.member.agent)
-                .filter(|_| !votes || self.member.in_memory);
+                .filter(|_| !votes || self.member.in_memory && self.settings.discovery().is_none());
             // An even number of voters can't afford more failures than one less.
             let is_needed =
                 self.member.in_memory && !votes && voters().count() % 2 == 0 && voters().count() < voters_max;

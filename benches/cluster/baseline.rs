@@ -3,7 +3,7 @@
 
 use std::{
     fs::File,
-    io::{Read as _, Write as _},
+    io::{Read as _, Seek as _, SeekFrom, Write as _},
     net::{TcpListener, TcpStream},
     path::Path,
     thread,
@@ -52,4 +52,31 @@ pub(crate) fn append_and_sync(folder: &Path, duration: Duration, samples: &mut S
     }
     drop(file);
     std::fs::remove_file(&path).expect("the file can be removed");
+}
+
+/// Measures what several agents on one disk need at least: each thread overwrites 512 bytes of its own file, as the log does,
+/// and calls `fdatasync`.
+pub(crate) fn concurrent_syncs(folder: &Path, threads: usize, duration: Duration, samples: &mut Samples) {
+    const FILE_BYTES: usize = 1024 * 1024;
+    let new_file = |_| {
+        let mut file = tempfile::tempfile_in(folder).expect("a new file");
+        file.write_all(&vec![0; FILE_BYTES]).and_then(|()| file.sync_all()).expect("space on the disk");
+        file
+    };
+    let files: Vec<File> = (0..threads).map(new_file).collect();
+    let end = Instant::now() + duration;
+    let overwrite = move |mut file: File| {
+        let offsets = (0..FILE_BYTES as u64).step_by(512).cycle().take_while(|_| Instant::now() < end);
+        let times = offsets.map(|offset| {
+            file.seek(SeekFrom::Start(offset)).expect("a file");
+            let start = Instant::now();
+            file.write_all(&[7; 512]).and_then(|()| file.sync_data()).expect("fdatasync");
+            start.elapsed()
+        });
+        times.collect::<Vec<_>>()
+    };
+    let running: Vec<_> = files.into_iter().map(|file| thread::spawn(move || overwrite(file))).collect();
+    for thread in running {
+        thread.join().expect("a thread of the benchmark").into_iter().for_each(|time| samples.add_ms(time));
+    }
 }

@@ -22,7 +22,8 @@ pub(crate) fn free_addresses(count: usize) -> Vec<String> {
     listeners.iter().map(|l| l.local_addr().expect("its address").to_string()).collect()
 }
 
-/// The builder of one founder. Without a folder, the agent keeps its state in memory.
+/// The builder of one agent. The first five are founders, and the others join them. Without a folder, the agent keeps its
+/// state in memory.
 pub(crate) fn agent_builder(
     at: usize,
     addresses: &[String],
@@ -33,7 +34,7 @@ pub(crate) fn agent_builder(
     quotas.leases_per_agent = LEASES_MAX;
     let builder = Agent::builder(format!("agent-{at}"))
         .listen(&addresses[at])
-        .founders(addresses.to_vec())
+        .founders(addresses.iter().take(5))
         .timing(timing)
         .quotas(quotas)
         .start_within(Duration::from_secs(60));
@@ -160,16 +161,25 @@ where
     rate
 }
 
+/// The start of the names that [`pair`] acquires.
+pub(crate) const PAIRS_PREFIX: &str = "bench/pairs/";
+
+/// Acquires a name that this process has never used, and releases it.
+async fn pair(agent: &Agent) {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let name = format!("{PAIRS_PREFIX}{}/{}", agent.name(), NEXT.fetch_add(1, Ordering::Relaxed));
+    agent.acquire(&name).await.expect("a free name").release().await.expect("a release");
+}
+
 /// Acquires and releases leases with this number of tasks. `pairs` is rounded down to a multiple of `tasks`, and
 /// returned.
 pub(crate) async fn run_pairs(agent: &Agent, tasks: usize, pairs: usize) -> usize {
     let running: Vec<_> = (0..tasks)
-        .map(|task| {
+        .map(|_| {
             let agent = agent.clone();
             tokio::spawn(async move {
                 for _ in 0..pairs / tasks {
-                    let lease = agent.acquire(&format!("bench/pairs/{task}")).await.expect("a free name");
-                    lease.release().await.expect("a release");
+                    pair(&agent).await;
                 }
             })
         })
@@ -193,12 +203,13 @@ pub(crate) async fn add_leases_and_waiters(agent: &Agent, count: usize) -> (Vec<
         });
         leases.extend(futures_util::future::try_join_all(acquires).await.expect("free names"));
     }
-    let waiters = add_waiters(agent, "bench/leases/0", count).await;
+    let waiters = add_waiters(agent, "bench/leases/0", count);
+    wait_for_queue(agent, "bench/leases/0", |waiters| waiters >= count).await;
     (leases, waiters)
 }
 
-/// Sends `count` concurrent requests for a lease that is held. Returns when all of them are in the queue.
-pub(crate) async fn add_waiters(agent: &Agent, name: &'static str, count: usize) -> JoinSet<()> {
+/// Sends `count` concurrent requests for a lease that is held. Each releases it at once.
+pub(crate) fn add_waiters(agent: &Agent, name: &'static str, count: usize) -> JoinSet<()> {
     let mut waiters = JoinSet::new();
     for _ in 0..count {
         let agent = agent.clone();
@@ -206,22 +217,22 @@ pub(crate) async fn add_waiters(agent: &Agent, name: &'static str, count: usize)
             drop(agent.lease(name).ttl(TTL).acquire().await);
         });
     }
-    let queued = async || agent.inspect(name).await.map_or(0, |report| report.waiter_count);
-    while queued().await < count as u64 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
     waiters
 }
 
-/// Acquires and releases per second. Each task has its own name.
+/// Returns when the number of waiters for the name meets the condition.
+pub(crate) async fn wait_for_queue(agent: &Agent, name: &str, condition: impl Fn(usize) -> bool) {
+    while !agent.inspect(name).await.is_ok_and(|report| condition(report.waiter_count as usize)) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Acquires and releases per second.
 pub(crate) async fn pairs_per_second(agent: &Agent, tasks: usize, duration: Duration) -> f64 {
     let agent = agent.clone();
-    calls_per_second(tasks, duration, move |task| {
+    calls_per_second(tasks, duration, move |_| {
         let agent = agent.clone();
-        async move {
-            let lease = agent.acquire(&format!("bench/pairs/{task}")).await.expect("a free name");
-            lease.release().await.expect("a release");
-        }
+        async move { pair(&agent).await }
     })
     .await
 }

@@ -1,4 +1,4 @@
-//! A cluster of three processes, as users run it.
+//! A cluster with one process for each agent, as users run it.
 //!
 //! The benchmark starts itself again with [`AGENT_ARG`] as its first argument. Such a process is one agent. It reads
 //! one command per line from its standard input, and prints one response per line. It exits when its input ends, so
@@ -13,17 +13,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Agent, Lease, MemberRole, Timing};
+use leasehold::Timing;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 
-use crate::local_cluster::{self, agent_builder, free_addresses};
+use crate::{
+    agent_commands::AgentCommands,
+    local_cluster::{agent_builder, free_addresses},
+};
 
 /// The first argument of an agent's process.
 pub(crate) const AGENT_ARG: &str = "--one-agent";
 
 fn timing_of(name: &str) -> Timing {
-    if name == "fast_lan" { Timing::fast_lan() } else { Timing::default() }
+    match name {
+        "fast_lan" => Timing::fast_lan(),
+        // The first grant doesn't wait 10 s for the leases of an earlier cluster. Only for agents with data directories,
+        // because in memory the same setting limits the ttl.
+        "no_wait" => Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() },
+        _ => Timing::default(),
+    }
 }
 
 /// The main function of an agent's process.
@@ -39,63 +47,13 @@ pub(crate) fn run_agent(args: &[String]) {
         .block_on(agent_builder(at, &addresses, folder.as_deref(), timing_of(timing)).start())
         .expect("an agent");
     println!("ready");
-    let mut leases = Vec::new();
+    let mut commands = AgentCommands::new(agent);
     for line in std::io::stdin().lines() {
         let Ok(line) = line else { break };
-        println!("{}", runtime.block_on(execute(&agent, &line, &mut leases)));
+        println!("{}", runtime.block_on(commands.execute(&line)));
     }
     // The benchmark is done, so a clean shutdown would only take time.
     std::process::exit(0);
-}
-
-/// Executes a command of the benchmark, and returns the response.
-async fn execute(agent: &Agent, command: &str, leases: &mut Vec<Lease>) -> String {
-    const CONCURRENT: usize = 256;
-    let words: Vec<&str> = command.split(' ').collect();
-    let number = |word: &str| word.parse::<usize>().expect("a number");
-    let millis = |word: &str| Duration::from_millis(number(word) as u64);
-    match words.as_slice() {
-        ["latency", ms] => {
-            // In a task, as most programs would. The main thread would wake another one for each request.
-            let (agent, duration) = (agent.clone(), millis(ms));
-            let task = tokio::spawn(async move { local_cluster::measure_latency(&agent, duration).await });
-            json!(task.await.expect("a task of the benchmark")).to_string()
-        }
-        ["pairs", tasks, ms] => {
-            local_cluster::pairs_per_second(agent, number(tasks), millis(ms)).await.to_string()
-        }
-        ["handovers", tasks, ms] => {
-            local_cluster::handovers_per_second(agent, number(tasks), millis(ms)).await.to_string()
-        }
-        ["renewals", tasks, ms] => {
-            json!(local_cluster::renewals_per_second(agent, number(tasks), millis(ms)).await).to_string()
-        }
-        ["check", threads] => local_cluster::check_ns(agent, number(threads)).await.to_string(),
-        ["memory-budget", bytes] => {
-            json!(agent.set_memory_budget(number(bytes) as u64).await.is_ok()).to_string()
-        }
-        ["is-leader"] => (agent.status().role == MemberRole::Leader).to_string(),
-        ["acquire-and-release", name] => {
-            let lease = agent.acquire(name).await.expect("a lease");
-            tokio::spawn(lease.release());
-            "done".to_owned()
-        }
-        ["hold", count, ttl_ms] => {
-            let (first, count) = (leases.len(), number(count));
-            leases.reserve(count);
-            let mut names = (first..first + count).map(|n| format!("bench/{}/{n:07}", agent.name()));
-            loop {
-                let next: Vec<String> = names.by_ref().take(CONCURRENT).collect();
-                if next.is_empty() {
-                    return "done".to_owned();
-                }
-                let acquires = next.iter().map(|name| agent.lease(name).ttl(millis(ttl_ms)).acquire());
-                leases.extend(futures_util::future::try_join_all(acquires).await.expect("free names"));
-            }
-        }
-        ["count-valid"] => leases.iter().filter(|lease| lease.check().is_ok()).count().to_string(),
-        other => format!("unknown command {other:?}"),
-    }
 }
 
 /// One agent's process.
@@ -149,13 +107,24 @@ impl Drop for AgentProcess {
 }
 
 /// The CPU time and memory that a process has used so far.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_mib: f64,
 }
 
-/// A cluster of three agents in three processes.
+impl Usage {
+    /// The clock counts nanoseconds and includes threads that have ended. `/proc` has only one of the two at a time.
+    pub(crate) fn of_this_process() -> Self {
+        let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+        let status = fs::read_to_string("/proc/self/status").expect("/proc");
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
+        let kib: f64 = resident.trim().trim_end_matches(" kB").trim().parse().expect("KiB");
+        Self { cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9, resident_mib: kib / 1024.0 }
+    }
+}
+
+/// A cluster with one process for each agent.
 pub(crate) struct ProcessCluster {
     addresses: Vec<String>,
     folder: Option<PathBuf>,
@@ -164,10 +133,15 @@ pub(crate) struct ProcessCluster {
 }
 
 impl ProcessCluster {
+    /// Starts three agents.
     pub(crate) fn start(folder: Option<&Path>, timing: &'static str) -> Self {
-        let addresses = free_addresses(3);
+        Self::start_many(3, folder, timing)
+    }
+
+    pub(crate) fn start_many(count: usize, folder: Option<&Path>, timing: &'static str) -> Self {
+        let addresses = free_addresses(count);
         let mut processes: Vec<_> =
-            (0..3).map(|at| AgentProcess::start(at, &addresses, folder, timing)).collect();
+            (0..count).map(|at| AgentProcess::start(at, &addresses, folder, timing)).collect();
         for process in &mut processes {
             assert_eq!(process.receive(), "ready");
         }
@@ -176,7 +150,18 @@ impl ProcessCluster {
 
     /// Lets one agent execute a command, and returns the result.
     pub(crate) fn call<T: DeserializeOwned>(&mut self, at: usize, command: &str) -> T {
-        serde_json::from_str(&self.processes[at].call(command)).expect("a result")
+        self.send(at, command);
+        self.receive(at)
+    }
+
+    /// Lets one agent start a command, so that others can execute theirs meanwhile.
+    pub(crate) fn send(&mut self, at: usize, command: &str) {
+        self.processes[at].send(command);
+    }
+
+    /// Waits for the result of the oldest command that was sent to this agent.
+    pub(crate) fn receive<T: DeserializeOwned>(&mut self, at: usize) -> T {
+        serde_json::from_str(&self.processes[at].receive()).expect("a result")
     }
 
     /// Grants per second of one name. The tasks that wait for it are spread over all agents.
@@ -202,7 +187,8 @@ impl ProcessCluster {
     /// A silent leader is stopped instead, so its connections stay open.
     pub(crate) fn kill_leader(&mut self, round: usize, is_silent: bool) -> Duration {
         let leader = self.leader();
-        let survivor = (leader + 1 + round % 2) % 3;
+        let count = self.processes.len();
+        let survivor = (leader + 1 + round * 37 % (count - 1)) % count;
         // Makes the survivor connect to the leader.
         self.processes[survivor].call("acquire-and-release bench/before");
         // Each round kills the leader at a different time between two heartbeats.
@@ -244,24 +230,9 @@ impl ProcessCluster {
 
     /// The usage of each process, the leader's first.
     pub(crate) fn usage(&mut self) -> Vec<Usage> {
-        let leader = self.leader();
-        (0..3).map(|at| usage(self.processes[(leader + at) % 3].child.id())).collect()
+        let (leader, count) = (self.leader(), self.processes.len());
+        (0..count).map(|at| self.call((leader + at) % count, "usage")).collect()
     }
-}
-
-/// The unit of times in `/proc`. It is the same on every Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
-
-fn usage(pid: u32) -> Usage {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("/proc");
-    // The fields after the command's name, which is in brackets. The first is the state, the 12th utime, the 13th
-    // stime.
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
-    let ticks: f64 = fields[11].parse::<f64>().expect("utime") + fields[12].parse::<f64>().expect("stime");
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("/proc");
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-    let kib: f64 = resident.trim().trim_end_matches(" kB").trim().parse().expect("KiB");
-    Usage { cpu_seconds: ticks / TICKS_PER_SECOND, resident_mib: kib / 1024.0 }
 }
 
 /// The size of all files in a directory and below it, in MiB.

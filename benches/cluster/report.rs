@@ -39,6 +39,40 @@ impl Samples {
     pub(crate) fn range(&self) -> (f64, f64) {
         (self.quantile(0.0), self.quantile(1.0))
     }
+
+    /// Such as `1.25 ms (1.10–1.70)`.
+    pub(crate) fn median_and_range(&self, unit: &str) -> String {
+        let (median, (min, max)) = (self.p50(), self.range());
+        let is_whole = self.0.iter().all(|value| value.fract() == 0.0);
+        let digits = if is_whole { 0 } else { (2.0 - median.abs().log10().floor()).clamp(0.0, 3.0) as usize };
+        let text = format!("{median:.digits$} {unit}").trim_end().to_owned();
+        if self.len() > 1 { format!("{text} ({min:.digits$}–{max:.digits$})") } else { text }
+    }
+}
+
+impl FromIterator<f64> for Samples {
+    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
+        Self(values.into_iter().collect())
+    }
+}
+
+/// The median and the 99th percentile.
+pub(crate) fn format_ms(samples: &Samples) -> String {
+    format!("{:.3} / {:.3} ms", samples.p50(), samples.p99())
+}
+
+/// The order in which to measure this number of cases. Every other round goes backwards, so that no case is always the last.
+pub(crate) fn in_turn(cases: usize, rounds: usize) -> impl Iterator<Item = usize> {
+    (0..rounds)
+        .flat_map(move |round| (0..cases).map(move |at| if round % 2 == 0 { at } else { cases - 1 - at }))
+}
+
+/// A target for the ratio of a figure to that of release 0.1.0. Only `against-release` can check it.
+#[derive(Clone, Copy, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Ratio {
+    AtLeast(f64),
+    AtMost(f64),
 }
 
 struct Row {
@@ -46,6 +80,23 @@ struct Row {
     value: String,
     target: String,
     result: String,
+    ratio_to_release: Option<Ratio>,
+}
+
+impl Row {
+    /// A value starts with its main figure, and the unit follows the last number before any remark: `0.57 / 3.0 ms (p10 0.4)`.
+    fn to_json(&self) -> serde_json::Value {
+        let mut words = self.value.split(['(', ',']).next().unwrap_or("").split_whitespace();
+        let figure = words.next().and_then(|word| word.parse::<f64>().ok());
+        let unit = words.find(|word| *word != "/" && word.parse::<f64>().is_err()).unwrap_or("");
+        serde_json::json!({
+            "name": self.name,
+            "value": self.value,
+            "figure": figure,
+            "unit": unit,
+            "ratio_to_release": self.ratio_to_release,
+        })
+    }
 }
 
 /// The results of one run.
@@ -59,6 +110,15 @@ impl Report {
     /// Adds a value without a target.
     pub(crate) fn add(&mut self, name: &str, value: String) {
         self.push(name, value, String::new(), String::new());
+    }
+
+    /// Adds a value whose target is a ratio.
+    pub(crate) fn against_release(&mut self, name: &str, value: String, ratio: Ratio) {
+        let target = match ratio {
+            Ratio::AtLeast(ratio) => format!("≥ {ratio} × release 0.1.0"),
+            Ratio::AtMost(ratio) => format!("≤ {ratio} × release 0.1.0"),
+        };
+        self.push(name, value, target, String::new()).ratio_to_release = Some(ratio);
     }
 
     /// Adds a value that must not exceed its target.
@@ -93,9 +153,15 @@ impl Report {
     }
 
     /// Also prints the row at once, because a run takes minutes.
-    fn push(&mut self, name: &str, value: String, target: String, result: String) {
+    fn push(&mut self, name: &str, value: String, target: String, result: String) -> &mut Row {
         eprintln!("  {name}: {value} {result}");
-        self.rows.push(Row { name: name.to_owned(), value, target, result });
+        self.rows.push(Row { name: name.to_owned(), value, target, result, ratio_to_release: None });
+        self.rows.last_mut().expect("the new row")
+    }
+
+    /// Prints all rows in one line.
+    pub(crate) fn print_json(&self) {
+        println!("{}", self.rows.iter().map(Row::to_json).collect::<serde_json::Value>());
     }
 
     /// Prints the table.

@@ -1,0 +1,76 @@
+//! The figures whose targets are ratios to release 0.1.0. The group is short, because `against-release` repeats it often.
+
+use std::{path::Path, thread, time::Duration};
+
+use crate::{
+    Options, baseline, idle,
+    local_cluster::ClientLatency,
+    process_cluster::ProcessCluster,
+    report::{Ratio, Report, Samples},
+};
+
+const TASKS: usize = 512;
+/// Enough to fill every bounded buffer: the tombstones, the recent changes, the history and the cache of the log.
+pub(crate) const PAIRS_TO_FILL: usize = 100_000;
+const REST: Duration = Duration::from_millis(500);
+
+pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
+    // A new cluster in memory only waits during its first 10 s. The other one is measured meanwhile.
+    let mut in_memory = thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut cluster = ProcessCluster::start(Some(&folder.join("headline")), "no_wait");
+            idle_and_load(options, &mut cluster, "durable", 1.5, report);
+            latency(&mut cluster, folder, report);
+        });
+        ProcessCluster::start(None, "default")
+    });
+    idle_and_load(options, &mut in_memory, "memory", 1.7, report);
+}
+
+fn idle_and_load(
+    options: &Options,
+    cluster: &mut ProcessCluster,
+    kind: &str,
+    gain: f64,
+    report: &mut Report,
+) {
+    thread::sleep(REST);
+    let before = idle::observe(cluster, Duration::from_secs(options.pick(1, 2)));
+    let percent: f64 = before.iter().map(|agent| agent.cpu_percent).sum();
+    let name = format!("{kind}: idle CPU of all three agents");
+    report.against_release(&name, format!("{percent:.2} %"), Ratio::AtMost(1.0));
+
+    let leader = cluster.leader();
+    cluster.call::<usize>(leader, &format!("run-pairs {TASKS} {PAIRS_TO_FILL}"));
+    thread::sleep(REST);
+    let after = cluster.usage();
+    let added = |at: usize| after[at].resident_mib - before[at].resident_mib;
+    let name = |whose: &str| format!("{kind}: memory that {PAIRS_TO_FILL} pairs add and keep, {whose}");
+    report.add(&name("the leader"), format!("{:.1} MiB", added(0)));
+    report.add(&name("a follower"), format!("{:.1} MiB", (added(1) + added(2)) / 2.0));
+    let sum: f64 = (0..3).map(added).sum();
+    report.against_release(&name("all three"), format!("{sum:.1} MiB"), Ratio::AtMost(0.5));
+
+    let command = format!("pairs {TASKS} {}", options.pick(1_000, 2_000));
+    let (rate, agents) = idle::observe_during(cluster, |cluster| cluster.call::<f64>(leader, &command));
+    let name = format!("{kind}: pairs, {TASKS} tasks at the leader");
+    report.against_release(&name, format!("{rate:.0} /s"), Ratio::AtLeast(gain));
+    let cores = agents.iter().map(|agent| agent.cpu_percent / 100.0).sum::<f64>();
+    let name = format!("{kind}: CPU time of all three agents for each pair");
+    report.add(&name, format!("{:.1} µs", cores / rate * 1e6));
+}
+
+/// The floor is measured before and after the latency, because the speed of the disk changes.
+fn latency(cluster: &mut ProcessCluster, folder: &Path, report: &mut Report) {
+    const SLICE: Duration = Duration::from_millis(200);
+    let (leader, mut syncs) = (cluster.leader(), Samples::default());
+    thread::sleep(SLICE);
+    baseline::concurrent_syncs(folder, 3, SLICE, &mut syncs);
+    let acquire = cluster.call::<ClientLatency>(leader, "latency 1000").acquire_ms.p50();
+    baseline::concurrent_syncs(folder, 3, SLICE, &mut syncs);
+    let floor = baseline::tcp_round_trip(SLICE / 2).p50() + syncs.p50();
+    let name = "durable: acquire of one task at the leader, p50";
+    report.against_release(name, format!("{acquire:.3} ms"), Ratio::AtMost(1.0));
+    report.add("durable: its floor, a round trip and three syncs at once", format!("{floor:.3} ms"));
+    report.add("durable: the acquire as a multiple of its floor", format!("{:.2} ×", acquire / floor));
+}

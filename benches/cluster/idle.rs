@@ -1,0 +1,80 @@
+//! The cost of agents that get no requests: of three, and of a hundred.
+
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    Options,
+    process_cluster::ProcessCluster,
+    report::{Report, Samples},
+};
+
+/// What one agent has cost during some time.
+pub(crate) struct Cost {
+    /// The share of one core.
+    pub(crate) cpu_percent: f64,
+    /// At the end of the time.
+    pub(crate) resident_mib: f64,
+}
+
+/// The cost of each agent while `work` runs, the leader's first.
+pub(crate) fn observe_during<T>(
+    cluster: &mut ProcessCluster,
+    work: impl FnOnce(&mut ProcessCluster) -> T,
+) -> (T, Vec<Cost>) {
+    let (leader, start, before) = (cluster.leader(), Instant::now(), cluster.usage());
+    let result = work(cluster);
+    let (seconds, after) = (start.elapsed().as_secs_f64(), cluster.usage());
+    assert_eq!(cluster.leader(), leader, "the leader has changed during a measurement");
+    let costs = before.iter().zip(after).map(|(before, after)| Cost {
+        cpu_percent: (after.cpu_seconds - before.cpu_seconds) / seconds * 100.0,
+        resident_mib: after.resident_mib,
+    });
+    (result, costs.collect())
+}
+
+/// The cost of each agent while the benchmark sends nothing, the leader's first.
+pub(crate) fn observe(cluster: &mut ProcessCluster, duration: Duration) -> Vec<Cost> {
+    observe_during(cluster, |_| thread::sleep(duration)).1
+}
+
+fn report_costs(options: &Options, cluster: &mut ProcessCluster, title: &str, report: &mut Report) {
+    thread::sleep(Duration::from_secs(2));
+    let agents = observe(cluster, options.duration() * 2);
+    for (role, agents) in [("the leader", &agents[..1]), ("another agent", &agents[1..])] {
+        let cpu: Samples = agents.iter().map(|agent| agent.cpu_percent).collect();
+        report.add(&format!("{title}: idle CPU of {role}"), cpu.median_and_range("%"));
+        let memory: Samples = agents.iter().map(|agent| agent.resident_mib).collect();
+        report.add(&format!("{title}: memory of {role}"), memory.median_and_range("MiB"));
+    }
+    let percent: f64 = agents.iter().map(|agent| agent.cpu_percent).sum();
+    report.add(&format!("{title}: idle CPU of all"), format!("{percent:.2} %"));
+}
+
+pub(crate) fn three_agents(options: &Options, folder: &Path, report: &mut Report) {
+    for (kind, folder, timing) in
+        [("durable", Some(folder.join("idle")), "no_wait"), ("memory", None, "default")]
+    {
+        let mut cluster = ProcessCluster::start(folder.as_deref(), timing);
+        report_costs(options, &mut cluster, &format!("3 agents, {kind}"), report);
+    }
+}
+
+/// A program with a hundred processes, each of which embeds an agent. Five of them vote.
+pub(crate) fn many_agents(options: &Options, folder: &Path, report: &mut Report) {
+    const AGENTS: usize = 100;
+    let (title, start) = (format!("{AGENTS} agents, durable"), Instant::now());
+    let mut cluster = ProcessCluster::start_many(AGENTS, Some(&folder.join("agents")), "no_wait");
+    let seconds = start.elapsed().as_secs_f64();
+    report.add(&format!("{title}: until all have started"), format!("{seconds:.1} s"));
+    report_costs(options, &mut cluster, &title, report);
+    let mut failovers = Samples::default();
+    for round in 0..options.pick(3, 7) {
+        failovers.add_ms(cluster.kill_leader(round, false));
+    }
+    let name = format!("{title}: from the leader's death to the next grant");
+    report.add(&name, failovers.median_and_range("ms"));
+}

@@ -34,10 +34,11 @@ pub(crate) fn agent_builder(
     quotas.leases_per_agent = LEASES_MAX;
     let builder = Agent::builder(format!("agent-{at}"))
         .listen(&addresses[at])
-        .founders(addresses.iter().take(5))
         .timing(timing)
         .quotas(quotas)
         .start_within(Duration::from_secs(60));
+    let founders = &addresses[..addresses.len().min(5)];
+    let builder = if at < founders.len() { builder.founders(founders) } else { builder.join(founders) };
     match folder {
         Some(folder) => builder.data_dir(folder.join(format!("agent-{at}"))),
         None => builder,

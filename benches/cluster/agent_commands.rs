@@ -19,7 +19,6 @@ const QUEUE: &str = "bench/queue";
 pub(crate) struct Queueing {
     pub(crate) seconds: f64,
     pub(crate) longest_acquire_ms: f64,
-    pub(crate) leader_changes: u64,
 }
 
 /// Acquires and releases beside watchers.
@@ -76,6 +75,7 @@ impl AgentCommands {
                 json!(agent.set_memory_budget(number(bytes) as u64).await.is_ok()).to_string()
             }
             ["is-leader"] => (agent.status().role == MemberRole::Leader).to_string(),
+            ["term"] => agent.status().term.to_string(),
             ["usage"] => json!(Usage::of_this_process()).to_string(),
             ["acquire-and-release", name] => {
                 let lease = agent.acquire(name).await.expect("a lease");
@@ -175,7 +175,7 @@ impl AgentCommands {
 
 /// Acquires another name again and again, until the queue has this number of waiters.
 async fn observe_queueing(agent: &Agent, count: usize) -> Queueing {
-    let (term, start, is_full) = (agent.status().term, Instant::now(), Cell::new(false));
+    let (start, is_full) = (Instant::now(), Cell::new(false));
     let other = async {
         let mut longest = Duration::ZERO;
         while !is_full.get() {
@@ -191,5 +191,5 @@ async fn observe_queueing(agent: &Agent, count: usize) -> Queueing {
         is_full.set(true);
         start.elapsed().as_secs_f64()
     });
-    Queueing { seconds, longest_acquire_ms, leader_changes: agent.status().term - term }
+    Queueing { seconds, longest_acquire_ms }
 }

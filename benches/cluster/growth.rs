@@ -10,9 +10,9 @@ use leasehold::Timing;
 use crate::{
     Options,
     agent_commands::{Queueing, Watched},
-    idle,
     local_cluster::ClientLatency,
-    process_cluster::{ProcessCluster, Usage},
+    meter::{Cost, Meter},
+    process_cluster::ProcessCluster,
     report::{Report, Samples, in_turn},
 };
 
@@ -32,7 +32,11 @@ fn compare_sizes(
     for at in in_turn(sizes.len(), options.pick(1, 3)) {
         let folder = tempfile::tempdir_in(folder).expect("a folder");
         let mut cluster = ProcessCluster::start(Some(folder.path()), "no_wait");
-        runs.extend(measure(&mut cluster, sizes[at]).into_iter().map(|figure| (sizes[at], figure)));
+        let leader = cluster.leader();
+        let term: u64 = cluster.call(leader, "term");
+        let mut figures = measure(&mut cluster, sizes[at]);
+        figures.push(("elections", (cluster.call::<u64>(leader, "term") - term) as f64, ""));
+        runs.extend(figures.into_iter().map(|figure| (sizes[at], figure)));
     }
     while let Some(&(_, (what, _, unit))) = runs.first() {
         let mut smaller: Option<(usize, f64)> = None;
@@ -43,7 +47,7 @@ fn compare_sizes(
                 continue;
             }
             let mut value = samples.median_and_range(unit);
-            if let Some((size, median)) = smaller.filter(|(_, median)| *median > 0.0) {
+            if let Some((size, median)) = smaller.filter(|(size, median)| *size > 0 && *median > 0.0) {
                 value += &format!(", {:.1} × that of {size}", samples.p50() / median);
             }
             report.add(&format!("{size} {things}: {what}"), value);
@@ -52,8 +56,8 @@ fn compare_sizes(
     }
 }
 
-fn added_memory(before: &[Usage], after: &[Usage]) -> [Figure; 2] {
-    let added = |at: usize| after[at].resident_mib - before[at].resident_mib;
+fn added_memory(agents: &[Cost]) -> [Figure; 2] {
+    let added = |at: usize| agents[at].added_mib;
     [("added memory, the leader", added(0), "MiB"), ("added memory, a follower", added(1), "MiB")]
 }
 
@@ -72,18 +76,18 @@ pub(crate) fn leases(options: &Options, folder: &Path, report: &mut Report) {
         let is_renewed = count <= 100_000;
         let ttl = Timing::default().ttl * if is_renewed { 1 } else { 360 };
         assert!(cluster.call::<bool>(0, "memory-budget 2000000000"));
-        let (before, start) = (cluster.usage(), Instant::now());
+        let (meter, start) = (Meter::start(cluster), Instant::now());
         cluster.acquire_leases(count, ttl, true);
         let mut figures = vec![("time to acquire all", start.elapsed().as_secs_f64(), "s")];
         if is_renewed {
             // Each lease is renewed once in this time.
             let period = ttl / 3;
             std::thread::sleep(period / 10);
-            let agents = idle::observe(cluster, period);
+            let agents = Meter::at_rest(cluster, period);
             figures.push(("CPU for renewals, the leader", agents[0].cpu_percent, "%"));
             figures.push(("CPU for renewals, a follower", agents[1].cpu_percent, "%"));
         }
-        figures.extend(added_memory(&before, &cluster.usage()));
+        figures.extend(added_memory(&meter.read(cluster)));
         figures.extend(latency(cluster));
         figures.push(("lost", (count / 3 * 3 - cluster.count_valid_leases()) as f64, ""));
         figures
@@ -93,7 +97,7 @@ pub(crate) fn leases(options: &Options, folder: &Path, report: &mut Report) {
 /// The leader holds a name, and all waiters ask a follower for it at the same time.
 pub(crate) fn waiters(options: &Options, folder: &Path, report: &mut Report) {
     compare_sizes(options, folder, report, ("waiters", &[1_000, 10_000, 100_000]), |cluster, count| {
-        let (leader, before) = (cluster.leader(), cluster.usage());
+        let (leader, meter) = (cluster.leader(), Meter::start(cluster));
         let follower = (leader + 1) % 3;
         cluster.call::<()>(leader, "hold-queue");
         cluster.send(leader, &format!("observe-queueing {count}"));
@@ -102,9 +106,8 @@ pub(crate) fn waiters(options: &Options, folder: &Path, report: &mut Report) {
         let mut figures = vec![
             ("time until all are queued", queueing.seconds, "s"),
             ("longest other acquire meanwhile", queueing.longest_acquire_ms, "ms"),
-            ("leader changes meanwhile", queueing.leader_changes as f64, ""),
         ];
-        figures.extend(added_memory(&before, &cluster.usage()));
+        figures.extend(added_memory(&meter.read(cluster)));
         figures.extend(latency(cluster));
         cluster.call::<()>(leader, "release-all");
         figures.push(("one handover", cluster.call(follower, "handover-ms 200"), "ms"));
@@ -121,14 +124,17 @@ pub(crate) fn watchers(options: &Options, folder: &Path, report: &mut Report) {
     ];
     for (things, kind, sizes) in kinds {
         compare_sizes(options, folder, report, (things, sizes), |cluster, count| {
-            let (leader, before) = (cluster.leader(), cluster.usage());
+            let (leader, meter) = (cluster.leader(), Meter::start(cluster));
             let watched: Watched = cluster.call(leader, &format!("watched-pairs {kind} {count}"));
-            let after = cluster.usage();
-            let cpu_seconds = after[0].cpu_seconds - before[0].cpu_seconds;
+            let agents = meter.read(cluster);
             let mut figures = vec![
                 ("time for each pair", watched.seconds * 1e6 / watched.pairs as f64, "µs"),
-                ("CPU time of the leader for each pair", cpu_seconds * 1e6 / watched.pairs as f64, "µs"),
-                added_memory(&before, &after)[0],
+                (
+                    "CPU time of the leader for each pair",
+                    agents[0].cpu_seconds * 1e6 / watched.pairs as f64,
+                    "µs",
+                ),
+                added_memory(&agents)[0],
             ];
             figures.extend((kind == "all").then_some(("have missed changes", watched.lagged as f64, "")));
             figures

@@ -3,8 +3,9 @@
 use std::{path::Path, thread, time::Duration};
 
 use crate::{
-    Options, baseline, idle,
+    Options, baseline,
     local_cluster::ClientLatency,
+    meter::Meter,
     process_cluster::ProcessCluster,
     report::{Ratio, Report, Samples},
 };
@@ -35,24 +36,25 @@ fn idle_and_load(
     report: &mut Report,
 ) {
     thread::sleep(REST);
-    let before = idle::observe(cluster, Duration::from_secs(options.pick(1, 2)));
-    let percent: f64 = before.iter().map(|agent| agent.cpu_percent).sum();
+    let agents = Meter::at_rest(cluster, Duration::from_secs(options.pick(1, 2)));
+    let percent: f64 = agents.iter().map(|agent| agent.cpu_percent).sum();
     let name = format!("{kind}: idle CPU of all three agents");
     report.against_release(&name, format!("{percent:.2} %"), Ratio::AtMost(1.0));
 
-    let leader = cluster.leader();
+    let (leader, meter) = (cluster.leader(), Meter::start(cluster));
     cluster.call::<usize>(leader, &format!("run-pairs {TASKS} {PAIRS_TO_FILL}"));
     thread::sleep(REST);
-    let after = cluster.usage();
-    let added = |at: usize| after[at].resident_mib - before[at].resident_mib;
+    let agents = meter.read(cluster);
+    let added = |at: usize| agents[at].added_mib;
     let name = |whose: &str| format!("{kind}: memory that {PAIRS_TO_FILL} pairs add and keep, {whose}");
     report.add(&name("the leader"), format!("{:.1} MiB", added(0)));
     report.add(&name("a follower"), format!("{:.1} MiB", (added(1) + added(2)) / 2.0));
     let sum: f64 = (0..3).map(added).sum();
     report.against_release(&name("all three"), format!("{sum:.1} MiB"), Ratio::AtMost(0.5));
 
-    let command = format!("pairs {TASKS} {}", options.pick(1_000, 2_000));
-    let (rate, agents) = idle::observe_during(cluster, |cluster| cluster.call::<f64>(leader, &command));
+    let meter = Meter::start(cluster);
+    let rate: f64 = cluster.call(leader, &format!("pairs {TASKS} {}", options.pick(1_000, 2_000)));
+    let agents = meter.read(cluster);
     let name = format!("{kind}: pairs, {TASKS} tasks at the leader");
     report.against_release(&name, format!("{rate:.0} /s"), Ratio::AtLeast(gain));
     let cores = agents.iter().map(|agent| agent.cpu_percent / 100.0).sum::<f64>();

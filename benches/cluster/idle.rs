@@ -8,42 +8,14 @@ use std::{
 
 use crate::{
     Options,
+    meter::Meter,
     process_cluster::ProcessCluster,
     report::{Report, Samples},
 };
 
-/// What one agent has cost during some time.
-pub(crate) struct Cost {
-    /// The share of one core.
-    pub(crate) cpu_percent: f64,
-    /// At the end of the time.
-    pub(crate) resident_mib: f64,
-}
-
-/// The cost of each agent while `work` runs, the leader's first.
-pub(crate) fn observe_during<T>(
-    cluster: &mut ProcessCluster,
-    work: impl FnOnce(&mut ProcessCluster) -> T,
-) -> (T, Vec<Cost>) {
-    let (leader, start, before) = (cluster.leader(), Instant::now(), cluster.usage());
-    let result = work(cluster);
-    let (seconds, after) = (start.elapsed().as_secs_f64(), cluster.usage());
-    assert_eq!(cluster.leader(), leader, "the leader has changed during a measurement");
-    let costs = before.iter().zip(after).map(|(before, after)| Cost {
-        cpu_percent: (after.cpu_seconds - before.cpu_seconds) / seconds * 100.0,
-        resident_mib: after.resident_mib,
-    });
-    (result, costs.collect())
-}
-
-/// The cost of each agent while the benchmark sends nothing, the leader's first.
-pub(crate) fn observe(cluster: &mut ProcessCluster, duration: Duration) -> Vec<Cost> {
-    observe_during(cluster, |_| thread::sleep(duration)).1
-}
-
 fn report_costs(options: &Options, cluster: &mut ProcessCluster, title: &str, report: &mut Report) {
     thread::sleep(Duration::from_secs(2));
-    let agents = observe(cluster, options.duration() * 2);
+    let agents = Meter::at_rest(cluster, options.duration() * 2);
     for (role, agents) in [("the leader", &agents[..1]), ("another agent", &agents[1..])] {
         let cpu: Samples = agents.iter().map(|agent| agent.cpu_percent).collect();
         report.add(&format!("{title}: idle CPU of {role}"), cpu.median_and_range("%"));

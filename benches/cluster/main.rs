@@ -27,6 +27,7 @@ mod growth;
 mod headline;
 mod idle;
 mod local_cluster;
+mod meter;
 mod process_cluster;
 mod report;
 mod scale;

@@ -6,6 +6,7 @@
 //! - `-- NAME…` measures only the groups in [`GROUPS`] whose name contains one of these.
 //! - `-- --long` adds what takes minutes: the largest sizes of `growth`, `tasks` with data directories, and a million
 //!   acquires and releases in `disk`.
+//! - `-- clients --clients=10000,dead` measures one case of that group. With `--features tls`, the group also measures TLS.
 //! - `-- --json` prints the table as one line of JSON. `benches/against-release` reads it, to compare two commits.
 //!
 //! The groups `expiry`, `disk`, `learners`, `snapshot` and `shards` have all their agents in this process. In the others,
@@ -21,6 +22,7 @@
 
 mod agent_commands;
 mod baseline;
+mod clients;
 mod disk;
 mod failures;
 mod growth;
@@ -52,6 +54,7 @@ const GROUPS: &[(&str, Measure)] = &[
     ("failover", failures::failover),
     ("idle", idle::three_agents),
     ("agents", idle::many_agents),
+    ("clients", clients::measure),
     ("growth-leases", growth::leases),
     ("growth-waiters", growth::waiters),
     ("growth-watchers", growth::watchers),
@@ -88,6 +91,9 @@ fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if args.first().is_some_and(|first| first == process_cluster::AGENT_ARG) {
         return process_cluster::run_agent(&args[1..]);
+    }
+    if args.first().is_some_and(|first| first == clients::CLIENTS_ARG) {
+        return clients::run_clients(&args[1..]);
     }
     let options = Options {
         quick: args.iter().any(|arg| arg == "--quick"),

@@ -15,9 +15,11 @@ use std::{
 
 use leasehold::Timing;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::{
     agent_commands::AgentCommands,
+    clients::Access,
     local_cluster::{agent_builder, free_addresses},
 };
 
@@ -36,16 +38,16 @@ fn timing_of(name: &str) -> Timing {
 
 /// The main function of an agent's process.
 pub(crate) fn run_agent(args: &[String]) {
-    let [at, addresses, folder, timing] = args else {
-        panic!("expected {AGENT_ARG} AT ADDRESSES FOLDER TIMING, got {args:?}")
+    let [at, addresses, folder, timing, access] = args else {
+        panic!("expected {AGENT_ARG} AT ADDRESSES FOLDER TIMING ACCESS, got {args:?}")
     };
     let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
     let folder = (folder != "-").then(|| PathBuf::from(folder));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let at = at.parse().expect("a number");
-    let agent = runtime
-        .block_on(agent_builder(at, &addresses, folder.as_deref(), timing_of(timing)).start())
-        .expect("an agent");
+    let access: Access = serde_json::from_str(access).expect("the access for clients");
+    let builder = agent_builder(at, &addresses, folder.as_deref(), timing_of(timing));
+    let agent = runtime.block_on(access.agent(builder, &format!("agent-{at}")).start()).expect("an agent");
     println!("ready");
     let mut commands = AgentCommands::new(agent);
     for line in std::io::stdin().lines() {
@@ -64,10 +66,17 @@ struct AgentProcess {
 }
 
 impl AgentProcess {
-    fn start(at: usize, addresses: &[String], folder: Option<&Path>, timing: &str) -> Self {
+    fn start(at: usize, addresses: &[String], folder: Option<&Path>, timing: &str, access: &Access) -> Self {
         let folder = folder.map_or_else(|| "-".to_owned(), |folder| folder.display().to_string());
         let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args([AGENT_ARG, &at.to_string(), &addresses.join(","), &folder, timing])
+            .args([
+                AGENT_ARG,
+                &at.to_string(),
+                &addresses.join(","),
+                &folder,
+                timing,
+                &json!(access).to_string(),
+            ])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -129,6 +138,7 @@ pub(crate) struct ProcessCluster {
     addresses: Vec<String>,
     folder: Option<PathBuf>,
     timing: &'static str,
+    access: Access,
     processes: Vec<AgentProcess>,
 }
 
@@ -139,13 +149,31 @@ impl ProcessCluster {
     }
 
     pub(crate) fn start_many(count: usize, folder: Option<&Path>, timing: &'static str) -> Self {
+        Self::start_with(count, folder, timing, Access::default())
+    }
+
+    pub(crate) fn start_with(
+        count: usize,
+        folder: Option<&Path>,
+        timing: &'static str,
+        access: Access,
+    ) -> Self {
         let addresses = free_addresses(count);
         let mut processes: Vec<_> =
-            (0..count).map(|at| AgentProcess::start(at, &addresses, folder, timing)).collect();
+            (0..count).map(|at| AgentProcess::start(at, &addresses, folder, timing, &access)).collect();
         for process in &mut processes {
             assert_eq!(process.receive(), "ready");
         }
-        Self { addresses, folder: folder.map(Path::to_owned), timing, processes }
+        Self { addresses, folder: folder.map(Path::to_owned), timing, access, processes }
+    }
+
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Kills an agent with SIGKILL. After that, only methods for one of the other agents work.
+    pub(crate) fn kill(&mut self, at: usize) {
+        self.processes[at].kill();
     }
 
     /// Lets one agent execute a command, and returns the result.
@@ -204,7 +232,7 @@ impl ProcessCluster {
         let failover = start.elapsed();
         self.processes[leader].kill();
         self.processes[leader] =
-            AgentProcess::start(leader, &self.addresses, self.folder.as_deref(), self.timing);
+            AgentProcess::start(leader, &self.addresses, self.folder.as_deref(), self.timing, &self.access);
         assert_eq!(self.processes[leader].receive(), "ready");
         failover
     }

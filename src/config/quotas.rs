@@ -19,12 +19,13 @@ use crate::{
 ///
 /// | setting | default | if it is exceeded |
 /// | --- | --- | --- |
-/// | `connections` | 1,024 | the agent refuses the connection, and gives the reason |
+/// | `connections` | 100,000, as far as the open files allow | the agent refuses the connection, and gives the reason |
 /// | `connections_per_peer` | 128 | the same |
 /// | `handshakes` | 256 | the agent closes the connection, or one of the host with the most handshakes |
 /// | `handshakes_per_host` | 128 | the agent closes the connection |
-/// | `requests` | 8,192 | the agent responds that it is busy, and the client's library tries again |
+/// | `requests` | 65,536 | the agent responds that it is busy, and the client's library tries again |
 /// | `requests_per_peer` | 1,024 | the same |
+/// | `large_request_bytes` | 256 MiB | the same |
 /// | `request_bytes` | 256 KiB | the agent closes the connection |
 /// | `response_bytes` | 256 MiB | the agent sends no response, because the client doesn't read |
 /// | `response_bytes_per_peer` | 32 MiB | the same |
@@ -38,7 +39,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Quotas {
-    /// All incoming connections. Default 1,024. Each other member needs three.
+    /// All incoming connections. Each other member needs three. Default 100,000, so that usually the limit of open files decides.
     ///
     /// Clients get three quarters of them, and never the last quarter of the files that the process may open (at least 32,
     /// at most 8,192). [Short-lived](crate::ClientBuilder::short_lived) clients get a few more.
@@ -53,11 +54,13 @@ pub struct Quotas {
     ///
     /// Hazard: all connections through a proxy come from the same host.
     pub handshakes_per_host: usize,
-    /// All client requests that the agent is working on. Default 8,192. A request of more than 32 KiB counts
-    /// several times.
+    /// All client requests that the agent is working on. Default 65,536. A request of more than 32 KiB counts
+    /// several times. Each acquire that waits and each watch is such a request.
     pub requests: usize,
     /// The same for the clients with one name. Default 1,024, which one connection can use up.
     pub requests_per_peer: usize,
+    /// All client requests of more than 2 KiB that are arriving, or that the agent is working on, in bytes. Default 256 MiB.
+    pub large_request_bytes: usize,
     /// The largest frame that a client can send, in bytes. Default 256 KiB. The largest request has 96 KiB.
     pub request_bytes: usize,
     /// All responses to clients that are not sent yet, in bytes. Default 256 MiB.
@@ -78,12 +81,13 @@ pub struct Quotas {
 impl Default for Quotas {
     fn default() -> Self {
         Self {
-            connections: 1_024,
+            connections: 100_000,
             connections_per_peer: 128,
             handshakes: 256,
             handshakes_per_host: 128,
-            requests: 8_192,
+            requests: 65_536,
             requests_per_peer: 1_024,
+            large_request_bytes: 256 * 1024 * 1024,
             request_bytes: 256 * 1024,
             response_bytes: 256 * 1024 * 1024,
             response_bytes_per_peer: 32 * 1024 * 1024,
@@ -121,7 +125,7 @@ impl Quotas {
         Self::default().entries().into_iter().map(|quota| quota.name).collect()
     }
 
-    fn entries(&mut self) -> [QuotaEntry<'_>; 13] {
+    fn entries(&mut self) -> [QuotaEntry<'_>; 14] {
         let quota = |name, value, min, max| QuotaEntry { name, value, min, max };
         [
             quota("connections", &mut self.connections, 1, QUOTA_MAX),
@@ -130,6 +134,7 @@ impl Quotas {
             quota("handshakes_per_host", &mut self.handshakes_per_host, 1, QUOTA_MAX),
             quota("requests", &mut self.requests, 1, QUOTA_MAX),
             quota("requests_per_peer", &mut self.requests_per_peer, 1, QUOTA_MAX),
+            quota("large_request_bytes", &mut self.large_request_bytes, FRAME_BYTES_MAX, QUOTA_MAX),
             // The largest request and the rest of its frame must fit.
             quota("request_bytes", &mut self.request_bytes, REQUEST_BYTES_MAX + 1_024, QUOTA_MAX),
             quota("response_bytes", &mut self.response_bytes, FRAME_BYTES_MAX, QUOTA_MAX),
@@ -174,7 +179,7 @@ mod tests {
             assert!(quotas.set(name, at), "{name}");
         }
         assert!(!quotas.set("lease", 1));
-        assert_eq!((quotas.connections, quotas.requests, quotas.metadata_bytes), (0, 4, 12));
+        assert_eq!((quotas.connections, quotas.requests, quotas.metadata_bytes), (0, 4, 13));
         assert_eq!(quotas.entries().map(|quota| *quota.value), std::array::from_fn(|at| at));
     }
 }

@@ -155,6 +155,11 @@ impl Frame {
         Ok(Decoded::Frame(Self { kind, method, call_id, within_ms, payload: frame }))
     }
 
+    /// The call id of the frame that begins with these bytes. `None` if they are too few.
+    pub(super) fn peek_call_id(bytes: &[u8]) -> Option<u64> {
+        bytes.get(LENGTH_BYTES + 2..)?.first_chunk().copied().map(u64::from_le_bytes)
+    }
+
     /// Decodes the payload of a refusal. A malformed one is decoded as far as possible.
     pub(super) fn decode_refusal(mut payload: Bytes) -> RequestRefusal {
         let code = if payload.len() >= 2 { payload.get_u16_le() } else { u16::MAX };

@@ -1,23 +1,55 @@
 //! Reads and writes frames on a byte stream, encrypted or not. Any task can queue frames, and one task writes them in
 //! batches.
 
-use std::{future::Future, io, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::{Future, poll_fn},
+    io,
+    mem::MaybeUninit,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Poll, Waker, ready},
+    time::Duration,
+};
 
 use bytes::{BufMut as _, BytesMut};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError},
 };
 
 use super::{
-    frame_codec::{Decoded, Frame, FrameError},
+    frame_codec::{Decoded, Frame, FrameError, HEADER_BYTES},
     handshake::{self, HandshakeHeader, MalformedHandshake},
     tcp::QuotaPermit,
 };
 use crate::{
-    runtime::{Either, select2, sleep, timeout, yield_now},
-    types::limits::{FRAME_BYTES_MAX, IN_FLIGHT_UNIT_BYTES, REQUESTS_IN_FLIGHT_MAX, SOCKET_BATCH_BYTES},
+    runtime::{Either, lock, select2, sleep, timeout, yield_now},
+    types::{
+        Role,
+        limits::{FRAME_BYTES_MAX, IN_FLIGHT_UNIT_BYTES, REQUESTS_IN_FLIGHT_MAX, SOCKET_BATCH_BYTES},
+    },
 };
+
+/// A larger frame of a client counts against the quota `large_request_bytes`. A renewal of a hundred leases is smaller.
+pub(super) const SMALL_FRAME_BYTES_MAX: usize = 2 * 1024;
+/// The most that a connection without a buffer reads at once: a record of TLS.
+const UNBUFFERED_READ_BYTES: usize = 16 * 1024;
+
+/// What becomes of the buffers of a connection when they are empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Buffers {
+    /// For members, whose connections are few and busy.
+    Kept,
+    /// For clients, whose connections are many and mostly idle.
+    Freed,
+}
+
+impl Buffers {
+    /// For both sides of a connection whose caller has this role.
+    pub(super) fn of(caller: Role) -> Self {
+        if caller == Role::Member { Self::Kept } else { Self::Freed }
+    }
+}
 
 /// The units of [`REQUESTS_IN_FLIGHT_MAX`] that a payload uses: one, or more for a large one. See
 /// [`IN_FLIGHT_UNIT_BYTES`].
@@ -48,16 +80,25 @@ pub(crate) async fn acquire_units(
 }
 
 /// A frame that waits to be written, and the permits that it uses until then.
-pub(super) struct QueuedFrame {
+struct QueuedFrame {
     frame: Frame,
     _queue_permit: OwnedSemaphorePermit,
     _quota_permit: Option<QuotaPermit>,
 }
 
+/// The frames that wait to be written. A channel would keep several KiB for each idle connection.
+#[derive(Default)]
+struct SendQueue {
+    frames: Vec<QueuedFrame>,
+    /// The task that writes, while it waits for frames.
+    writer: Option<Waker>,
+    is_closed: bool,
+}
+
 /// Queues frames for [`write_frames`]. The queue is bounded, in frames and in bytes.
 #[derive(Clone)]
 pub(super) struct FrameSender {
-    queue: mpsc::Sender<QueuedFrame>,
+    queue: Arc<Mutex<SendQueue>>,
     limit: Arc<Semaphore>,
 }
 
@@ -67,9 +108,9 @@ pub(crate) struct ConnectionClosed;
 
 impl FrameSender {
     /// Returns the queue's two ends.
-    pub(super) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
-        // A frame takes at least one unit, so the limit is reached before the channel is full.
-        let (queue, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
+    pub(super) fn new() -> (Self, FrameReceiver) {
+        let queue = Arc::default();
+        let receiver = FrameReceiver(Arc::clone(&queue));
         (Self { queue, limit: in_flight_limit() }, receiver)
     }
 
@@ -85,40 +126,86 @@ impl FrameSender {
         quota_permit: Option<QuotaPermit>,
     ) -> Result<(), ConnectionClosed> {
         let permit = acquire_units(&self.limit, in_flight_units(frame.payload.len())).await?;
-        let queued = QueuedFrame { frame, _queue_permit: permit, _quota_permit: quota_permit };
-        self.queue.try_send(queued).map_err(|_| ConnectionClosed)
+        self.push(QueuedFrame { frame, _queue_permit: permit, _quota_permit: quota_permit })
     }
 
     /// Queues a frame that is not important. Drops it if the queue is full.
     pub(super) fn send_or_drop(&self, frame: Frame) {
         let units = in_flight_units(frame.payload.len());
         if let Ok(permit) = Arc::clone(&self.limit).try_acquire_many_owned(units) {
-            let _ = self.queue.try_send(QueuedFrame { frame, _queue_permit: permit, _quota_permit: None });
+            let _ = self.push(QueuedFrame { frame, _queue_permit: permit, _quota_permit: None });
         }
+    }
+
+    fn push(&self, frame: QueuedFrame) -> Result<(), ConnectionClosed> {
+        let mut queue = lock(&self.queue);
+        if queue.is_closed {
+            return Err(ConnectionClosed);
+        }
+        queue.frames.push(frame);
+        let writer = queue.writer.take();
+        drop(queue);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        Ok(())
     }
 }
 
-/// Writes the queued frames until all senders are dropped. Fails if a write fails, or makes no progress for
+/// The other end of a [`FrameSender`]. Dropping it closes the queue.
+pub(super) struct FrameReceiver(Arc<Mutex<SendQueue>>);
+
+impl FrameReceiver {
+    /// Waits until there are frames.
+    async fn wait(&self) {
+        poll_fn(|cx| {
+            let mut queue = lock(&self.0);
+            if !queue.frames.is_empty() {
+                return Poll::Ready(());
+            }
+            queue.writer = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Exchanges an empty vector for the one with the frames.
+    fn take(&self, empty: &mut Vec<QueuedFrame>) {
+        std::mem::swap(&mut lock(&self.0).frames, empty);
+    }
+}
+
+impl Drop for FrameReceiver {
+    fn drop(&mut self) {
+        lock(&self.0).is_closed = true;
+        // Releases their permits, so the senders that wait learn of the end.
+        self.take(&mut Vec::new());
+    }
+}
+
+/// Writes the queued frames until it is dropped. Fails if a write fails, or makes no progress for
 /// `write_timeout`.
 ///
 /// It writes all frames that wait at once, up to [`SOCKET_BATCH_BYTES`]. It doesn't copy large payloads.
 pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
     mut writer: W,
-    mut queue: mpsc::Receiver<QueuedFrame>,
+    queue: FrameReceiver,
+    buffers: Buffers,
     write_timeout: Duration,
 ) -> io::Result<()> {
-    const FRAMES_AT_ONCE: usize = 128;
     /// After a write with several frames, this many writes let other tasks add theirs first. That would only delay a
     /// single caller.
     const BUSY_WRITES: u8 = 8;
-    let mut frames = Vec::with_capacity(FRAMES_AT_ONCE);
-    let mut buffer = BytesMut::with_capacity(SOCKET_BATCH_BYTES);
+    let (mut frames, mut buffer) = (Vec::new(), BytesMut::new());
     let mut busy_writes: u8 = 0;
-    while queue.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+    loop {
+        queue.wait().await;
         if busy_writes > 0 {
             yield_now().await;
-            frames.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FRAMES_AT_ONCE));
         }
+        queue.take(&mut frames);
+        let bytes: usize = frames.iter().map(|queued| queued.frame.bytes()).sum();
+        buffer.reserve(bytes.min(SOCKET_BATCH_BYTES));
         busy_writes = if frames.len() > 1 { BUSY_WRITES } else { busy_writes.saturating_sub(1) };
         for queued in frames.drain(..) {
             let frame = &queued.frame;
@@ -138,8 +225,10 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
         write_all(&mut writer, &buffer, write_timeout).await?;
         buffer.clear();
         with_timeout(write_timeout, writer.flush()).await?;
+        if buffers == Buffers::Freed {
+            (frames, buffer) = (Vec::new(), BytesMut::new());
+        }
     }
-    Ok(())
 }
 
 /// The timeout starts again with each progress, so that a slow connection is not taken for a dead one.
@@ -170,6 +259,10 @@ async fn with_timeout<T>(
 #[derive(Debug)]
 pub(super) enum ReadEvent {
     Frame(Frame),
+    /// A frame of this size has begun to arrive, and is not small. Now [`FrameReader::skip_frame`] can refuse it.
+    LargeFrameBegins {
+        bytes: usize,
+    },
     /// A keepalive interval has passed. If nothing arrived in it, a ping is due.
     KeepaliveTick {
         received_nothing: bool,
@@ -197,6 +290,11 @@ pub(super) enum ReadError {
 pub(super) struct FrameReader<R> {
     reader: R,
     pub(super) buffer: BytesMut,
+    buffers: Buffers,
+    /// Whether [`ReadEvent::LargeFrameBegins`] was returned for the frame in the buffer.
+    is_announced: bool,
+    /// The rest of a skipped frame.
+    bytes_to_skip: usize,
     keepalive_interval: Duration,
     keepalive_timer: Pin<Box<dyn Future<Output = ()> + Send>>,
     received_something: bool,
@@ -205,10 +303,13 @@ pub(super) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(reader: R, keepalive_interval: Duration) -> Self {
+    pub(super) fn new(reader: R, buffers: Buffers, keepalive_interval: Duration) -> Self {
         Self {
             reader,
-            buffer: BytesMut::with_capacity(SOCKET_BATCH_BYTES),
+            buffer: BytesMut::new(),
+            buffers,
+            is_announced: false,
+            bytes_to_skip: 0,
             keepalive_interval,
             keepalive_timer: Box::pin(sleep(keepalive_interval)),
             received_something: true,
@@ -223,7 +324,19 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self
     }
 
-    /// Waits for the next frame or keepalive tick. Cancel-safe.
+    /// After [`ReadEvent::LargeFrameBegins`]: drops that frame, also what has not arrived yet. Returns its call id.
+    pub(super) fn skip_frame(&mut self, bytes: usize) -> u64 {
+        let begun = std::mem::take(&mut self.buffer);
+        (self.bytes_to_skip, self.is_announced) = (bytes.saturating_sub(begun.len()), false);
+        Frame::peek_call_id(&begun).unwrap_or(0)
+    }
+
+    /// After a keepalive tick: the silence so far doesn't count, because no ping is sent.
+    pub(super) fn excuse_silence(&mut self) {
+        self.silent_ticks = 0;
+    }
+
+    /// Waits for the next event. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<ReadEvent, ReadError> {
         loop {
             let decoded = Frame::decode(&mut self.buffer)?;
@@ -235,19 +348,33 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return Err(ReadError::TooLong { bytes, frame_bytes_max: self.frame_bytes_max });
             }
             if let Decoded::Frame(frame) = decoded {
+                self.is_announced = false;
                 return Ok(ReadEvent::Frame(frame));
             }
-            // The buffer grows with what has arrived, and at most doubles. A large length field alone allocates
-            // nothing.
-            let missing = bytes.saturating_sub(self.buffer.len());
-            let growth = SOCKET_BATCH_BYTES.max(self.buffer.len());
-            if self.buffer.capacity() - self.buffer.len() < missing.min(growth) {
-                self.buffer.reserve(growth);
+            if bytes > SMALL_FRAME_BYTES_MAX && self.buffer.len() >= HEADER_BYTES && !self.is_announced {
+                self.is_announced = true;
+                return Ok(ReadEvent::LargeFrameBegins { bytes });
             }
-            match select2(self.reader.read_buf(&mut self.buffer), &mut self.keepalive_timer).await {
+            let is_unbuffered =
+                self.bytes_to_skip > 0 || (self.buffers == Buffers::Freed && !self.is_announced);
+            let Self { reader, buffer, buffers, bytes_to_skip, keepalive_timer, .. } = self;
+            let read = async {
+                if is_unbuffered {
+                    return read_unbuffered(reader, buffer, bytes_to_skip).await;
+                }
+                // The buffer grows with what has arrived, and at most doubles. A large length field alone allocates
+                // little.
+                let missing = bytes.saturating_sub(buffer.len());
+                let growth = SOCKET_BATCH_BYTES.max(buffer.len());
+                if buffer.capacity() - buffer.len() < missing.min(growth) {
+                    buffer.reserve(if *buffers == Buffers::Kept { growth } else { missing.min(growth) });
+                }
+                reader.read_buf(buffer).await
+            };
+            match select2(read, keepalive_timer).await {
                 Either::First(read) => {
                     if read? == 0 {
-                        return Err(if self.buffer.is_empty() {
+                        return Err(if self.buffer.is_empty() && self.bytes_to_skip == 0 {
                             ReadError::Closed
                         } else {
                             ReadError::ClosedInFrame
@@ -269,6 +396,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         }
     }
+}
+
+/// Appends what arrives, after skipping some bytes. While it waits, the buffer has no memory beyond its contents. Returns the
+/// number of bytes that were read. Cancel-safe.
+async fn read_unbuffered<R: AsyncRead + Unpin>(
+    reader: &mut R,
+    buffer: &mut BytesMut,
+    bytes_to_skip: &mut usize,
+) -> io::Result<usize> {
+    *buffer = BytesMut::from(&buffer[..]);
+    poll_fn(|cx| {
+        let mut stack = [MaybeUninit::uninit(); UNBUFFERED_READ_BYTES];
+        let mut read = ReadBuf::uninit(&mut stack);
+        ready!(Pin::new(&mut *reader).poll_read(cx, &mut read))?;
+        let (skipped, kept) = read.filled().split_at(read.filled().len().min(*bytes_to_skip));
+        *bytes_to_skip -= skipped.len();
+        buffer.put_slice(kept);
+        Poll::Ready(Ok(read.filled().len()))
+    })
+    .await
 }
 
 /// Why a message of the handshake was not read.

@@ -25,7 +25,7 @@
 //!
 //! # Tasks
 //!
-//! Each [`Transport`] owns its tasks: one accepts connections, two serve each connection (one reads, one writes), and
+//! Each [`Transport`] owns its tasks: one accepts connections, one makes each handshake, two serve each connection (one reads, one writes), and
 //! each request has a task if it is not answered at its first poll. [`Transport::shutdown`] ends all of them and waits
 //! until they have ended. Dropping the transport ends them without waiting.
 

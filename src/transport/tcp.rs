@@ -3,6 +3,7 @@
 mod client_connection;
 mod connection_limiter;
 mod connector;
+mod listener;
 mod persistent_connection;
 mod server;
 mod stream;
@@ -23,6 +24,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::OwnedSemaphorePermit,
@@ -65,8 +67,11 @@ pub(crate) struct TcpSettings {
     /// A ping is sent when nothing was received for this long, and the connection is closed when nothing comes for
     /// another interval. Default 1 s: a peer that has vanished is detected within 3 s.
     pub(crate) keepalive_interval: Duration,
+    /// The same for connections from clients, which are many. Default 5 s: the renewals of a lease with the default ttl make pings
+    /// unnecessary, and the connection of a client that has vanished is closed within 15 s.
+    pub(crate) client_keepalive_interval: Duration,
     /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a member
-    /// that has moved to another host is found there soon. Default 1 s.
+    /// that has moved to another host is found there soon. A client pings only while it waits for a response. Default 1 s.
     pub(crate) callee_keepalive_interval: Duration,
     /// A connection without calls is closed after about this long. Default 5 min.
     pub(crate) idle_timeout: Duration,
@@ -91,6 +96,7 @@ impl Default for TcpSettings {
             handshake_timeout: Duration::from_secs(3),
             write_timeout: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(1),
+            client_keepalive_interval: Duration::from_secs(5),
             callee_keepalive_interval: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(300),
             backoff_min: Duration::from_millis(20),
@@ -124,15 +130,20 @@ impl TcpContext {
 
     /// Spawns a task that is dropped when the transport shuts down.
     fn spawn_until_shutdown(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.spawn(async move {
-            select2(stop.cancelled(), task).await;
-        });
+        self.spawn_until(self.stop.clone(), task);
+    }
+
+    /// Spawns a task that is dropped when the token is cancelled. An `async` block would contain the task twice.
+    fn spawn_until(&self, stop: CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(select2(stop.cancelled_owned(), task).map(drop));
     }
 
     fn connection(&self, address: &str, class: ConnectionClass) -> Arc<PersistentConnection> {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if !connections.contains_key(address) && connections.len() >= PEER_ADDRESSES_MAX {
+        if let Some(classes) = connections.get(address) {
+            return Arc::clone(&classes[usize::from(class.number())]);
+        }
+        if connections.len() >= PEER_ADDRESSES_MAX {
             connections.retain(|_, classes| classes.iter().any(|connection| !connection.is_idle()));
         }
         let classes = connections.entry(address.to_owned()).or_insert_with(|| {
@@ -168,9 +179,7 @@ impl TcpTransport {
         settings: TcpSettings,
     ) -> Result<Self, BindError> {
         let hosts = settings.resolve(listen).await.map_err(|error| BindError::new(listen, &error))?;
-        // tokio sets SO_REUSEADDR on Unix: a restarted agent gets its port back at once.
-        let bound = TcpListener::bind(&hosts[..]).await;
-        let listener = bound.map_err(|error| BindError::new(listen, &error))?;
+        let listener = listener::listen(&hosts).map_err(|error| BindError::new(listen, &error))?;
         let address = listener.local_addr().map_err(|error| BindError::new(listen, &error))?;
         Ok(Self::new(identity, settings, Some((listener, address.to_string()))))
     }

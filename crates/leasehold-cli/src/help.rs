@@ -88,12 +88,13 @@ SIGHUP reads this file, the tokens, the secret file and the certificates again.
 Connections of callers that are no longer permitted are closed at once.
 
 Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
-  connections              1024
+  connections              100000, as far as the open files allow
   connections_per_peer     128
   handshakes               256
   handshakes_per_host      128
-  requests                 8192
+  requests                 65536
   requests_per_peer        1024
+  large_request_bytes      268435456
   request_bytes            262144
   response_bytes           268435456
   response_bytes_per_peer  33554432

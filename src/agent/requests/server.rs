@@ -136,6 +136,8 @@ fn cost(request: &Request) -> u32 {
 impl AgentServer {
     async fn handle_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
         let TimedRequest { request, timeout } = decode(&payload)?;
+        // It shares its memory with other requests, and this one may wait for long.
+        drop(payload);
         request
             .check_permission(&caller.rights, Some(&caller.agent))
             .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;

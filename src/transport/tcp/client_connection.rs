@@ -16,7 +16,7 @@ use super::{
         call::{CallFailure, CallProgress},
         error::{NoResponseReason, NotSentReason, sanitize},
         frame_codec::{Frame, FrameKind},
-        framed::{self, ConnectionClosed, FrameReader, FrameSender, ReadEvent},
+        framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadEvent},
         handshake::Callee,
         request_future::RequestOutcome,
         security::CurrentPermissions,
@@ -92,6 +92,11 @@ impl PendingCalls {
         }
     }
 
+    /// After a keepalive tick: whether there was no call since the tick before.
+    fn is_unused(&self) -> bool {
+        self.lock().idle_ticks > 1
+    }
+
     fn is_lost(&self) -> bool {
         self.lock().lost.is_some()
     }
@@ -142,6 +147,7 @@ impl ClientConnection {
     pub(super) fn start(shared: &TcpContext, connected: Connected) -> (Arc<Self>, ResponseReader) {
         let Connected { stream, certificate, callee, identity } = connected;
         let settings = &shared.settings;
+        let buffers = Buffers::of(identity.role);
         let (reader, writer) = stream.into_split();
         let (frames, queue) = FrameSender::new();
         let (calls, in_flight) = (PendingCalls::new(), framed::in_flight_limit());
@@ -151,7 +157,8 @@ impl ClientConnection {
             let (calls, close, write_timeout) = (Arc::clone(&calls), close.clone(), settings.write_timeout);
             async move {
                 let written =
-                    select2(close.cancelled(), framed::write_frames(writer, queue, write_timeout)).await;
+                    select2(close.cancelled(), framed::write_frames(writer, queue, buffers, write_timeout))
+                        .await;
                 if let Either::Second(Err(error)) = written {
                     calls.fail_all(NoResponseReason::ConnectionLost { detail: error.to_string() });
                 }
@@ -159,13 +166,16 @@ impl ClientConnection {
             }
         });
         let reader = ResponseReader {
-            reader: FrameReader::new(reader, settings.callee_keepalive_interval),
+            reader: FrameReader::new(reader, buffers, settings.callee_keepalive_interval),
             calls: Arc::clone(&calls),
             frames: frames.clone(),
             in_flight: Arc::clone(&in_flight),
             certificate: Arc::clone(&certificate),
             permissions: settings.security.permissions.clone(),
-            idle_ticks_max: idle_ticks(settings),
+            keepalive: Keepalive {
+                idle_ticks_max: idle_ticks(settings),
+                pings_without_calls: identity.role == Role::Member,
+            },
             close: close.clone(),
         };
         let _close = close.drop_guard();
@@ -207,6 +217,16 @@ fn idle_ticks(settings: &TcpSettings) -> u32 {
     u32::try_from(ticks).unwrap_or(u32::MAX)
 }
 
+/// What a connection without calls does at its keepalive ticks.
+#[derive(Clone, Copy)]
+struct Keepalive {
+    /// It is closed after this many.
+    idle_ticks_max: u32,
+    /// Not a client: the pings of thousands would cost an agent more than their renewals, and a busy agent would lose its
+    /// connections by answering late.
+    pings_without_calls: bool,
+}
+
 /// Reads the responses of a connection.
 pub(super) struct ResponseReader {
     reader: FrameReader<Reader>,
@@ -215,7 +235,7 @@ pub(super) struct ResponseReader {
     in_flight: Arc<Semaphore>,
     certificate: Arc<PeerCertificate>,
     permissions: CurrentPermissions,
-    idle_ticks_max: u32,
+    keepalive: Keepalive,
     close: CancellationToken,
 }
 
@@ -229,9 +249,9 @@ pub(super) struct ConnectionEnd {
 impl ResponseReader {
     /// Passes the responses to their calls until the connection ends. The calls that still wait fail then.
     pub(super) async fn run(self) -> ConnectionEnd {
-        let Self { reader, calls, frames, in_flight, certificate, permissions, idle_ticks_max, close } = self;
+        let Self { reader, calls, frames, in_flight, certificate, permissions, keepalive, close } = self;
         let mut received_frames = false;
-        let reading = read_responses(reader, &calls, &frames, idle_ticks_max, &mut received_frames);
+        let reading = read_responses(reader, &calls, &frames, keepalive, &mut received_frames);
         // Only members answer calls.
         let rights = Rights::of_role(Role::Member);
         let reading = select2(certificate.until_refused(&permissions, &rights), reading);
@@ -252,21 +272,24 @@ async fn read_responses(
     mut reader: FrameReader<Reader>,
     calls: &PendingCalls,
     frames: &FrameSender,
-    idle_ticks_max: u32,
+    keepalive: Keepalive,
     received_frames: &mut bool,
 ) -> String {
     loop {
         let frame = match reader.next().await {
             Ok(ReadEvent::Frame(frame)) => frame,
             Ok(ReadEvent::KeepaliveTick { received_nothing }) => {
-                if calls.close_if_idle(idle_ticks_max) {
+                if calls.close_if_idle(keepalive.idle_ticks_max) {
                     return "it was idle".to_owned();
                 }
-                if received_nothing {
+                if !keepalive.pings_without_calls && calls.is_unused() {
+                    reader.excuse_silence();
+                } else if received_nothing {
                     frames.send_or_drop(Frame::new(FrameKind::Ping, 0, Bytes::new()));
                 }
                 continue;
             }
+            Ok(ReadEvent::LargeFrameBegins { .. }) => continue,
             Err(error) => return error.to_string(),
         };
         *received_frames = true;

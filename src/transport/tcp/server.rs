@@ -20,21 +20,21 @@ use bytes::Bytes;
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
-        Caller, Handler,
+        Caller, Handler, Role,
         error::RejectionCode,
         frame_codec::{Frame, FrameKind},
-        framed::{self, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
+        framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
         handshake::{self, HandshakeRejection},
         open_files::{self, Room},
         request_future::{RequestOutcome, request_future, start_request},
     },
-    TcpContext,
+    TcpContext, TcpSettings,
     connection_limiter::{ConnectionSlot, HandshakeSlot, QuotaExceeded},
     set_nodelay,
     stream::{self, PeerCertificate, Reader, Stream},
@@ -51,6 +51,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Replaces a response for which the client has no quota left.
 const RESPONSE_QUOTA_EXCEEDED: &str = "the client has not read its earlier responses, and they fill the quota `response_bytes_per_peer` or \
                                        `response_bytes`; read responses faster, or request less at once";
+
+const CANNOT_WRITE: &str = "its frames can't be written any more";
 
 /// Accepts connections until the transport stops.
 pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handler: Arc<dyn Handler>) {
@@ -70,15 +72,8 @@ pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handl
                         }
                         continue;
                     };
-                    let shared_by_task = Arc::clone(&shared);
-                    let handler = Arc::clone(&handler);
-                    shared.spawn(async move {
-                        let stop = shared_by_task.stop.child_token();
-                        let serving = serve_connection(&shared_by_task, stream, remote, handler, slot, &stop);
-                        select2(stop.cancelled(), serving).await;
-                        // Ends the task that writes, and the requests in progress.
-                        stop.cancel();
-                    });
+                    let handshake = admit(Arc::clone(&shared), stream, remote, Arc::clone(&handler), slot);
+                    shared.spawn_until_shutdown(handshake);
                 }
                 Err(error) => {
                     // One warning for a series of failures.
@@ -93,15 +88,15 @@ pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handl
     let _: Either<(), ()> = select2(stop.cancelled(), accepting).await;
 }
 
-/// Serves one connection, from the handshake to its end.
-async fn serve_connection(
-    shared: &Arc<TcpContext>,
+/// Makes the handshake, and starts the tasks of the connection. They don't keep the memory that a handshake needs.
+async fn admit(
+    shared: Arc<TcpContext>,
     stream: TcpStream,
     remote: SocketAddr,
     handler: Arc<dyn Handler>,
     handshake_slot: HandshakeSlot,
-    stop: &CancellationToken,
 ) {
+    let shared = &shared;
     let within = shared.settings.handshake_timeout;
     let handshake = timeout(within, accept_handshake(shared, stream, remote, &*handler));
     let handshake_result = match select2(handshake_slot.evicted(), handshake).await {
@@ -118,17 +113,20 @@ async fn serve_connection(
         Err(_) => return log_refusal(shared, remote, &format!("its handshake took longer than {within:?}")),
     };
     tracing::debug!(%remote, peer = %caller.agent, node = ?caller.node, class = ?caller.class, "accepted");
+    let TcpSettings { write_timeout, keepalive_interval, client_keepalive_interval, .. } = shared.settings;
+    let keepalive = if caller.role == Role::Member { keepalive_interval } else { client_keepalive_interval };
+    let buffers = Buffers::of(caller.role);
     let (reader, writer) = stream.into_split();
     let (frames, queue) = FrameSender::new();
-    shared.spawn({
-        let (stop, write_timeout) = (stop.clone(), shared.settings.write_timeout);
-        async move {
-            let _ = select2(stop.cancelled(), framed::write_frames(writer, queue, write_timeout)).await;
-            stop.cancel();
-        }
+    // The end of either task ends the other one, and the requests in progress.
+    let stop = shared.stop.child_token();
+    let stop_at_end = stop.clone().drop_guard();
+    shared.spawn_until(stop.clone(), async move {
+        let _stop_at_end = stop_at_end;
+        let _ = framed::write_frames(writer, queue, buffers, write_timeout).await;
     });
-    let reader = FrameReader::new(reader, shared.settings.keepalive_interval)
-        .with_frame_bytes_max(slot.frame_bytes_max());
+    let mut reader =
+        FrameReader::new(reader, buffers, keepalive).with_frame_bytes_max(slot.frame_bytes_max());
     let connection = ConnectionHandler {
         shared: Arc::clone(shared),
         handler,
@@ -138,13 +136,15 @@ async fn serve_connection(
         stop: stop.clone(),
         is_silent: AtomicBool::new(false),
     };
-    let permissions = &shared.settings.security.permissions;
-    let refused = certificate.until_refused(permissions, &connection.caller.rights);
-    let reason = match select2(select2(refused, connection.slot.time_is_over()), connection.run(reader)).await
-    {
-        Either::First(Either::First(reason) | Either::Second(reason)) | Either::Second(reason) => reason,
-    };
-    tracing::debug!(%remote, peer = %connection.caller.agent, reason, "a connection ended");
+    shared.spawn_until(stop, async move {
+        let permissions = &connection.shared.settings.security.permissions;
+        let refused = certificate.until_refused(permissions, &connection.caller.rights);
+        let ended = select2(refused, connection.slot.time_is_over());
+        let reason = match select2(ended, connection.run(&mut reader)).await {
+            Either::First(Either::First(reason) | Either::Second(reason)) | Either::Second(reason) => reason,
+        };
+        tracing::debug!(%remote, peer = %connection.caller.agent, reason, "a connection ended");
+    });
 }
 
 /// Logs why a connection was refused. If it was logged a short time ago, or after several others, it is a debug message
@@ -227,16 +227,30 @@ impl Drop for ConnectionHandler {
         if !self.is_silent.load(Ordering::Relaxed) {
             self.handler.disconnected(&self.caller);
         }
+        self.stop.cancel();
     }
 }
 
 impl ConnectionHandler {
     /// Reads frames until the connection ends. Returns the reason.
-    async fn run(&self, mut reader: FrameReader<Reader>) -> String {
+    async fn run(&self, reader: &mut FrameReader<Reader>) -> String {
         let in_flight = framed::in_flight_limit();
+        // For the frame that is arriving.
+        let mut bytes_permit = None;
         loop {
             let frame = match reader.next().await {
                 Ok(ReadEvent::Frame(frame)) => frame,
+                Ok(ReadEvent::LargeFrameBegins { bytes }) => {
+                    match self.slot.admit_frame(bytes) {
+                        Ok(permit) => bytes_permit = permit,
+                        Err(QuotaExceeded) => {
+                            if self.refuse_as_busy(reader.skip_frame(bytes)).await.is_err() {
+                                return CANNOT_WRITE.to_owned();
+                            }
+                        }
+                    }
+                    continue;
+                }
                 Ok(ReadEvent::KeepaliveTick { received_nothing }) => {
                     if received_nothing {
                         self.frames.send_or_drop(Frame::new(FrameKind::Ping, 0, Bytes::new()));
@@ -248,6 +262,7 @@ impl ConnectionHandler {
                     return error.to_string();
                 }
             };
+            let bytes_permit = bytes_permit.take();
             // While the send queue is full, nothing is read. So the caller has to wait, too.
             let result = match frame.kind {
                 FrameKind::Request if self.is_of_another_cluster() => {
@@ -258,7 +273,7 @@ impl ConnectionHandler {
                     return "the caller belongs to another cluster, which was unknown at the handshake"
                         .to_owned();
                 }
-                FrameKind::Request => self.start(frame, &in_flight).await,
+                FrameKind::Request => self.start(frame, bytes_permit, &in_flight).await,
                 FrameKind::Ping => {
                     self.frames.send(Frame::new(FrameKind::Pong, frame.call_id, Bytes::new())).await
                 }
@@ -273,7 +288,7 @@ impl ConnectionHandler {
                 }
             };
             if result == Err(ConnectionClosed) {
-                return "its frames can't be written any more".to_owned();
+                return CANNOT_WRITE.to_owned();
             }
         }
     }
@@ -288,12 +303,22 @@ impl ConnectionHandler {
     ///
     /// If too many requests are in flight, the response is "busy". To stop reading instead would also leave pings
     /// unanswered. A caller of this library reaches the limit only if it has dropped calls.
-    async fn start(&self, frame: Frame, in_flight: &Arc<Semaphore>) -> Result<(), ConnectionClosed> {
+    async fn start(
+        &self,
+        frame: Frame,
+        bytes_permit: Option<OwnedSemaphorePermit>,
+        in_flight: &Arc<Semaphore>,
+    ) -> Result<(), ConnectionClosed> {
         let units = framed::in_flight_units(frame.payload.len());
-        let (Ok(in_flight_permit), Ok(quota_permit)) =
-            (Arc::clone(in_flight).try_acquire_many_owned(units), self.slot.admit_request(units))
-        else {
-            return self.frames.send(Frame::new(FrameKind::Busy, frame.call_id, Bytes::new())).await;
+        // A frame that has arrived in one piece has no permit yet.
+        let bytes_permit =
+            bytes_permit.map_or_else(|| self.slot.admit_frame(frame.bytes()), |permit| Ok(Some(permit)));
+        let (Ok(in_flight_permit), Ok(quota_permit), Ok(bytes_permit)) = (
+            Arc::clone(in_flight).try_acquire_many_owned(units),
+            self.slot.admit_request(units),
+            bytes_permit,
+        ) else {
+            return self.refuse_as_busy(frame.call_id).await;
         };
         let (call_id, within) = (frame.call_id, frame.within());
         let (handler, caller) = (Arc::clone(&self.handler), Arc::clone(&self.caller));
@@ -301,18 +326,19 @@ impl ConnectionHandler {
         match start_request(&mut request).await {
             Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome).await,
             Poll::Pending => {
-                let (frames, slot, stop) = (self.frames.clone(), Arc::clone(&self.slot), self.stop.clone());
-                self.shared.spawn(async move {
-                    let finished = async {
-                        let outcome = request.await;
-                        let _ = respond(&frames, &slot, call_id, outcome).await;
-                        drop((in_flight_permit, quota_permit));
-                    };
-                    select2(stop.cancelled(), finished).await;
+                let (frames, slot) = (self.frames.clone(), Arc::clone(&self.slot));
+                self.shared.spawn_until(self.stop.clone(), async move {
+                    let outcome = request.await;
+                    let _ = respond(&frames, &slot, call_id, outcome).await;
+                    drop((in_flight_permit, quota_permit, bytes_permit));
                 });
                 Ok(())
             }
         }
+    }
+
+    async fn refuse_as_busy(&self, call_id: u64) -> Result<(), ConnectionClosed> {
+        self.frames.send(Frame::new(FrameKind::Busy, call_id, Bytes::new())).await
     }
 }
 

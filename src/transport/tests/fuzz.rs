@@ -14,7 +14,7 @@ use super::{
     ConnectionClass, LocalIdentity, Role,
     error::NotSentReason,
     frame_codec::{Frame, FrameKind, HEADER_BYTES},
-    framed::{self, FrameReader, ReadError, ReadEvent},
+    framed::{self, Buffers, FrameReader, ReadError, ReadEvent},
     handshake::{self, HandshakeHeader, HandshakeRejection},
 };
 use crate::{
@@ -55,12 +55,13 @@ impl AsyncRead for ChunkedStream<'_> {
 pub(crate) fn frames(bytes: &[u8]) {
     let mut choices = Choices::new(bytes);
     let lengths = usize::from(choices.byte());
+    let buffers = if lengths % 2 == 0 { Buffers::Kept } else { Buffers::Freed };
     let lengths = Choices::new(choices.bytes(lengths));
     let wire = choices.rest();
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() else { return };
     runtime.block_on(async {
         let stream = ChunkedStream { bytes: wire, lengths };
-        let mut reader = FrameReader::new(stream, Duration::from_secs(3600));
+        let mut reader = FrameReader::new(stream, buffers, Duration::from_secs(3600));
         let mut decoded_bytes = 0;
         loop {
             let next = reader.next().await;
@@ -75,7 +76,7 @@ pub(crate) fn frames(bytes: &[u8]) {
                     check_frame(&frame, &wire[decoded_bytes..decoded_bytes + frame.bytes()]);
                     decoded_bytes += frame.bytes();
                 }
-                Ok(ReadEvent::KeepaliveTick { .. }) => {}
+                Ok(ReadEvent::KeepaliveTick { .. } | ReadEvent::LargeFrameBegins { .. }) => {}
                 Err(ReadError::Closed) => {
                     assert_eq!(decoded_bytes, wire.len(), "some bytes were ignored");
                     break;

@@ -20,12 +20,13 @@ fn short_timeouts() -> TcpSettings {
         handshake_timeout: Duration::from_millis(150),
         write_timeout: Duration::from_millis(150),
         keepalive_interval: Duration::from_millis(150),
+        client_keepalive_interval: Duration::from_millis(150),
         callee_keepalive_interval: Duration::from_millis(150),
         ..fast_settings()
     }
 }
 
-async fn server(handler: Arc<TestHandler>, settings: TcpSettings) -> TcpTransport {
+pub(super) async fn server(handler: Arc<TestHandler>, settings: TcpSettings) -> TcpTransport {
     let server =
         TcpTransport::bind("127.0.0.1:0", fixed_identity(member("server", 1, 1)), settings).await.unwrap();
     server.serve(handler);
@@ -37,7 +38,7 @@ async fn connect(server: &TcpTransport) -> TcpStream {
 }
 
 /// Waits until the other side closes the connection. Returns everything that it has sent.
-async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
+pub(super) async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut received = Vec::new();
     // The connection may also end with a reset.
     let _ = with_timeout(stream.read_to_end(&mut received)).await;
@@ -45,7 +46,7 @@ async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 /// A connection after the handshake, on which a test can send anything.
-async fn connect_with_handshake(server: &TcpTransport) -> TcpStream {
+pub(super) async fn connect_with_handshake(server: &TcpTransport) -> TcpStream {
     let mut stream = connect(server).await;
     stream.write_all(&handshake::encode_hello(&client(), ConnectionClass::Control)).await.unwrap();
     with_timeout(framed::read_handshake_message(&mut stream)).await.unwrap();
@@ -56,7 +57,7 @@ fn request(method: Method, call: u64) -> Vec<u8> {
     Frame::request(method, call, LONG, Bytes::from_static(b"x")).encode().to_vec()
 }
 
-async fn next_frame(stream: &mut TcpStream, buffer: &mut BytesMut) -> Frame {
+pub(super) async fn next_frame(stream: &mut TcpStream, buffer: &mut BytesMut) -> Frame {
     loop {
         if let Decoded::Frame(frame) = Frame::decode(buffer).unwrap() {
             if frame.kind == FrameKind::Ping {
@@ -400,7 +401,7 @@ async fn requests_end_when_their_connection_is_lost() {
 }
 
 /// A server that handles each connection with this function.
-async fn start_server<F, Handling>(handle: F) -> Peer
+pub(super) async fn start_server<F, Handling>(handle: F) -> Peer
 where
     F: Fn(TcpStream) -> Handling + Send + 'static,
     Handling: Future<Output = ()> + Send + 'static,
@@ -415,7 +416,7 @@ where
     Peer { address, node: None }
 }
 
-async fn accept_handshake(mut stream: TcpStream) -> TcpStream {
+pub(super) async fn accept_handshake(mut stream: TcpStream) -> TcpStream {
     framed::read_handshake_message(&mut stream).await.unwrap();
     stream.write_all(&handshake::encode_welcome(&member("server", 6, 0), FORMAT_VERSION)).await.unwrap();
     stream

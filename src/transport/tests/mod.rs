@@ -3,6 +3,7 @@
 mod golden_files;
 mod hostile_peer;
 mod in_process;
+mod many_clients;
 mod names;
 mod performance;
 #[cfg(feature = "chaos")]

@@ -107,6 +107,7 @@ async fn name_is_looked_up_again_when_its_host_has_become_silent() {
     let settings = TcpSettings {
         callee_keepalive_interval: Duration::from_millis(100),
         keepalive_interval: LONG,
+        client_keepalive_interval: LONG,
         ..settings(&names)
     };
     let caller = TcpTransport::caller(fixed_identity(client()), settings);

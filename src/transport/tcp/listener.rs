@@ -1,0 +1,26 @@
+//! Opens the port of an agent.
+
+use std::{io, net::SocketAddr};
+
+use tokio::net::{TcpListener, TcpSocket};
+
+/// The connections that may wait to be accepted. The system reduces it to its own maximum (`net.core.somaxconn` on Linux).
+///
+/// When an agent dies, all its clients come to the next one. Beyond the backlog, the system drops their first packet and sends
+/// it again after a second, also for the members that are electing a leader. `TcpListener::bind` has a backlog of 128.
+const BACKLOG: u32 = 65_535;
+
+/// Listens on the first of these addresses that can be bound. The error is that of the last one.
+pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+    let none = Err(io::ErrorKind::AddrNotAvailable.into());
+    addresses.iter().fold(none, |earlier, address| earlier.or_else(|_| listen_on(*address)))
+}
+
+fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // A restarted agent gets its port back at once. On Windows, this would let other programs take the port.
+    #[cfg(not(windows))]
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}

@@ -166,38 +166,42 @@ impl Connector {
                         without_leader = Some((at, status));
                     }
                 }
-                Either::First(Some(Err(error))) => {
-                    // A refusal says more than the silence of others.
-                    failure = failure.filter(|first: &ConnectError| !first.is_retryable()).or(Some(error));
+                Either::First(Some(Err((error, is_refusal)))) => {
+                    // A refusal says more than the silence of others, for example that of an agent that is full.
+                    let says_more = |(first, was_refusal): &(ConnectError, bool)| {
+                        !first.is_retryable() || (*was_refusal && !is_refusal)
+                    };
+                    failure = failure.filter(says_more).or(Some((error, is_refusal)));
                 }
                 Either::First(None) => {
                     let no_agent = || self.unreachable("there is no address".to_owned());
-                    return without_leader.ok_or_else(|| failure.unwrap_or_else(no_agent));
+                    return without_leader.ok_or_else(|| failure.map_or_else(no_agent, |(error, _)| error));
                 }
                 Either::Second(()) => {}
             }
         }
     }
 
-    /// The status of an agent, and whether it reaches a leader. If there is no other agent, that doesn't matter.
+    /// The status of an agent, and whether it reaches a leader. If there is no other agent, that doesn't matter. An error comes with
+    /// whether the agent has refused the client.
     async fn ask_agent(
         &self,
         transport: &dyn Transport,
         hosts: &[String],
         at: usize,
         timeout: Duration,
-    ) -> Result<(usize, StatusReport, bool), ConnectError> {
+    ) -> Result<(usize, StatusReport, bool), (ConnectError, bool)> {
         let address = &hosts[at];
         match try_call_once(transport, address, &Call::status(), timeout).await {
             Ok(Ok(status)) => {
                 let is_found = hosts.len() == 1 || has_leader(transport, address, &status).await;
                 Ok((at, status, is_found))
             }
-            Ok(Err(failure)) => Err(self.unreachable(failure.to_string())),
+            Ok(Err(failure)) => Err((self.unreachable(failure.to_string()), false)),
             Err(error) if error.is_certificate_refusal() => {
-                Err(ConnectError::Refused { address: address.clone(), detail: error.reason() })
+                Err((ConnectError::Refused { address: address.clone(), detail: error.reason() }, true))
             }
-            Err(error) => Err(self.unreachable(error.to_string())),
+            Err(error) => Err((self.unreachable(error.to_string()), error.is_refusal())),
         }
     }
 

@@ -73,6 +73,29 @@ impl Cluster {
 }
 
 #[tokio::test]
+async fn refusal_of_a_full_agent_is_reported_although_the_last_address_is_dead() {
+    let addresses = crate::addresses::free_addresses(2);
+    let mut quotas = leasehold::Quotas::default();
+    quotas.connections = 1;
+    let agent = Agent::builder("full").listen(&addresses[0]).founders(addresses[..1].to_vec()).quotas(quotas);
+    let agent = agent.start_within(TIMEOUT).start().await.unwrap();
+    let connect = |name, within| Client::builder(name).agents(&addresses).connect_within(within).connect();
+    let _first = connect("first", TIMEOUT).await.unwrap();
+    // On a busy machine, the agent may not answer in time.
+    let refusal = async {
+        loop {
+            let error = connect("second", TTL).await.unwrap_err().to_string();
+            if error.contains("`connections` is 1") {
+                return error;
+            }
+        }
+    };
+    let error = tokio::time::timeout(TIMEOUT, refusal).await.expect("the refusal is not reported");
+    assert!(error.contains("raise the quota"), "{error}");
+    agent.shutdown().await;
+}
+
+#[tokio::test]
 async fn lost_lease_can_be_released_before_the_cluster_lets_it_expire() {
     const LONG: Duration = Duration::from_secs(3_600);
     let cluster = Cluster::in_process().await;

@@ -1,18 +1,19 @@
 //! A cluster with one process for each agent, as users run it.
 //!
-//! The benchmark starts itself again with [`AGENT_ARG`] as its first argument. Such a process is one agent. It reads
-//! one command per line from its standard input, and prints one response per line. It exits when its input ends, so
-//! it never outlives the benchmark.
+//! The benchmark starts itself again with [`AGENT_ARG`] as its first argument. Such a process is one agent, and a
+//! [worker] of the harness.
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
+use harness::{
+    usage::resident_mib,
+    worker::{self, Worker},
+};
 use leasehold::Timing;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -41,6 +42,7 @@ pub(crate) fn run_agent(args: &[String]) {
     let [at, addresses, folder, timing, access] = args else {
         panic!("expected {AGENT_ARG} AT ADDRESSES FOLDER TIMING ACCESS, got {args:?}")
     };
+    let lines = worker::commands();
     let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
     let folder = (folder != "-").then(|| PathBuf::from(folder));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
@@ -48,53 +50,32 @@ pub(crate) fn run_agent(args: &[String]) {
     let access: Access = serde_json::from_str(access).expect("the access for clients");
     let builder = agent_builder(at, &addresses, folder.as_deref(), timing_of(timing));
     let agent = runtime.block_on(access.agent(builder, &format!("agent-{at}")).start()).expect("an agent");
-    println!("ready");
+    worker::respond("ready");
     let mut commands = AgentCommands::new(agent);
-    for line in std::io::stdin().lines() {
-        let Ok(line) = line else { break };
-        println!("{}", runtime.block_on(commands.execute(&line)));
+    for line in lines {
+        worker::respond(runtime.block_on(commands.execute(&line)));
     }
-    // The benchmark is done, so a clean shutdown would only take time.
-    std::process::exit(0);
 }
 
 /// One agent's process.
-struct AgentProcess {
-    child: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-}
+struct AgentProcess(Worker);
 
 impl AgentProcess {
     fn start(at: usize, addresses: &[String], folder: Option<&Path>, timing: &str, access: &Access) -> Self {
         let folder = folder.map_or_else(|| "-".to_owned(), |folder| folder.display().to_string());
-        let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args([
-                AGENT_ARG,
-                &at.to_string(),
-                &addresses.join(","),
-                &folder,
-                timing,
-                &json!(access).to_string(),
-            ])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let input = child.stdin.take().expect("its input");
-        let output = BufReader::new(child.stdout.take().expect("its output"));
-        Self { child, input, output }
+        let mut command = Worker::command().expect("this program");
+        command.args([AGENT_ARG, &at.to_string(), &addresses.join(","), &folder, timing]);
+        command.arg(json!(access).to_string());
+        // Some commands take many minutes.
+        Self(Worker::start(&mut command, Duration::MAX).expect("a process"))
     }
 
     fn send(&mut self, command: &str) {
-        writeln!(self.input, "{command}").expect("a running process");
+        self.0.send(command).expect("a running agent");
     }
 
     fn receive(&mut self) -> String {
-        let mut line = String::new();
-        let read = self.output.read_line(&mut line).expect("a response");
-        assert!(read > 0, "an agent's process has exited too early");
-        line.trim_end().to_owned()
+        self.0.receive_line().expect("a running agent")
     }
 
     /// Sends a command and waits for the response.
@@ -104,14 +85,7 @@ impl AgentProcess {
     }
 
     fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Drop for AgentProcess {
-    fn drop(&mut self) {
-        self.kill();
+        self.0.process.kill();
     }
 }
 
@@ -126,10 +100,8 @@ impl Usage {
     /// The clock counts nanoseconds and includes threads that have ended. `/proc` has only one of the two at a time.
     pub(crate) fn of_this_process() -> Self {
         let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-        let status = fs::read_to_string("/proc/self/status").expect("/proc");
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-        let kib: f64 = resident.trim().trim_end_matches(" kB").trim().parse().expect("KiB");
-        Self { cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9, resident_mib: kib / 1024.0 }
+        let resident_mib = resident_mib(std::process::id()).expect("/proc");
+        Self { cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9, resident_mib }
     }
 }
 
@@ -189,7 +161,7 @@ impl ProcessCluster {
 
     /// Waits for the result of the oldest command that was sent to this agent.
     pub(crate) fn receive<T: DeserializeOwned>(&mut self, at: usize) -> T {
-        serde_json::from_str(&self.processes[at].receive()).expect("a result")
+        self.processes[at].0.receive().expect("a result")
     }
 
     /// Grants per second of one name. The tasks that wait for it are spread over all agents.
@@ -223,8 +195,7 @@ impl ProcessCluster {
         thread::sleep(Duration::from_millis(400 + (round as u64 * 37) % 100));
         let start = Instant::now();
         if is_silent {
-            let stop = format!("kill -STOP {}", self.processes[leader].child.id());
-            assert!(Command::new("sh").args(["-c", &stop]).status().expect("a shell").success());
+            self.processes[leader].0.process.pause().expect("a running agent");
         } else {
             self.processes[leader].kill();
         }

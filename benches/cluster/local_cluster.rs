@@ -1,15 +1,16 @@
 //! A cluster in this process, over loopback TCP and on one runtime, and the measurements that run beside an agent.
 
 use std::{
-    net::TcpListener,
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+pub(crate) use harness::load::Latency as ClientLatency;
+use harness::load::{self, Locks};
 use leasehold::{Agent, Lease, MemberRole, Quotas, Timing, limits::LEASES_MAX};
 use tokio::task::JoinSet;
 
@@ -17,9 +18,7 @@ use crate::report::Samples;
 
 /// Loopback addresses that are not in use.
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
-    let listeners: Vec<_> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a loopback port")).collect();
-    listeners.iter().map(|l| l.local_addr().expect("its address").to_string()).collect()
+    harness::free_addresses(count).expect("loopback ports").iter().map(ToString::to_string).collect()
 }
 
 /// The builder of one agent. The first five are founders, and the others join them. Without a folder, the agent keeps its
@@ -99,12 +98,20 @@ impl LocalCluster {
     }
 }
 
-/// The latency that one client sees.
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(crate) struct ClientLatency {
-    pub(crate) acquire_ms: Samples,
-    /// Acquire and release.
-    pub(crate) pair_ms: Samples,
+/// An agent, for the load of the harness.
+struct AgentLocks(Agent);
+
+impl Locks for AgentLocks {
+    type Lock = Lease;
+
+    async fn acquire(&self, name: &str) -> harness::Result<Lease> {
+        Ok(self.0.acquire(name).await?)
+    }
+
+    async fn release(&self, lease: Lease) -> harness::Result<()> {
+        lease.release().await?;
+        Ok(())
+    }
 }
 
 /// Acquires and releases a lease again and again for this time, with one task.
@@ -115,51 +122,17 @@ pub(crate) async fn measure_latency(agent: &Agent, duration: Duration) -> Client
 
 /// Like [`measure_latency`], but as long as the condition is true.
 pub(crate) async fn measure_latency_while(agent: &Agent, condition: impl Fn() -> bool) -> ClientLatency {
-    let mut latency = ClientLatency { acquire_ms: Samples::default(), pair_ms: Samples::default() };
-    let mut warm_up_rounds = 20;
-    while condition() {
-        let start = Instant::now();
-        let lease = agent.acquire("bench/latency").await.expect("a free name");
-        let acquired = start.elapsed();
-        lease.release().await.expect("a release");
-        if warm_up_rounds > 0 {
-            warm_up_rounds -= 1;
-            continue;
-        }
-        latency.acquire_ms.add_ms(acquired);
-        latency.pair_ms.add_ms(start.elapsed());
-    }
-    latency
+    load::latency_while(&AgentLocks(agent.clone()), condition).await.expect("free names")
 }
 
-/// Runs this number of tasks that call `call` again and again. Returns the number of calls per second.
+/// [`load::calls_per_second`], after a warm-up.
 async fn calls_per_second<F, Fut>(tasks: usize, duration: Duration, call: F) -> f64
 where
-    F: Fn(usize) -> Fut + Clone + Send + 'static,
-    Fut: Future<Output = ()> + Send,
+    F: Fn(usize, usize) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = harness::Result<bool>> + Send,
 {
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let running: Vec<_> = (0..tasks)
-        .map(|task| {
-            let (stop, done, call) = (stop.clone(), done.clone(), call.clone());
-            tokio::spawn(async move {
-                while !stop.load(Ordering::Relaxed) {
-                    call(task).await;
-                    done.fetch_add(1, Ordering::Relaxed);
-                }
-            })
-        })
-        .collect();
-    // Warm up.
-    tokio::time::sleep(duration / 5).await;
-    let (start, before) = (Instant::now(), done.load(Ordering::Relaxed));
-    tokio::time::sleep(duration).await;
-    let rate = (done.load(Ordering::Relaxed) - before) as f64 / start.elapsed().as_secs_f64();
-    stop.store(true, Ordering::Relaxed);
-    for task in running {
-        task.await.expect("a task of the benchmark");
-    }
-    rate
+    load::calls_per_second(tasks, duration / 5, call.clone()).await.expect("a task of the benchmark");
+    load::calls_per_second(tasks, duration, call).await.expect("a task of the benchmark")
 }
 
 /// The start of the names that [`pair`] acquires.
@@ -231,24 +204,19 @@ pub(crate) async fn wait_for_queue(agent: &Agent, name: &str, condition: impl Fn
 /// Acquires and releases per second.
 pub(crate) async fn pairs_per_second(agent: &Agent, tasks: usize, duration: Duration) -> f64 {
     let agent = agent.clone();
-    calls_per_second(tasks, duration, move |_| {
+    let call = move |_, _| {
         let agent = agent.clone();
-        async move { pair(&agent).await }
-    })
-    .await
+        async move {
+            pair(&agent).await;
+            Ok(true)
+        }
+    };
+    calls_per_second(tasks, duration, call).await
 }
 
 /// Grants per second of one name. All tasks wait for it.
 pub(crate) async fn handovers_per_second(agent: &Agent, tasks: usize, duration: Duration) -> f64 {
-    let agent = agent.clone();
-    calls_per_second(tasks, duration, move |_| {
-        let agent = agent.clone();
-        async move {
-            let lease = agent.lease("bench/handover").acquire().await.expect("a grant");
-            lease.release().await.expect("a release");
-        }
-    })
-    .await
+    load::handovers_per_second(Arc::new(AgentLocks(agent.clone())), tasks, duration).await.expect("grants")
 }
 
 /// Renewals per second, and the number of log entries that they added. Each task has its own lease.
@@ -260,11 +228,14 @@ pub(crate) async fn renewals_per_second(agent: &Agent, tasks: usize, duration: D
     let leases = Arc::new(leases);
     let before = agent.status().applied;
     let shared = leases.clone();
-    let rate = calls_per_second(tasks, duration, move |task| {
+    let call = move |task: usize, _| {
         let leases = shared.clone();
-        async move { leases[task].renew().await.expect("a renewal") }
-    })
-    .await;
+        async move {
+            leases[task].renew().await?;
+            Ok(true)
+        }
+    };
+    let rate = calls_per_second(tasks, duration, call).await;
     let log_entries = agent.status().applied - before;
     for lease in Arc::into_inner(leases).expect("all tasks have ended") {
         lease.release().await.expect("a release");

@@ -1,60 +1,6 @@
 //! The table of results and their targets.
 
-use std::time::Duration;
-
-/// Samples of one quantity.
-#[derive(Default, Clone, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Samples(Vec<f64>);
-
-impl Samples {
-    pub(crate) fn add(&mut self, value: f64) {
-        self.0.push(value);
-    }
-
-    pub(crate) fn add_ms(&mut self, duration: Duration) {
-        self.add(duration.as_secs_f64() * 1e3);
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// The value below which this share of the samples lies. NaN if there are no samples.
-    pub(crate) fn quantile(&self, share: f64) -> f64 {
-        let mut sorted = self.0.clone();
-        sorted.sort_by(f64::total_cmp);
-        let at = ((sorted.len() as f64 - 1.0) * share).round().max(0.0) as usize;
-        sorted.get(at).copied().unwrap_or(f64::NAN)
-    }
-
-    pub(crate) fn p50(&self) -> f64 {
-        self.quantile(0.5)
-    }
-
-    pub(crate) fn p99(&self) -> f64 {
-        self.quantile(0.99)
-    }
-
-    /// The smallest and the largest sample.
-    pub(crate) fn range(&self) -> (f64, f64) {
-        (self.quantile(0.0), self.quantile(1.0))
-    }
-
-    /// Such as `1.25 ms (1.10–1.70)`.
-    pub(crate) fn median_and_range(&self, unit: &str) -> String {
-        let (median, (min, max)) = (self.p50(), self.range());
-        let is_whole = self.0.iter().all(|value| value.fract() == 0.0);
-        let digits = if is_whole { 0 } else { (2.0 - median.abs().log10().floor()).clamp(0.0, 3.0) as usize };
-        let text = format!("{median:.digits$} {unit}").trim_end().to_owned();
-        if self.len() > 1 { format!("{text} ({min:.digits$}–{max:.digits$})") } else { text }
-    }
-}
-
-impl FromIterator<f64> for Samples {
-    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
-        Self(values.into_iter().collect())
-    }
-}
+pub(crate) use harness::Samples;
 
 /// The median and the 99th percentile.
 pub(crate) fn format_ms(samples: &Samples) -> String {

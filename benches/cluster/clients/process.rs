@@ -1,15 +1,13 @@
-//! A process with many clients. Like an agent's, it reads one command per line, prints one response per line, and exits when its
-//! input ends.
+//! A process with many clients. Like an agent's, it is a [worker] of the harness.
 
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
     ops::Range,
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use futures_util::{StreamExt as _, stream};
+use harness::worker::{self, Worker};
 use leasehold::{Client, ClientBuilder, Lease, Timing};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
@@ -53,7 +51,7 @@ pub(crate) fn run_clients(args: &[String]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let (mut builders, mut holders) = (Vec::new(), Vec::<(Client, Lease)>::new());
-    for line in std::io::stdin().lines().map_while(Result::ok) {
+    for line in worker::commands() {
         let response = match line.as_str() {
             "prepare" => {
                 builders = plan.access.clients(plan.numbers.clone().map(|number| format!("client-{number}")));
@@ -68,9 +66,8 @@ pub(crate) fn run_clients(args: &[String]) {
             "survive" => json!(survive(&holders.iter().map(|(_, lease)| lease).collect::<Vec<_>>())),
             other => panic!("unknown command {other:?}"),
         };
-        println!("{response}");
+        worker::respond(response);
     }
-    std::process::exit(0);
 }
 
 async fn connect(plan: &Plan, builders: Vec<ClientBuilder>) -> (Vec<(Client, Lease)>, Option<String>) {
@@ -110,42 +107,20 @@ fn survive(leases: &[&Lease]) -> Survival {
 }
 
 /// Such a process, as the benchmark sees it. It is killed when this is dropped.
-pub(super) struct ClientProcess {
-    child: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-}
+pub(super) struct ClientProcess(Worker);
 
 impl ClientProcess {
     pub(super) fn start(plan: &Plan) -> Self {
-        let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args([CLIENTS_ARG, &json!(plan).to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let input = child.stdin.take().expect("its input");
-        let output = BufReader::new(child.stdout.take().expect("its output"));
-        Self { child, input, output }
-    }
-}
-
-impl Drop for ClientProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let mut command = Worker::command().expect("this program");
+        command.args([CLIENTS_ARG, &json!(plan).to_string()]);
+        Self(Worker::start(&mut command, Duration::MAX).expect("a process"))
     }
 }
 
 /// Lets all processes execute a command at the same time, and returns their responses.
 pub(super) fn call_all<T: DeserializeOwned>(processes: &mut [ClientProcess], command: &str) -> Vec<T> {
     for process in &mut *processes {
-        writeln!(process.input, "{command}").expect("a running process");
+        process.0.send(command).expect("a running process");
     }
-    let receive = |process: &mut ClientProcess| {
-        let mut line = String::new();
-        process.output.read_line(&mut line).expect("a response");
-        serde_json::from_str(&line).expect("a response of a running process")
-    };
-    processes.iter_mut().map(receive).collect()
+    processes.iter_mut().map(|process| process.0.receive().expect("a running process")).collect()
 }

@@ -43,7 +43,7 @@ fn compare_sizes(
         for &size in sizes {
             let is_it = |run: &mut (usize, Figure)| run.0 == size && run.1.0 == what;
             let samples: Samples = runs.extract_if(.., is_it).map(|(_, (_, value, _))| value).collect();
-            if samples.len() == 0 {
+            if samples.is_empty() {
                 continue;
             }
             let mut value = samples.median_and_range(unit);

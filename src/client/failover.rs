@@ -4,8 +4,9 @@
 //! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
 //! also looks its DNS names up again (`hosts.rs`).
 //!
-//! An attempt takes at most half of the remaining time. An agent can be silent although the connection is not broken,
-//! for example after a SIGSTOP. Then a renewal must have time left for another agent.
+//! An attempt takes at most half of the request's time. An agent can be silent although the connection is not broken,
+//! for example after a SIGSTOP. Then a renewal must have time left for another agent. Later attempts are not shorter, and the
+//! pauses grow: agents may be slow because thousands of clients have just come to them, and quick retries would keep them so.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
@@ -240,14 +241,14 @@ impl FailoverClient {
     }
 
     /// The timeout of the next attempt.
-    fn attempt_timeout(&self, request: &Request, remaining: Duration) -> Duration {
+    fn attempt_timeout(&self, request: &Request, timeout: Duration, remaining: Duration) -> Duration {
         if let Some(wait_time) = request.wait_time() {
             return remaining.min(wait_time + ATTEMPT_MAX);
         }
         if self.hosts.borrow().count() == 1 {
             return remaining.min(ONLY_ATTEMPT_MAX);
         }
-        (remaining / 2).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
+        (timeout / 2).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
@@ -306,7 +307,7 @@ impl FailoverClient {
                 return retries.time_out(&format!("no agent at {}", self.connector.addresses.join(", ")));
             };
             let at = self.hosts.borrow().current().to_owned();
-            let timeout = self.attempt_timeout(request, remaining);
+            let timeout = self.attempt_timeout(request, timeout, remaining);
             let updated = retries.updated(request);
             let request = updated.as_deref().unwrap_or(request);
             let failure = match self.attempt(&connection, request, &at, timeout).await {
@@ -323,7 +324,7 @@ impl FailoverClient {
             // Pause only after each address was tried once.
             let agents = self.hosts.borrow().count();
             if failures % agents == 0 {
-                retries.pause(remaining).await;
+                retries.pause_after_rounds(failures / agents, remaining).await;
             }
         }
     }

@@ -21,8 +21,8 @@ use crate::{
 /// | --- | --- | --- |
 /// | `connections` | 100,000, as far as the open files allow | the agent refuses the connection, and gives the reason |
 /// | `connections_per_peer` | 128 | the same |
-/// | `handshakes` | 256 | the agent closes the connection, or one of the host with the most handshakes |
-/// | `handshakes_per_host` | 128 | the agent closes the connection |
+/// | `handshakes` | 4,096, as far as the open files allow | the agent closes the connection, or one of the host with the most handshakes |
+/// | `handshakes_per_host` | 2,048, likewise | the agent closes the connection |
 /// | `requests` | 65,536 | the agent responds that it is busy, and the client's library tries again |
 /// | `requests_per_peer` | 1,024 | the same |
 /// | `large_request_bytes` | 256 MiB | the same |
@@ -46,11 +46,11 @@ pub struct Quotas {
     pub connections: usize,
     /// The connections of one peer. Default 128.
     pub connections_per_peer: usize,
-    /// All handshakes in progress. Default 256. If all are in use, a new one replaces one of the host with
-    /// the most handshakes.
+    /// All handshakes in progress. Default 4,096. If all are in use, a new one replaces one of the host with
+    /// the most handshakes. Beyond 256, they get at most a quarter of the files that the process may open.
     pub handshakes: usize,
-    /// The handshakes in progress from one host. Default 128. IPv6 addresses with the same first 64 bits
-    /// count as one host.
+    /// The handshakes in progress from one host. Default 2,048. IPv6 addresses with the same first 64 bits
+    /// count as one host. Beyond 128, they get at most an eighth of the files that the process may open.
     ///
     /// Hazard: all connections through a proxy come from the same host.
     pub handshakes_per_host: usize,
@@ -83,8 +83,8 @@ impl Default for Quotas {
         Self {
             connections: 100_000,
             connections_per_peer: 128,
-            handshakes: 256,
-            handshakes_per_host: 128,
+            handshakes: 4_096,
+            handshakes_per_host: 2_048,
             requests: 65_536,
             requests_per_peer: 1_024,
             large_request_bytes: 256 * 1024 * 1024,

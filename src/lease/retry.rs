@@ -36,6 +36,7 @@ use crate::{
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(40));
+const PAUSE_DOUBLINGS_MAX: usize = 3;
 
 /// This fraction of an attempt's time is reserved for the way of the response.
 const RESPONSE_FRACTION: u32 = 8;
@@ -92,7 +93,13 @@ impl RetryState {
 
     /// Pauses before the next attempt. Cancel-safe.
     pub(crate) async fn pause(&self, remaining: Duration) {
-        runtime::sleep(runtime::random_between(PAUSE.0, PAUSE.1).min(remaining)).await;
+        self.pause_after_rounds(1, remaining).await;
+    }
+
+    /// The same for a client that has tried all agents this many times. Each round doubles the pause. Cancel-safe.
+    pub(crate) async fn pause_after_rounds(&self, rounds: usize, remaining: Duration) {
+        let factor = 1 << rounds.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX);
+        runtime::sleep((runtime::random_between(PAUSE.0, PAUSE.1) * factor).min(remaining)).await;
     }
 
     /// The request was answered.

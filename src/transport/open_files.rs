@@ -21,6 +21,8 @@ const RESERVE_MIN: u64 = 32;
 const RESERVE_MAX: u64 = 8_192;
 /// The last quarter of the reserve, up to this number, is for no incoming connection at all.
 const STORAGE_FILES_MAX: u64 = 32;
+/// See [`handshakes_max`].
+const HANDSHAKES_MIN: usize = 256;
 /// See [`spare_connections_max`].
 const SPARE_CONNECTIONS_MAX: u64 = 32;
 
@@ -79,6 +81,16 @@ pub(crate) fn spare_connections_max() -> usize {
     (reserve(limit().unwrap_or(u64::MAX)) / 8).min(SPARE_CONNECTIONS_MAX) as usize
 }
 
+/// How many handshakes may be in progress, whatever the quota says. One host gets half of them. So unknown callers can't take the
+/// files that clients need.
+pub(crate) fn handshakes_max() -> usize {
+    handshakes_within(limit().unwrap_or(u64::MAX))
+}
+
+fn handshakes_within(limit: u64) -> usize {
+    usize::try_from(limit / 4).unwrap_or(usize::MAX).max(HANDSHAKES_MIN)
+}
+
 /// Why a client is refused if there is no [`Room::Plenty`], and what to do.
 pub(crate) fn describe_shortage() -> String {
     let limit = limit().unwrap_or(u64::MAX);
@@ -133,6 +145,11 @@ mod system {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn handshakes_get_a_quarter_of_many_files() {
+        assert_eq!([64, 1_024, 20_000].map(handshakes_within), [256, 256, 5_000]);
+    }
 
     #[test]
     fn highest_descriptors_are_reserved() {

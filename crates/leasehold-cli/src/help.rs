@@ -90,8 +90,8 @@ Connections of callers that are no longer permitted are closed at once.
 Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
   connections              100000, as far as the open files allow
   connections_per_peer     128
-  handshakes               256
-  handshakes_per_host      128
+  handshakes               4096, likewise
+  handshakes_per_host      2048, likewise
   requests                 65536
   requests_per_peer        1024
   large_request_bytes      268435456

@@ -185,6 +185,19 @@ async fn silent_agent_leaves_time_for_the_next_one() {
     assert_eq!(called(&transport), ["a:1", "b:1"]);
 }
 
+/// A busy machine can only make the numbers smaller.
+#[tokio::test]
+async fn request_adds_little_load_to_agents_that_are_slow_or_full() {
+    let time = Duration::from_millis(1_600);
+    let (client, slow) = new_client(std::iter::repeat_with(|| CallResult::Silence).take(10));
+    assert!(client.applied_index(time).await.is_err());
+    assert!(called(&slow).len() <= 3, "{:?}", called(&slow));
+    let (client, full) = new_client([]);
+    assert!(client.applied_index(time).await.is_err());
+    // The shortest pauses are 10, 20 and 40 ms, and then 80 ms each.
+    assert!(called(&full).len() <= 3 * 24, "{}", called(&full).len());
+}
+
 /// A request that waits for an event can't detect a silent agent by itself. Another request does.
 #[tokio::test]
 async fn waiting_request_moves_on_when_another_request_does() {

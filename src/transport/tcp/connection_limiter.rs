@@ -138,11 +138,11 @@ impl ConnectionLimiter {
     /// If all handshakes are in use, the new one evicts the oldest one of the host that has most, unless that host
     /// would then have fewer than this one. So a flood from some hosts doesn't keep others out.
     pub(super) fn admit_handshake(self: &Arc<Self>, host: IpAddr, room: Room) -> Option<HandshakeSlot> {
-        let host = network_of(host);
+        let (host, files) = (network_of(host), open_files::handshakes_max());
         let mut state = self.lock();
         let of_host = state.handshakes.get(&host).map_or(0, BTreeMap::len);
         let of_host_max = match room {
-            Room::Plenty | Room::Reserve => self.quotas.handshakes_per_host,
+            Room::Plenty | Room::Reserve => self.quotas.handshakes_per_host.min(files / 2),
             Room::LastReserve => 1,
             Room::Exhausted => 0,
         };
@@ -150,7 +150,7 @@ impl ConnectionLimiter {
             return None;
         }
         let of_all: usize = state.handshakes.values().map(BTreeMap::len).sum();
-        if of_all >= self.quotas.handshakes {
+        if of_all >= self.quotas.handshakes.min(files) {
             let (_, largest) = state.handshakes.iter_mut().max_by_key(|(_, handshakes)| handshakes.len())?;
             if largest.len() <= of_host + 1 {
                 return None;

@@ -1,8 +1,8 @@
 //! Implements openraft's log storage over a [`Journal`].
 //!
 //! The journal writes bytes to disk. This file keeps the entries since the last purge in memory, so that
-//! readers (one replication task per peer, and the state machine) never read from disk. Only the latest ones stay decoded,
-//! because a decoded entry takes more memory, and is slow to free when it is old. The order of two steps matters:
+//! readers (one replication task per peer, and the state machine) never read from disk. Only the latest ones stay decoded;
+//! the others are a [`RecordQueue`]. The order of two steps matters:
 //!
 //! - An entry is readable before `append` returns. It is reported as flushed only when the journal has written it, so
 //!   that no acknowledged entry is lost (rule L9).
@@ -26,6 +26,7 @@ use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     entry::RaftEntry as _,
     storage::{IOFlushed, RaftLogStorage},
+    type_config::alias::CommittedLeaderIdOf,
 };
 use tokio::sync::Notify;
 
@@ -34,11 +35,15 @@ use crate::{
     codec,
     state_machine::{Acquire, Command},
     storage::{Journal, RecoveredState},
-    types::limits::MEMBERSHIP_BYTES_PER_APPEND,
+    types::{
+        limits::{ENTRIES_PER_APPEND_MAX, MEMBERSHIP_BYTES_PER_APPEND},
+        record_queue::RecordQueue,
+    },
 };
 
-/// This many of the latest entries stay decoded.
-const DECODED_MAX: usize = 512;
+/// This many of the latest entries stay decoded. A follower that pauses lacks more than one message of them.
+const DECODED_MAX: usize = 2 * ENTRIES_PER_APPEND_MAX as usize;
+const USUAL_ENTRY_BYTES: usize = 96;
 
 /// The log of one node. Clones share it: openraft uses one as the log, and others as readers.
 #[derive(Clone)]
@@ -68,8 +73,10 @@ struct Cache {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    /// Without gaps. The first entry has the index after `purged`.
-    entries: VecDeque<(LogId, Bytes)>,
+    /// Without gaps. The header of each entry is its term.
+    entries: RecordQueue<CommittedLeaderIdOf<Types>>,
+    /// The index of the first entry, while there is one. It is the one after `purged`.
+    first: u64,
     /// The last of these entries.
     decoded: VecDeque<Entry>,
     /// Entries before this index are on disk.
@@ -90,8 +97,8 @@ pub(super) enum EntryStatus {
 impl Cache {
     /// The index of the first entry. If the log is empty, the index of the next entry.
     fn first_index(&self) -> u64 {
-        match self.entries.front() {
-            Some((id, _)) => id.index,
+        match self.entries.get(0) {
+            Some(_) => self.first,
             None => self.purged.as_ref().map_or(0, |id| id.index + 1),
         }
     }
@@ -100,8 +107,17 @@ impl Cache {
         self.first_index() + self.entries.len() as u64
     }
 
-    fn push(&mut self, entry: Entry, bytes: Bytes) {
-        self.entries.push_back((entry.log_id, bytes));
+    /// The id of the entry with this index, if the log has one.
+    fn id_at(&self, index: u64) -> Option<LogId> {
+        let position = usize::try_from(index.checked_sub(self.first_index())?).ok()?;
+        self.entries.get(position).map(|(leader, _)| LogId::new(*leader, index))
+    }
+
+    fn push(&mut self, entry: Entry, bytes: &[u8]) {
+        if self.entries.len() == 0 {
+            self.first = entry.index();
+        }
+        self.entries.push_back(*entry.log_id.committed_leader_id(), bytes);
         if self.decoded.len() == DECODED_MAX {
             self.decoded.pop_front();
         }
@@ -165,7 +181,8 @@ impl Log {
             vote: decode("the vote", recovered.vote)?,
             committed: decode("the commit mark", recovered.committed)?,
             purged: decode("the purge mark", recovered.purged.map(|(_, mark)| mark))?,
-            entries: VecDeque::with_capacity(recovered.entries.len()),
+            entries: RecordQueue::default(),
+            first: 0,
             decoded: VecDeque::new(),
             durable_end: 0,
         };
@@ -189,8 +206,7 @@ impl Log {
                 ));
             }
             growth.add(bytes.len());
-            // A copy, because the bytes share the memory of a whole file.
-            cache.push(entry, Bytes::copy_from_slice(&bytes));
+            cache.push(entry, &bytes);
         }
         cache.durable_end = cache.end_index();
         Ok(Self { journal, cache: Arc::new(RwLock::new(cache)), growth: Arc::new(growth) })
@@ -213,7 +229,7 @@ impl Log {
     /// Whether the log has entries, or had some before they were purged. So the cluster was formed.
     pub(crate) fn has_entries(&self) -> bool {
         let cache = self.read();
-        !cache.entries.is_empty() || cache.purged.is_some()
+        cache.entries.len() > 0 || cache.purged.is_some()
     }
 
     /// Whether the log has an entry for the lease table, or may have had one before it was purged.
@@ -228,10 +244,8 @@ impl Log {
     /// Whether the entry with this id is in the log.
     pub(super) fn entry_status(&self, id: &LogId) -> EntryStatus {
         let cache = self.read();
-        let position =
-            id.index.checked_sub(cache.first_index()).and_then(|offset| usize::try_from(offset).ok());
-        match position.and_then(|position| cache.entries.get(position)) {
-            Some((found, _)) if found != id => EntryStatus::Missing,
+        match cache.id_at(id.index) {
+            Some(found) if found != *id => EntryStatus::Missing,
             Some(_) if id.index < cache.durable_end => EntryStatus::Durable,
             Some(_) => EntryStatus::Writing,
             None => EntryStatus::Missing,
@@ -295,7 +309,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let cache = self.read();
-        let last = cache.entries.back().map(|(id, _)| *id).or(cache.purged);
+        let last = cache.end_index().checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged);
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id: last })
     }
 
@@ -327,25 +341,26 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         // The entries share one allocation.
-        let mut buffer = Vec::with_capacity(512);
+        let entries = entries.into_iter();
+        let mut buffer = Vec::with_capacity(USUAL_ENTRY_BYTES * entries.size_hint().0);
         let encode = |entry| {
             let start = buffer.len();
             codec::encode_into(&entry, &mut buffer);
             (entry, start..buffer.len())
         };
-        let entries: Vec<_> = entries.into_iter().map(encode).collect();
-        let buffer = Bytes::copy_from_slice(&buffer);
+        let entries: Vec<_> = entries.map(encode).collect();
+        let buffer = Bytes::from(buffer);
         let mut records = Vec::with_capacity(entries.len());
         {
             let mut cache = self.write();
             for (entry, range) in entries {
                 let (index, next) = (entry.index(), cache.end_index());
-                if index != next && !(cache.entries.is_empty() && cache.purged.is_none()) {
+                if index != next && !(cache.entries.len() == 0 && cache.purged.is_none()) {
                     return Err(invalid("an entry", format!("index {index} does not follow {next}")));
                 }
                 let bytes = buffer.slice(range);
-                records.push((index, bytes.clone()));
-                cache.push(entry, bytes);
+                cache.push(entry, &bytes);
+                records.push((index, bytes));
             }
         }
         self.growth.add(buffer.len());
@@ -382,7 +397,10 @@ impl RaftLogStorage<Types> for Log {
             let mut cache = self.write();
             let count = (log_id.index + 1).saturating_sub(cache.first_index());
             let count = usize::try_from(count).unwrap_or(usize::MAX).min(cache.entries.len());
-            cache.entries.drain(..count);
+            for _ in 0..count {
+                cache.entries.pop_front();
+            }
+            cache.first += count as u64;
             cache.decoded.retain(|entry| entry.index() > log_id.index);
             cache.purged = Some(log_id);
         }

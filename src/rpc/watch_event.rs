@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::Since,
-    state_machine::{EndReason, Event, HolderInfo, SETS_VERSION, time_of, unix_ms},
+    state_machine::{EndReason, Event, HolderInfo, Revocation, SETS_VERSION, time_of, unix_ms},
     types::{AgentName, Name, NameError, SetInfo, Token, is_below},
 };
 
@@ -167,33 +167,29 @@ pub enum ChangeKind {
 
 impl ChangeKind {
     /// What an event means for one of its names.
-    fn new(name: Name, event: &Event, set: Option<&SetInfo>) -> Option<Self> {
-        Some(match event.clone() {
+    pub(crate) fn new(name: Name, event: &Event, set: Option<&SetInfo>) -> Option<Self> {
+        Some(match event {
             Event::Bootstrapped { .. } => return None,
-            Event::Queued { owner, .. } => Self::Queued { name, agent: owner.agent },
+            Event::Queued { owner, .. } => Self::Queued { name, agent: owner.agent.clone() },
             // It has got another one of its names.
             Event::Granted { owner, .. } if set.is_some_and(|set| set.is_any) => {
-                Self::LeftQueue { name, agent: owner.agent }
+                Self::LeftQueue { name, agent: owner.agent.clone() }
             }
             Event::Granted { owner, token, ttl_ms, metadata, .. } => {
-                let ttl = Duration::from_millis(ttl_ms);
-                Self::Granted { name, agent: owner.agent, token, ttl, metadata }
+                let (agent, ttl) = (owner.agent.clone(), Duration::from_millis(*ttl_ms));
+                Self::Granted { name, agent, token: *token, ttl, metadata: metadata.clone() }
             }
             Event::Ended { owner, token, reason, .. } => {
-                Self::Ended { name, agent: owner.agent, token, reason }
+                Self::Ended { name, agent: owner.agent.clone(), token: *token, reason: reason.clone() }
             }
-            Event::LeftQueue { owner, .. } => Self::LeftQueue { name, agent: owner.agent },
-            Event::Revoked { owner, token, revocation, .. } => Self::Revoked {
-                name,
-                agent: owner.agent,
-                token,
-                by: revocation.by,
-                reason: revocation.reason,
-                successor: revocation.successor,
-            },
+            Event::LeftQueue { owner, .. } => Self::LeftQueue { name, agent: owner.agent.clone() },
+            Event::Revoked { owner, token, revocation, .. } => {
+                let Revocation { by, reason, successor } = revocation.clone();
+                Self::Revoked { name, agent: owner.agent.clone(), token: *token, by, reason, successor }
+            }
             Event::LockDelayStarted { owner, token, delay_ms, .. } => {
-                let delay = Duration::from_millis(delay_ms);
-                Self::LockDelayStarted { name, agent: owner.agent, token, delay }
+                let delay = Duration::from_millis(*delay_ms);
+                Self::LockDelayStarted { name, agent: owner.agent.clone(), token: *token, delay }
             }
             Event::LockDelayEnded { .. } => Self::LockDelayEnded { name },
         })

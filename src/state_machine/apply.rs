@@ -256,13 +256,15 @@ impl LeaseTable {
                 self.cancel_run(ctx, name);
             }
         }
+        if lease.revocation.is_none() && !has_lock_delay {
+            return None;
+        }
         let state = self.names.get(name)?;
         let chosen = match &lease.revocation {
             Some(revocation) => revocation.successor.as_ref().and_then(|agent| state.waiter_of(agent)),
             // The old holder may have noticed its loss first, and may wait again already. Its own lock delay
             // doesn't apply to it, so it gets the name at once. After a revocation, it has no such priority.
-            None if has_lock_delay => state.waiter_of(&lease.owner.agent),
-            None => None,
+            None => state.waiter_of(&lease.owner.agent),
         };
         if has_lock_delay && (lease.revocation.is_some() || chosen.is_none()) {
             self.start_lock_delay(ctx, name, lease);

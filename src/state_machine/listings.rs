@@ -96,6 +96,9 @@ impl LeaseTable {
 
     /// How many waiters cover this name.
     pub(crate) fn waiter_count(&self, name: &Name) -> usize {
+        if self.waiter_count == 0 {
+            return 0;
+        }
         let plain = self.names.get(name).map_or(0, |state| state.queue.len());
         plain + self.sets.wanted.covering(name.as_str()).map(Lane::len).sum::<usize>()
     }

@@ -31,7 +31,7 @@ use super::{
     Violation, Waiter,
     memory_budget::entry_memory,
     sets::{SetLease, SetWaiter},
-    tombstones::Tombstone,
+    tombstones::{Tombstone, TombstoneList},
 };
 use crate::{
     codec::{CodecError, decode, encode},
@@ -108,7 +108,7 @@ type BorrowedRecord<'a> = Record<(&'a Name, &'a LeaseRecord), (&'a Name, &'a Wai
 pub(crate) struct TableSnapshot {
     header: Header,
     names: BTreeMap<Name, Arc<NameState>>,
-    tombstones: Vec<Tombstone>,
+    tombstones: TombstoneList,
     runs: BTreeMap<Name, Run>,
     set_leases: Vec<Arc<SetLease>>,
     set_waiters: Vec<Arc<SetWaiter>>,
@@ -131,7 +131,7 @@ impl TableSnapshot {
         writer.write_records(lock_delays, BorrowedRecord::LockDelays)?;
         let waiters = names().flat_map(|(name, state)| state.queue.iter().map(move |waiter| (name, waiter)));
         writer.write_records(waiters, BorrowedRecord::Waiters)?;
-        writer.write_records(self.tombstones.iter().copied(), BorrowedRecord::EndedIds)?;
+        writer.write_records(self.tombstones.iter(), BorrowedRecord::EndedIds)?;
         let runs = self.runs.iter().map(|(name, run)| (name.clone(), run.clone()));
         writer.write_records(runs, BorrowedRecord::Runs)?;
         for leases in self.set_leases.chunks(SNAPSHOT_SETS_MAX) {
@@ -172,7 +172,7 @@ impl LeaseTable {
         TableSnapshot {
             header,
             names: self.names.clone(),
-            tombstones: self.tombstones.iter().collect(),
+            tombstones: self.tombstones.list(),
             runs: self.runs.clone(),
             set_leases: self.sets.leases.values().cloned().collect(),
             set_waiters: self.sets.waiters.values().cloned().collect(),

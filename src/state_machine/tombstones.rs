@@ -45,23 +45,43 @@
 //!   and forgotten.
 //! - *Lease ids that contain a time* would trust the wall clock of the requester.
 
-use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
-
 use super::outcome::FinalState;
 use crate::{
     runtime::injected_bug::injected,
-    types::{LeaseId, limits::ENDED_IDS_MAX},
+    types::{
+        LeaseId,
+        fifo_map::{self, FifoEntries, FifoMap},
+        limits::ENDED_IDS_MAX,
+    },
 };
 
 /// The index at which a lease id ended, the id, and how it ended.
 pub(super) type Tombstone = (u64, LeaseId, FinalState);
 
+/// The index at which a lease id ended, and how. The index is stored as bytes, so that it needs no padding.
+type End = ([u8; 8], FinalState);
+
+const _: () = assert!(ENDED_IDS_MAX <= fifo_map::LEN_MAX);
+
+/// The ended lease ids as they were at one moment. It shares its memory with the table.
+#[derive(Debug)]
+pub(super) struct TombstoneList(FifoEntries<End>);
+
+impl TombstoneList {
+    /// The oldest first.
+    pub(super) fn iter(&self) -> impl Iterator<Item = Tombstone> + '_ {
+        tombstones_of(&self.0)
+    }
+}
+
+fn tombstones_of(entries: &FifoEntries<End>) -> impl Iterator<Item = Tombstone> + '_ {
+    entries.iter().map(|(id, (index, state))| (u64::from_le_bytes(*index), id, *state))
+}
+
 /// The ended lease ids that the table remembers.
 #[derive(Debug, Clone)]
 pub(super) struct Tombstones {
-    states: BTreeMap<LeaseId, FinalState>,
-    /// The same, the oldest first. A snapshot copies only these.
-    order: VecDeque<Tombstone>,
+    ended: FifoMap<End>,
     horizon: u64,
     max: usize,
 }
@@ -80,7 +100,7 @@ impl Tombstones {
 
     /// Treats all ids that ended up to this index as forgotten.
     pub(super) fn with_horizon(max: usize, horizon: u64) -> Self {
-        Self { states: BTreeMap::new(), order: VecDeque::new(), horizon, max }
+        Self { ended: FifoMap::new(), horizon, max }
     }
 
     /// The largest index at which a forgotten id ended; 0 if none is forgotten.
@@ -89,52 +109,46 @@ impl Tombstones {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.order.len()
+        self.ended.len()
     }
 
     /// How the lease id ended, if the table remembers it.
     pub(super) fn get(&self, id: &LeaseId) -> Option<FinalState> {
         injected!(EndedIdsForgotten => return None);
-        self.states.get(id).copied()
+        self.ended.get(*id).map(|(_, state)| state)
     }
 
     /// Remembers that an id ended at this index. An id that is remembered already keeps its first state and
     /// its age.
     pub(super) fn insert(&mut self, index: u64, id: LeaseId, state: FinalState) {
-        let Entry::Vacant(entry) = self.states.entry(id) else { return };
-        entry.insert(state);
-        let (new, is_full) = ((index, id, state), self.order.len() >= self.max);
-        // The oldest one leaves first, because one more than the limit would double the capacity.
-        let oldest = is_full.then(|| self.order.pop_front().unwrap_or(new));
-        if self.max > 0 {
-            self.order.push_back(new);
-        }
-        if let Some((index, id, _)) = oldest {
-            self.states.remove(&id);
-            self.horizon = self.horizon.max(index);
+        if let Some((index, _)) = self.ended.push(id, (index.to_le_bytes(), state), self.max) {
+            self.horizon = self.horizon.max(u64::from_le_bytes(index));
         }
     }
 
     /// All remembered ids, the oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = Tombstone> + '_ {
-        self.order.iter().copied()
+        tombstones_of(self.ended.entries())
+    }
+
+    pub(super) fn list(&self) -> TombstoneList {
+        TombstoneList(self.ended.entries().clone())
     }
 
     /// Checks invariant 5.
     pub(super) fn check(&self, applied: u64) -> Result<(), String> {
-        let has_state = |(_, id, state): Tombstone| self.states.get(&id) == Some(&state);
-        if self.order.len() != self.states.len() || !self.iter().all(has_state) {
-            return Err(format!("{} ids in order, {} ids with a state", self.order.len(), self.states.len()));
-        }
-        if self.order.len() > self.max {
-            return Err(format!("{} ids, the limit is {}", self.order.len(), self.max));
+        if self.len() > self.max {
+            return Err(format!("{} ids, the limit is {}", self.len(), self.max));
         }
         let mut last = self.horizon;
-        for (index, id, _) in &self.order {
-            if *index < last {
+        for (index, id, state) in self.iter() {
+            if self.ended.get(id) != Some((index.to_le_bytes(), state)) {
+                return Err(format!("{id} is not found by its id"));
+            }
+            if index < last {
                 return Err(format!("{id} ended at {index}, but comes after an id that ended at {last}"));
             }
-            last = *index;
+            last = index;
         }
         if last > applied {
             return Err(format!("an id ended at {last}, but the last applied index is {applied}"));

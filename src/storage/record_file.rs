@@ -18,6 +18,8 @@ const LENGTH_BYTES: usize = 4;
 pub(crate) struct RecordFile {
     path: PathBuf,
     file: File,
+    /// Whether `file` is the one that will replace that at `path`.
+    is_replacement: bool,
 }
 
 impl RecordFile {
@@ -37,20 +39,27 @@ impl RecordFile {
             File::options().write(true).open(&path)?.set_len((bytes.len() - rest.len()) as u64)?;
         }
         let file = File::options().create(true).append(true).open(&path)?;
-        Ok(Self { path, file })
+        Ok(Self { path, file, is_replacement: false })
     }
 
     pub(crate) fn append(&mut self, records: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
         self.file.write_all(&encode_records(records))
     }
 
-    /// Replaces all records.
-    pub(crate) fn replace(&mut self, records: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
-        let temporary = self.path.with_extension("new");
-        fs::write(&temporary, encode_records(records))?;
+    /// The records that are appended from now on replace all earlier ones, [at once](Self::finish_replacement).
+    pub(crate) fn begin_replacement(&mut self) -> io::Result<()> {
         // Closes the old file, because Windows may refuse to replace an open one.
-        self.file = File::options().append(true).open(&temporary)?;
-        let renamed = fs::rename(&temporary, &self.path);
+        self.file = File::create(self.path.with_extension("new"))?;
+        self.is_replacement = true;
+        Ok(())
+    }
+
+    /// Does nothing if no replacement has begun.
+    pub(crate) fn finish_replacement(&mut self) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_replacement) {
+            return Ok(());
+        }
+        let renamed = fs::rename(self.path.with_extension("new"), &self.path);
         self.file = File::options().append(true).open(&self.path)?;
         renamed
     }
@@ -101,7 +110,12 @@ mod tests {
         assert_eq!(found, ["one", "two"]);
         file.append(["four"].map(Vec::from)).unwrap();
         assert_eq!(records(&path).1, ["one", "two", "four"]);
-        file.replace(["five"].map(Vec::from)).unwrap();
+        for record in ["a longer one", "five"] {
+            file.begin_replacement().unwrap();
+            file.append([record]).unwrap();
+        }
+        assert_eq!(records(&path).1, ["one", "two", "four"]);
+        file.finish_replacement().unwrap();
         file.append(["six"].map(Vec::from)).unwrap();
         assert_eq!(records(&path).1, ["five", "six"]);
     }

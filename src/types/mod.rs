@@ -1,6 +1,7 @@
 //! Value types that the whole library uses, and its limits.
 
 pub(crate) mod block_map;
+pub(crate) mod fifo_map;
 mod id;
 pub(crate) mod limits;
 pub mod look_alike;
@@ -9,6 +10,7 @@ mod mode;
 mod name;
 mod name_set;
 mod permissions;
+pub(crate) mod record_queue;
 mod role;
 mod time;
 mod token;

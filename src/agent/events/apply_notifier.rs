@@ -1,5 +1,5 @@
 //! Tells the parts of this agent about applied entries: the lessor, this agent's leases, callers that wait for a grant,
-//! and watches.
+//! watches, and the history.
 //!
 //! The replica calls this under the write lock of the lease table, so all listeners must be fast.
 
@@ -11,7 +11,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::recent_events::SharedEvents;
+use super::{new_events::NewEvents, recent_events::SharedEvents};
 use crate::{
     agent::lessor::deadlines::Deadlines,
     lease::Renewer,
@@ -33,6 +33,7 @@ pub(crate) struct ApplyNotifier {
     renewer: Arc<Renewer>,
     grant_listeners: Mutex<GrantListeners>,
     recent_events: SharedEvents,
+    new_events: Arc<NewEvents>,
 }
 
 impl ApplyNotifier {
@@ -41,12 +42,16 @@ impl ApplyNotifier {
         deadlines: Arc<Deadlines>,
         renewer: Arc<Renewer>,
     ) -> Arc<Self> {
-        let (grant_listeners, recent_events) = Default::default();
-        Arc::new(Self { listener, deadlines, renewer, grant_listeners, recent_events })
+        let (grant_listeners, recent_events, new_events) = Default::default();
+        Arc::new(Self { listener, deadlines, renewer, grant_listeners, recent_events, new_events })
     }
 
     pub(crate) fn recent_events(&self) -> SharedEvents {
         self.recent_events.clone()
+    }
+
+    pub(crate) fn new_events(&self) -> Arc<NewEvents> {
+        self.new_events.clone()
     }
 
     /// Waits until the lease id holds or has ended, or until the time is over. Returns its status at that moment.
@@ -130,6 +135,7 @@ impl ApplyListener for ApplyNotifier {
             }
         }
         lock(&self.recent_events).push(index, wall_unix_ms, events);
+        self.new_events.push(index, wall_unix_ms, events);
     }
 
     fn on_membership_change(

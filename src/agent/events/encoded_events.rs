@@ -1,20 +1,24 @@
-//! [`EncodedEvents`]: the events of the history, encoded one after the other in one buffer.
-//!
-//! A busy agent adds and removes tens of thousands of events each second, and rarely reads one. As values they would take
-//! more memory, and each would keep small allocations that are slow to free later.
+//! [`EncodedEvents`]: the events of the history, encoded as in its file, and limited in size.
 
-use std::collections::BTreeMap;
+use crate::{
+    codec,
+    rpc::PastEvent,
+    types::{
+        limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
+        record_queue::{RecordQueue, TextPlace},
+    },
+};
 
-use crate::{codec, rpc::PastEvent, types::limits::HISTORY_EVENTS_PER_NAME};
+const NAME_GROUPS: usize = 4_096;
 
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct EncodedEvents {
-    /// The name of each event, and then the encoded event.
-    bytes: Vec<u8>,
-    summaries: Vec<EventSummary>,
+    events: RecordQueue<EventSummary>,
     /// The sum of [`PastEvent::size`].
     size: usize,
+    /// Reused, so that an event needs no allocation.
+    record: Vec<u8>,
 }
 
 /// The data of an event that needs no decoding.
@@ -25,11 +29,8 @@ pub(super) struct EventSummary {
     /// Whether its name is the root of a subtree.
     pub(super) is_subtree: bool,
     /// [`PastEvent::size`]
-    size: u32,
-    /// Positions in the buffer.
-    name_start: u32,
-    record_start: u32,
-    end: u32,
+    size: u16,
+    name: TextPlace,
 }
 
 /// One of the [`EncodedEvents`].
@@ -46,74 +47,64 @@ impl EncodedEvents {
         self.size
     }
 
-    pub(super) fn push(&mut self, event: &PastEvent) {
-        let name = event.name.as_str().as_bytes();
-        let is_subtree = event.set.as_ref().is_some_and(|set| set.subtree.as_ref() == Some(&event.name));
-        let about = (event.time.timestamp_millis(), event.index.is_some(), is_subtree, event.size() as u32);
-        self.push_with(name, about, |bytes| codec::encode_into(event, bytes));
+    pub(super) fn len(&self) -> usize {
+        self.events.len()
     }
 
-    fn push_with(
-        &mut self,
-        name: &[u8],
-        (unix_ms, is_in_log, is_subtree, size): (i64, bool, bool, u32),
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
-        let name_start = self.bytes.len() as u32;
-        self.bytes.extend_from_slice(name);
-        let record_start = self.bytes.len() as u32;
-        write(&mut self.bytes);
-        let end = self.bytes.len() as u32;
-        self.summaries.push(EventSummary {
-            unix_ms,
-            is_in_log,
-            is_subtree,
-            size,
-            name_start,
-            record_start,
-            end,
-        });
-        self.size += size as usize;
+    pub(super) fn push(&mut self, event: &PastEvent) {
+        self.record.clear();
+        codec::encode_into(event, &mut self.record);
+        let summary = EventSummary {
+            unix_ms: event.time.timestamp_millis(),
+            is_in_log: event.index.is_some(),
+            is_subtree: event.set.as_ref().is_some_and(|set| set.subtree.as_ref() == Some(&event.name)),
+            // Each of its texts has a limit, so it fits.
+            size: event.size().try_into().unwrap_or(u16::MAX),
+            name: TextPlace::find(event.name.as_str(), &self.record),
+        };
+        self.events.push_back(summary, &self.record);
+        self.size += usize::from(summary.size);
+    }
+
+    /// Adds a copy of the event at this position of other events.
+    pub(super) fn push_from(&mut self, other: &Self, position: usize) {
+        if let Some((summary, record)) = other.events.get(position) {
+            self.events.push_back(*summary, record);
+            self.size += usize::from(summary.size);
+        }
     }
 
     /// The events, the oldest first.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = EncodedEvent<'_>> {
-        let part = |start: u32, end: u32| &self.bytes[start as usize..end as usize];
-        self.summaries.iter().map(move |summary| EncodedEvent {
-            summary,
-            name: part(summary.name_start, summary.record_start),
-            record: part(summary.record_start, summary.end),
-        })
+        let events = self.events.range(0..self.len());
+        events.map(|(summary, record)| EncodedEvent { summary, name: summary.name.of(record), record })
     }
 
-    /// A copy of those of the latest `count` events that `is_wanted` chooses. It sees the latest first.
-    pub(super) fn select<'a>(
-        &'a self,
-        count: usize,
-        is_wanted: impl FnMut(&EncodedEvent<'a>) -> bool,
-    ) -> Self {
-        let wanted: Vec<_> = self.iter().rev().take(count).filter(is_wanted).collect();
-        let mut copy = Self::default();
-        for EncodedEvent { summary, name, record } in wanted.into_iter().rev() {
-            let about = (summary.unix_ms, summary.is_in_log, summary.is_subtree, summary.size);
-            copy.push_with(name, about, |bytes| bytes.extend_from_slice(record));
+    /// If the events are too large, keeps the latest few of each name, up to half of the limit. Returns whether they were.
+    #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the counts")]
+    pub(super) fn thin_out(&mut self) -> bool {
+        if self.size <= HISTORY_BYTES_MAX {
+            return false;
         }
-        copy
-    }
-
-    /// Keeps the latest few events of each name, up to this [size](Self::size).
-    pub(super) fn thin_out(&mut self, size_max: usize) {
-        let (mut counts, mut size): (BTreeMap<&[u8], usize>, usize) = Default::default();
-        *self = self.select(usize::MAX, move |event| {
-            if size + event.summary.size as usize > size_max {
-                return false;
+        // Names are counted one by one only in the groups that have many events. A count for each would take much memory.
+        let group = |name: &[u8]| crc32fast::hash(name) as usize % NAME_GROUPS;
+        let mut group_counts = vec![0_usize; NAME_GROUPS];
+        self.iter().for_each(|event| group_counts[group(event.name)] += 1);
+        let mut counts = std::collections::HashMap::<&[u8], usize>::new();
+        let mut is_among_latest = |name| {
+            group_counts[group(name)] <= HISTORY_EVENTS_PER_NAME
+                || *counts.entry(name).and_modify(|count| *count += 1).or_insert(1) <= HISTORY_EVENTS_PER_NAME
+        };
+        let (mut is_kept, mut size) = (vec![false; self.len()], 0);
+        for (event, is_kept) in self.iter().rev().zip(is_kept.iter_mut().rev()) {
+            let larger = size + usize::from(event.summary.size);
+            if larger <= HISTORY_BYTES_MAX / 2 && is_among_latest(event.name) {
+                (*is_kept, size) = (true, larger);
             }
-            let count = counts.entry(event.name).or_default();
-            *count += 1;
-            let is_kept = *count <= HISTORY_EVENTS_PER_NAME;
-            size += if is_kept { event.summary.size as usize } else { 0 };
-            is_kept
-        });
+        }
+        self.events.retain(|position| is_kept[position]);
+        self.size = size;
+        true
     }
 }
 

@@ -1,8 +1,7 @@
 //! [`HistoryLog`]: what happened to each name, and when. It answers `leasehold history`.
 //!
-//! **Events of the Raft log** are the same at every member, with the time in the entry. A task collects them from the latest
-//! events that watches also use ([`RecentEvents`](super::recent_events::RecentEvents)). So applying an entry takes no longer. After a
-//! restart, the agent applies old entries again. The events up to `last_index` are known then.
+//! **Events of the Raft log** are the same at every member, with the time in the entry. A task collects them from the
+//! [`NewEvents`]. After a restart, the agent applies old entries again. The events up to `last_index` are known then.
 //!
 //! **Requests that got no lease** are not in the log, or never reached a leader. The agent that was asked keeps them.
 //!
@@ -10,6 +9,8 @@
 //! each name stay, so that a busy name doesn't displace a nightly job.
 
 use std::{
+    convert::Infallible,
+    io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -19,23 +20,21 @@ use tokio::sync::Notify;
 
 use super::{
     encoded_events::{EncodedEvent, EncodedEvents, decode},
-    recent_events::SharedEvents,
+    new_events::NewEvents,
 };
 use crate::{
     raft::Replica,
-    rpc::{Filter, PastEvent, RequestError, Response},
-    runtime::{self, Tasks, clock},
+    rpc::{BatchedRequest, Filter, PastEvent, Request, RequestError, Response},
+    runtime::{self, Either, Tasks, clock},
     state_machine::{Acquire, Outcome, time_of},
     storage::RecordFile,
-    types::{
-        AgentName,
-        limits::{HISTORY_ANSWER_BYTES, HISTORY_BYTES_MAX},
-    },
+    types::{AgentName, limits::HISTORY_ANSWER_BYTES},
 };
 
-/// The pause before the next events are collected. So short that a busy cluster has no more events in this time than
-/// [`RecentEvents`](super::recent_events::RecentEvents) keeps.
+/// The pause before the next events are collected, unless they are many. Also the pause between two writes to the file.
 const COLLECT_PAUSE: Duration = Duration::from_millis(100);
+/// The file gets this many events at a time, so that their copy is small.
+const EVENTS_PER_WRITE: usize = 512;
 /// A client asks again and again while there is no leader. The same reason is noted once in this time.
 const REPEATED_REASON_PAUSE: Duration = Duration::from_secs(60);
 /// The number of latest events among which the same reason is looked for.
@@ -45,7 +44,7 @@ const REPEATED_REASONS_MAX: usize = 256;
 pub(crate) struct HistoryLog {
     agent: AgentName,
     replica: Arc<Replica>,
-    recent_events: SharedEvents,
+    new_events: Arc<NewEvents>,
     state: Mutex<HistoryState>,
     has_new_reason: Notify,
 }
@@ -66,29 +65,36 @@ impl HistoryState {
     fn push(&mut self, event: &PastEvent) {
         self.unwritten += 1;
         self.events.push(event);
-        if self.events.size() > HISTORY_BYTES_MAX {
-            self.events.thin_out(HISTORY_BYTES_MAX / 2);
-            self.needs_new_file = true;
+        self.needs_new_file |= self.events.thin_out();
+    }
+
+    /// Adds events of the log, except for those that are known.
+    fn append(&mut self, new: &EncodedEvents) {
+        let is_known = |event: &EncodedEvent<'_>| {
+            decode(event.record).is_some_and(|event| event.index <= Some(self.last_index))
+        };
+        for position in new.iter().take_while(is_known).count()..new.len() {
+            self.unwritten += 1;
+            self.events.push_from(new, position);
+            self.needs_new_file |= self.events.thin_out();
         }
     }
 
-    /// The events that are not in the file yet, or all if the file has to be replaced.
+    /// The next events for the file, and whether they are the first of a new one.
     fn take_unwritten(&mut self) -> (EncodedEvents, bool) {
-        let (count, replaces) =
-            (std::mem::take(&mut self.unwritten), std::mem::take(&mut self.needs_new_file));
-        (self.events.select(if replaces { usize::MAX } else { count }, |_| true), replaces)
+        let replaces = std::mem::take(&mut self.needs_new_file);
+        let start = if replaces { 0 } else { self.events.len().saturating_sub(self.unwritten) };
+        let end = self.events.len().min(start + EVENTS_PER_WRITE);
+        self.unwritten = self.events.len() - end;
+        let mut events = EncodedEvents::default();
+        (start..end).for_each(|position| events.push_from(&self.events, position));
+        (events, replaces)
     }
 }
 
 impl HistoryLog {
-    pub(crate) fn new(agent: AgentName, replica: Arc<Replica>, recent_events: SharedEvents) -> Arc<Self> {
-        Arc::new(Self {
-            agent,
-            replica,
-            recent_events,
-            state: Mutex::default(),
-            has_new_reason: Notify::new(),
-        })
+    pub(crate) fn new(agent: AgentName, replica: Arc<Replica>, new_events: Arc<NewEvents>) -> Arc<Self> {
+        Arc::new(Self { agent, replica, new_events, state: Mutex::default(), has_new_reason: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
@@ -98,43 +104,55 @@ impl HistoryLog {
     /// Collects the events that this agent has applied since the last call.
     fn collect(&self) {
         let mut state = self.lock();
-        let (entries, index) = {
+        let (new, index) = {
+            // While the table is locked, the events end exactly at its state.
             let reading = self.replica.read();
-            let latest = runtime::lock(&self.recent_events);
-            let entries: Vec<_> = latest.available_after(state.last_index).cloned().collect();
-            (entries, reading.index())
+            (self.new_events.take(), reading.index())
         };
-        for entry in entries {
-            let events = entry.events.iter();
-            events
-                .flat_map(|event| PastEvent::of_event(entry.index, entry.wall_unix_ms, event))
-                .for_each(|event| state.push(&event));
-        }
+        state.append(&new);
         state.last_index = state.last_index.max(index);
     }
 
+    /// Cancel-safe.
+    async fn collect_whenever_many(&self) -> Infallible {
+        loop {
+            self.new_events.wait_until_many().await;
+            self.collect();
+        }
+    }
+
+    /// Notes the acquires in a request that got no lease. What fails in a batch is asked again, and noted then.
+    pub(crate) fn note_response(&self, request: &Request, response: &Response) {
+        match (request, response) {
+            (Request::Acquire(acquire), Response::Outcome(outcome)) => self.note_result(acquire, Ok(outcome)),
+            (Request::Acquire(acquire), Response::Failed(error)) => self.note_result(acquire, Err(error)),
+            (Request::Batch(requests), Response::Batch(results)) => {
+                for answered in requests.iter().zip(results) {
+                    if let (BatchedRequest::Acquire(acquire), Ok(outcome)) = answered {
+                        self.note_result(acquire, Ok(outcome));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Notes why an acquire got no lease. Does nothing if it got one, or waits.
-    pub(crate) fn note_response(&self, acquire: &Acquire, response: &Response) {
-        let reason = match response {
-            Response::Outcome(Outcome::Held(holder) | Outcome::SetHeld { holder, .. }) => {
-                format!("it is {holder}")
+    fn note_result(&self, acquire: &Acquire, result: Result<&Outcome, &RequestError>) {
+        let reason = match result {
+            Ok(Outcome::Held(holder) | Outcome::SetHeld { holder, .. }) => format!("it is {holder}"),
+            Ok(Outcome::InLockDelay(delay) | Outcome::SetInLockDelay { lock_delay: delay, .. }) => {
+                format!("it is reserved for {}", delay.agent)
             }
-            Response::Outcome(
-                Outcome::InLockDelay(delay) | Outcome::SetInLockDelay { lock_delay: delay, .. },
-            ) => format!("it is reserved for {}", delay.agent),
-            Response::Outcome(Outcome::AlreadyRan(run)) => format!("the job {run}"),
-            Response::Outcome(Outcome::Refused(error)) => error.to_string(),
+            Ok(Outcome::AlreadyRan(run)) => format!("the job {run}"),
+            Ok(Outcome::Refused(error)) => error.to_string(),
+            Ok(_) => return,
             // The details differ with each attempt.
-            Response::Failed(RequestError::Unavailable(_) | RequestError::Unknown(_)) => {
-                "no leader answered".to_owned()
-            }
-            Response::Failed(error) => error.to_string(),
-            _ => return,
+            Err(RequestError::Unavailable(_) | RequestError::Unknown(_)) => "no leader answered".to_owned(),
+            Err(error) => error.to_string(),
         };
-        let name = match response {
-            Response::Outcome(Outcome::SetHeld { name, .. } | Outcome::SetInLockDelay { name, .. }) => {
-                Some(name)
-            }
+        let name = match result {
+            Ok(Outcome::SetHeld { name, .. } | Outcome::SetInLockDelay { name, .. }) => Some(name),
             _ => None,
         };
         let event = PastEvent::not_acquired(clock::wall_unix_ms(), &self.agent, acquire, name, reason);
@@ -191,25 +209,38 @@ impl HistoryLog {
             let new_event =
                 runtime::select2(self.replica.wait_for_applied(next_index), self.has_new_reason.notified());
             runtime::select2(tasks.stopping(), new_event).await;
-            runtime::select2(tasks.stopping(), runtime::sleep(COLLECT_PAUSE)).await;
+            let pause = runtime::timeout(COLLECT_PAUSE, self.collect_whenever_many());
+            runtime::select2(tasks.stopping(), pause).await;
             self.collect();
-            let Some(mut open) = file.take() else { continue };
-            let (events, replaces) = self.lock().take_unwritten();
-            if events.size() == 0 && !replaces {
-                file = Some(open);
-                continue;
-            }
-            let written = runtime::spawn_blocking(move || {
-                let records = events.iter().map(|event| event.record);
-                let written = if replaces { open.replace(records) } else { open.append(records) };
-                written.map(|()| open)
-            });
-            match written.await {
+            let Some(mut open) = file.take_if(|_| self.lock().unwritten > 0) else { continue };
+            let history = self.clone();
+            let written = runtime::spawn_blocking(move || history.write(&mut open).map(|()| open));
+            let collect = async {
+                // After the stop, the write must come to an end, also if the events come faster than the disk takes them.
+                runtime::select2(tasks.stopping(), self.collect_whenever_many()).await;
+                std::future::pending::<Infallible>().await
+            };
+            let Either::First(written) = runtime::select2(written, collect).await;
+            match written {
                 Ok(Ok(open)) => file = Some(open),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "the history can't be written, and is lost at the next restart");
                 }
                 Err(_) => return,
+            }
+        }
+    }
+
+    /// Writes the events that are not in the file yet. The history is not locked while the disk works.
+    fn write(&self, file: &mut RecordFile) -> io::Result<()> {
+        loop {
+            let (events, replaces) = self.lock().take_unwritten();
+            if replaces {
+                file.begin_replacement()?;
+            }
+            file.append(events.iter().map(|event| event.record))?;
+            if events.len() < EVENTS_PER_WRITE {
+                return file.finish_replacement();
             }
         }
     }
@@ -242,11 +273,18 @@ mod tests {
     use super::*;
     use crate::{
         state_machine::{Event, Owner},
-        types::{LeaseId, Name, NodeId, Token, limits::HISTORY_EVENTS_PER_NAME},
+        types::{
+            LeaseId, Name, NodeId, Token,
+            limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
+        },
     };
 
     fn granted(name: &str, index: u64) -> PastEvent {
-        let event = Event::Granted {
+        PastEvent::of_event(index, 1_000 * index, &grant(name, index)).next().unwrap()
+    }
+
+    fn grant(name: &str, index: u64) -> Event {
+        Event::Granted {
             name: Name::new(name).unwrap(),
             lease_id: LeaseId::from_bits(1),
             token: Token::new(index),
@@ -255,12 +293,11 @@ mod tests {
             from_queue: false,
             metadata: bytes::Bytes::new(),
             set: None,
-        };
-        PastEvent::of_event(index, 1_000 * index, &event).next().unwrap()
+        }
     }
 
     fn empty_history() -> Arc<HistoryLog> {
-        HistoryLog::new(AgentName::new("a").unwrap(), Replica::new(), SharedEvents::default())
+        HistoryLog::new(AgentName::new("a").unwrap(), Replica::new(), Arc::default())
     }
 
     fn decoded(state: &HistoryState) -> Vec<PastEvent> {
@@ -283,6 +320,41 @@ mod tests {
     }
 
     #[test]
+    fn entries_that_are_applied_again_are_not_collected_twice() {
+        let history = empty_history();
+        history.lock().last_index = 4;
+        (3..=6).for_each(|index| history.new_events.push(index, 1_000 * index, &[grant("x", index)]));
+        history.collect();
+        assert_eq!(decoded(&history.lock()), [granted("x", 5), granted("x", 6)]);
+    }
+
+    #[test]
+    fn events_that_nobody_collects_are_limited_and_keep_a_quiet_name() {
+        let history = empty_history();
+        history.new_events.push(1, 1_000, &[grant("nightly", 1)]);
+        (2..50_000).for_each(|index| history.new_events.push(index, 1_000, &[grant("busy", index)]));
+        let new = history.new_events.take();
+        assert!(new.size() <= HISTORY_BYTES_MAX);
+        assert_eq!(decode(new.iter().next().unwrap().record), Some(granted("nightly", 1)));
+    }
+
+    #[test]
+    fn file_is_replaced_after_the_events_were_thinned_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, history) = (dir.path().join("history"), empty_history());
+        let mut file = history.open(path.clone()).unwrap();
+        for index in 1..=40_000 {
+            history.lock().push(&granted(&format!("{}", index % 50), index));
+            if index % 5_000 == 0 {
+                history.write(&mut file).unwrap();
+            }
+        }
+        let mut in_file = Vec::new();
+        RecordFile::open(path, |record| in_file.extend(decode(record))).unwrap();
+        assert!(in_file.len() < 20_000 && in_file == decoded(&history.lock()), "{}", in_file.len());
+    }
+
+    #[test]
     fn history_is_kept_in_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
@@ -290,9 +362,7 @@ mod tests {
         let mut file = history.open(path.clone()).unwrap();
         for index in [3, 7] {
             history.lock().push(&granted("x", index));
-            let (events, replaces) = history.lock().take_unwritten();
-            assert_eq!((events.iter().count(), replaces), (1, false));
-            file.append(events.iter().map(|event| event.record)).unwrap();
+            history.write(&mut file).unwrap();
         }
         let restarted = empty_history();
         restarted.lock().push(&granted("x", 3));

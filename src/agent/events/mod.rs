@@ -3,12 +3,13 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
-//! | `recent_events.rs` | the latest events, for the two readers below |
+//! | `recent_events.rs` | the latest events, for watches |
 //! | `watch_server.rs` | answers watches |
-//! | `history.rs`, `encoded_events.rs` | the history of each name |
+//! | `history.rs`, `new_events.rs`, `encoded_events.rs` | the history of each name |
 
 pub(super) mod apply_notifier;
 mod encoded_events;
 pub(super) mod history;
+mod new_events;
 pub(super) mod recent_events;
 pub(super) mod watch_server;

@@ -4,26 +4,17 @@
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
 use crate::{
-    state_machine::Event,
-    types::limits::{WATCH_BACKLOG_BYTES, WATCH_BACKLOG_MAX, WATCH_ENTRY_BYTES},
+    codec,
+    rpc::{Change, ChangeKind, Filter},
+    state_machine::{Event, time_of},
+    types::{
+        limits::{WATCH_BACKLOG_BYTES, WATCH_BACKLOG_MAX, WATCH_ENTRY_BYTES},
+        record_queue::{RecordQueue, TextPlace},
+    },
 };
-
-/// The events of one applied entry.
-#[derive(Debug)]
-pub(crate) struct EntryEvents {
-    pub(crate) index: u64,
-    /// The time in the entry.
-    pub(crate) wall_unix_ms: u64,
-    pub(crate) events: Vec<Event>,
-    /// Their approximate size.
-    bytes: usize,
-}
 
 /// Shared by the notifier and the readers. Under the table's read lock, the events end exactly at the present state of the table.
 pub(crate) type SharedEvents = Arc<Mutex<RecentEvents>>;
@@ -31,32 +22,86 @@ pub(crate) type SharedEvents = Arc<Mutex<RecentEvents>>;
 /// The events of the latest entries, limited in number and size.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEvents {
-    entries: VecDeque<Arc<EntryEvents>>,
-    /// The number of events in all entries.
-    event_count: usize,
+    /// The record of an event on one name is its encoded [`ChangeKind`]. Other records are empty.
+    events: RecordQueue<Header>,
     /// The approximate size of all events.
     bytes: usize,
     /// The history contains every event after this index.
     complete_after: u64,
+    /// Reused, so that an event needs no allocation.
+    record: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Header {
+    index: u64,
+    /// The time in the entry.
+    wall_unix_ms: u64,
+    /// [`Event::size`]
+    size: u32,
+    name: TextPlace,
+    /// An event with a set stays a value: it shares its names with the table, and each watcher sees other changes in it.
+    with_set: Option<Box<Event>>,
+}
+
+/// One of the [`RecentEvents`].
+pub(crate) struct RecentEvent<'a> {
+    header: &'a Header,
+    record: &'a [u8],
+}
+
+impl RecentEvent<'_> {
+    /// The index of its entry.
+    pub(crate) fn index(&self) -> u64 {
+        self.header.index
+    }
+
+    /// What a watcher with this filter sees of it.
+    pub(crate) fn changes(&self, filter: &Filter) -> Vec<Change> {
+        let &Header { index, wall_unix_ms, name, .. } = self.header;
+        if let Some(event) = &self.header.with_set {
+            return Change::of_event(index, wall_unix_ms, event, filter).collect();
+        }
+        let kind =
+            filter.matches(name.of(self.record), false).then(|| codec::decode(self.record).ok()).flatten();
+        kind.map(|kind| Change { index, time: time_of(wall_unix_ms), kind, set: None }).into_iter().collect()
+    }
 }
 
 impl RecentEvents {
     /// Adds the events of an entry. The index must be larger than that of the entry before.
     pub(crate) fn push(&mut self, index: u64, wall_unix_ms: u64, events: &[Event]) {
-        let bytes = events.iter().map(Event::size).sum();
+        let bytes: usize = events.iter().map(Event::size).sum();
         if bytes > WATCH_ENTRY_BYTES || events.len() > WATCH_BACKLOG_MAX {
             // No response to a watcher has room for them. Watchers get the current leases instead.
             return self.clear(index);
         }
-        self.event_count += events.len();
         self.bytes += bytes;
-        let events = events.to_vec();
-        self.entries.push_back(Arc::new(EntryEvents { index, wall_unix_ms, events, bytes }));
-        while self.event_count > WATCH_BACKLOG_MAX || self.bytes > WATCH_BACKLOG_BYTES {
-            let Some(oldest) = self.entries.pop_front() else { return };
-            self.event_count -= oldest.events.len();
-            self.bytes -= oldest.bytes;
+        // The oldest ones leave first, because one more than the limit would double the capacity. An entry that has lost an event
+        // is not read any more.
+        while (self.events.len() + events.len() > WATCH_BACKLOG_MAX || self.bytes > WATCH_BACKLOG_BYTES)
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.bytes -= oldest.size as usize;
             self.complete_after = oldest.index;
+        }
+        for event in events {
+            self.record.clear();
+            let with_set = event.set().map(|_| Box::new(event.clone()));
+            let mut header = Header {
+                index,
+                wall_unix_ms,
+                size: event.size() as u32,
+                name: TextPlace::default(),
+                with_set,
+            };
+            if let Some(name) = event.name().filter(|_| header.with_set.is_none())
+                && let Some(kind) = ChangeKind::new(name.clone(), event, None)
+            {
+                codec::encode_into(&kind, &mut self.record);
+                header.name = TextPlace::find(name.as_str(), &self.record);
+            }
+            self.events.push_back(header, &self.record);
         }
     }
 
@@ -65,18 +110,11 @@ impl RecentEvents {
         *self = Self { complete_after: index, ..Self::default() };
     }
 
-    /// The entries with events after this index, in order. `None` if some of them are missing.
-    pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = &Arc<EntryEvents>> + '_> {
-        if index < self.complete_after {
-            return None;
-        }
-        Some(self.available_after(index))
-    }
-
-    /// The same, but only those that are still there.
-    pub(crate) fn available_after(&self, index: u64) -> impl Iterator<Item = &Arc<EntryEvents>> + '_ {
-        let start = self.entries.partition_point(|entry| entry.index <= index);
-        self.entries.range(start..)
+    /// The events after this index, in order. `None` if some of them are missing.
+    pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = RecentEvent<'_>>> {
+        let start = self.events.partition_point(|header| header.index <= index);
+        let events = self.events.range(start..self.events.len());
+        (index >= self.complete_after).then(|| events.map(|(header, record)| RecentEvent { header, record }))
     }
 }
 
@@ -93,7 +131,27 @@ mod tests {
     }
 
     fn indexes(history: &RecentEvents, after: u64) -> Option<Vec<u64>> {
-        history.after(after).map(|entries| entries.map(|entry| entry.index).collect())
+        let mut indexes: Vec<u64> = history.after(after)?.map(|event| event.index()).collect();
+        indexes.dedup();
+        Some(indexes)
+    }
+
+    #[test]
+    fn stored_event_gives_the_changes_of_the_event_itself() {
+        let owner = Owner { agent: AgentName::new("b").unwrap(), node: NodeId::from_bits(1) };
+        let (name, lease_id) = (Name::new("a/x").unwrap(), LeaseId::from_bits(1));
+        let (token, metadata) = (Token::new(7), bytes::Bytes::from_static(b"data"));
+        let granted =
+            Event::Granted { name, lease_id, token, owner, ttl_ms: 5, from_queue: true, metadata, set: None };
+        let mut history = RecentEvents::default();
+        history.push(3, 9_000, &[events(1).remove(0), granted.clone()]);
+        for (prefix, count) in [("", 1), ("a/", 1), ("b", 0)] {
+            let filter = Filter::prefix(prefix).unwrap();
+            let changes: Vec<_> =
+                history.after(0).unwrap().flat_map(|event| event.changes(&filter)).collect();
+            assert_eq!(changes, Change::of_event(3, 9_000, &granted, &filter).collect::<Vec<_>>());
+            assert_eq!(changes.len(), count);
+        }
     }
 
     #[test]

@@ -71,24 +71,27 @@ impl WatchServer {
         let reading = self.replica.read();
         let history = runtime::lock(&self.recent_events);
         injected!(WatchSkipsEntry => let after = after + u64::from(after > 0));
-        let Some(entries) = history.after(after) else {
+        let Some(events) = history.after(after) else {
             return self.current_leases(&reading, filter, true);
         };
         let (mut changes, mut bytes) = (Vec::new(), 0);
-        for entry in entries {
+        // The last entry so far, and the size of the changes before it.
+        let (mut index, mut bytes_before) = (after, 0);
+        for event in events {
             // The changes of one entry stay together, because a watcher continues after an index.
-            let before = bytes;
-            let to_changes = |event| Change::of_event(entry.index, entry.wall_unix_ms, event, filter);
-            for change in entry.events.iter().flat_map(to_changes) {
+            if event.index() > index {
+                if bytes >= WATCH_ANSWER_BYTES {
+                    return Changes { changes, up_to: index };
+                }
+                (index, bytes_before) = (event.index(), bytes);
+            }
+            for change in event.changes(filter) {
                 bytes += change.size();
                 changes.push(change);
-                // Each name of a set has a change of its own, so an entry can be too large for some watchers.
-                if bytes - before > WATCH_ENTRY_BYTES {
-                    return self.current_leases(&reading, filter, true);
-                }
             }
-            if bytes >= WATCH_ANSWER_BYTES {
-                return Changes { changes, up_to: entry.index };
+            // Each name of a set has a change of its own, so an entry can be too large for some watchers.
+            if bytes - bytes_before > WATCH_ENTRY_BYTES {
+                return self.current_leases(&reading, filter, true);
             }
         }
         Changes { changes, up_to: reading.index() }

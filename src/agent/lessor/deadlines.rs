@@ -4,6 +4,7 @@
 //! `lessor.rs` has the safety argument.
 
 use std::{
+    cell::LazyCell,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -97,23 +98,24 @@ impl Deadlines {
         }
         let mut state = lock(&self.state);
         let Some(expiry) = state.expiry.as_mut() else { return };
-        let now = self.clock.now();
+        // Half of the entries start no deadline.
+        let now = LazyCell::new(|| self.clock.now());
         let mut has_new_deadline = false;
         for event in events {
             crate::metrics::count_if_expired(event);
             match event {
                 Event::Queued { lease_id, ttl_ms, .. } => {
-                    expiry.start(*lease_id, None, Duration::from_millis(*ttl_ms), now);
+                    expiry.start(*lease_id, None, Duration::from_millis(*ttl_ms), *now);
                     has_new_deadline = true;
                 }
                 Event::Granted { lease_id, token, ttl_ms, .. } => {
-                    expiry.start(*lease_id, Some(*token), Duration::from_millis(*ttl_ms), now);
+                    expiry.start(*lease_id, Some(*token), Duration::from_millis(*ttl_ms), *now);
                     has_new_deadline = true;
                 }
                 // The lock delay has the lease id of the ended lease. It can't be renewed, and `Expire` ends it.
                 Event::LockDelayStarted { lease_id, key, delay_ms, .. } => {
                     injected!(LockDelayHalved => let delay_ms = &(delay_ms / 2));
-                    expiry.start(*lease_id, Some(*key), Duration::from_millis(*delay_ms), now);
+                    expiry.start(*lease_id, Some(*key), Duration::from_millis(*delay_ms), *now);
                     expiry.forbid_renewal(lease_id);
                     has_new_deadline = true;
                 }

@@ -171,9 +171,7 @@ impl Requester for Router {
                     .await
                 {
                     Either::First(answer) => {
-                        if let Request::Acquire(acquire) = request {
-                            self.history.note_response(acquire, &answer.response);
-                        }
+                        self.history.note_response(request, &answer.response);
                         answer
                     }
                     Either::Second(reason) => {

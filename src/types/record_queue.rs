@@ -1,0 +1,210 @@
+//! [`RecordQueue`]: encoded values, one after the other in large blocks.
+//!
+//! A busy agent adds and removes a hundred thousand log entries and events each second, and rarely reads an old one. As values they
+//! would take more memory, and each would keep small allocations that are slow to free when they have left the processor's cache.
+
+use std::{collections::VecDeque, ops::Range};
+
+/// A larger record has a block of its own.
+const BLOCK_BYTES: usize = 16 * 1024;
+/// This many empty blocks are kept for new records. Otherwise the allocator would keep that memory, once for each thread.
+const SPARE_BLOCKS_MAX: usize = 128;
+
+/// A queue of records. Each has its bytes, and a header of the type `H` for what is needed without decoding them.
+#[derive(Debug)]
+pub(crate) struct RecordQueue<H> {
+    records: VecDeque<Record<H>>,
+    /// Each has at least one record.
+    blocks: VecDeque<Vec<u8>>,
+    /// The number of the first block. Numbers wrap around.
+    first_block: u32,
+    spare_blocks: Vec<Vec<u8>>,
+}
+
+/// It ends where the next record of its block starts, or with the block.
+#[derive(Debug)]
+struct Record<H> {
+    header: H,
+    block: u32,
+    start: u32,
+}
+
+impl<H> Default for RecordQueue<H> {
+    fn default() -> Self {
+        Self { records: VecDeque::new(), blocks: VecDeque::new(), first_block: 0, spare_blocks: Vec::new() }
+    }
+}
+
+impl<H> RecordQueue<H> {
+    pub(crate) fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// The record with this many older ones.
+    pub(crate) fn get(&self, position: usize) -> Option<(&H, &[u8])> {
+        let record = self.records.get(position)?;
+        let block = &self.blocks[record.block.wrapping_sub(self.first_block) as usize];
+        let next = self.records.get(position + 1).filter(|next| next.block == record.block);
+        let end = next.map_or(block.len(), |next| next.start as usize);
+        Some((&record.header, &block[record.start as usize..end]))
+    }
+
+    /// The records at these positions, the oldest first.
+    pub(crate) fn range(&self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = (&H, &[u8])> {
+        positions.filter_map(|position| self.get(position))
+    }
+
+    /// The position of the first record that doesn't meet the condition. No later one may meet it.
+    pub(crate) fn partition_point(&self, condition: impl Fn(&H) -> bool) -> usize {
+        self.records.partition_point(|record| condition(&record.header))
+    }
+
+    pub(crate) fn push_back(&mut self, header: H, bytes: &[u8]) {
+        let start = match self.blocks.back_mut().filter(|block| block.len() + bytes.len() <= BLOCK_BYTES) {
+            Some(block) => {
+                block.extend_from_slice(bytes);
+                block.len() - bytes.len()
+            }
+            None => {
+                let spare = if bytes.len() <= BLOCK_BYTES { self.spare_blocks.pop() } else { None };
+                let mut block = spare.unwrap_or_else(|| Vec::with_capacity(bytes.len().max(BLOCK_BYTES)));
+                block.extend_from_slice(bytes);
+                self.blocks.push_back(block);
+                0
+            }
+        };
+        let block = self.first_block.wrapping_add(self.blocks.len() as u32 - 1);
+        self.records.push_back(Record { header, block, start: start as u32 });
+    }
+
+    /// Removes the oldest record, and returns its header.
+    pub(crate) fn pop_front(&mut self) -> Option<H> {
+        let record = self.records.pop_front()?;
+        if self.records.front().is_none_or(|next| next.block != record.block) {
+            let block = self.blocks.pop_front();
+            self.keep_spare(block);
+            self.first_block = self.first_block.wrapping_add(1);
+        }
+        Some(record.header)
+    }
+
+    /// Removes the newest records, until this many are left.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        while self.records.len() > len
+            && let Some(record) = self.records.pop_back()
+        {
+            if self.records.back().is_none_or(|last| last.block != record.block) {
+                self.blocks.pop_back();
+            } else if let Some(block) = self.blocks.back_mut() {
+                block.truncate(record.start as usize);
+            }
+        }
+    }
+
+    /// Keeps the records whose positions meet the condition. It needs no room for a copy of them.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
+        let mut kept = Self { spare_blocks: std::mem::take(&mut self.spare_blocks), ..Self::default() };
+        // The records move from the front of one list to its back.
+        let (mut records, blocks) = (std::mem::take(&mut self.records), &mut self.blocks);
+        let count = records.len();
+        for position in 0..count {
+            let (Some(record), Some(block)) = (records.pop_front(), blocks.front()) else { break };
+            let next = records.front().filter(|next| position + 1 < count && next.block == record.block);
+            let end = next.map(|next| next.start as usize);
+            if is_kept(position) {
+                kept.push_back(record.header, &block[record.start as usize..end.unwrap_or(block.len())]);
+                records.extend(kept.records.pop_back());
+            }
+            if end.is_none() {
+                kept.keep_spare(blocks.pop_front());
+            }
+        }
+        *self = Self { records, ..kept };
+    }
+
+    fn keep_spare(&mut self, block: Option<Vec<u8>>) {
+        if let Some(mut block) = block.filter(|block| block.len() <= BLOCK_BYTES)
+            && self.spare_blocks.len() < SPARE_BLOCKS_MAX
+        {
+            block.clear();
+            self.spare_blocks.push(block);
+        }
+    }
+}
+
+/// The place of a text in a record that contains it. So a reader can compare a name without decoding the record.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TextPlace {
+    start: u16,
+    len: u16,
+}
+
+impl TextPlace {
+    /// Empty if the text is not in the first 64 KiB of the record.
+    pub(crate) fn find(text: &str, record: &[u8]) -> Self {
+        let text = text.as_bytes();
+        let is_text = |part: &[u8]| part.first() == text.first() && part == text;
+        let start = record.windows(text.len().max(1)).position(is_text);
+        let place = || Some(Self { start: start?.try_into().ok()?, len: text.len().try_into().ok()? });
+        place().unwrap_or_default()
+    }
+
+    pub(crate) fn of(self, record: &[u8]) -> &[u8] {
+        &record[self.start.into()..][..self.len.into()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[derive(Debug, Clone)]
+    enum Step {
+        Push(usize),
+        Pop,
+        Truncate(usize),
+        RemoveEvery(usize),
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            8 => prop_oneof![0..3_usize, 0..BLOCK_BYTES / 2].prop_map(Step::Push),
+            1 => (BLOCK_BYTES - 1..BLOCK_BYTES + 2).prop_map(Step::Push),
+            3 => Just(Step::Pop),
+            1 => (0..30_usize).prop_map(Step::Truncate),
+            1 => (1..5_usize).prop_map(Step::RemoveEvery),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn behaves_like_a_list_also_when_its_numbers_wrap_around(
+            first_block in prop_oneof![Just(0), Just(u32::MAX - 2)],
+            steps in prop::collection::vec(step(), 0..60),
+        ) {
+            let mut queue = RecordQueue { first_block, ..RecordQueue::default() };
+            let mut list: VecDeque<(usize, Vec<u8>)> = VecDeque::new();
+            for (number, step) in steps.into_iter().enumerate() {
+                match step {
+                    Step::Push(len) => {
+                        list.push_back((number, vec![number as u8; len]));
+                        queue.push_back(number, &vec![number as u8; len]);
+                    }
+                    Step::Pop => prop_assert_eq!(queue.pop_front(), list.pop_front().map(|(header, _)| header)),
+                    Step::Truncate(len) => {
+                        list.truncate(len);
+                        queue.truncate(len);
+                    }
+                    Step::RemoveEvery(nth) => {
+                        list = list.into_iter().enumerate().filter(|(at, _)| at % nth > 0).map(|(_, record)| record).collect();
+                        queue.retain(|at| at % nth > 0);
+                    }
+                }
+                prop_assert!(queue.range(0..queue.len()).eq(list.iter().map(|(header, bytes)| (header, &bytes[..]))));
+                prop_assert!(queue.blocks.len() <= queue.len());
+            }
+        }
+    }
+}

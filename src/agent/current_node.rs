@@ -127,7 +127,8 @@ impl CurrentNode {
         if let Slot::Node(node) = &*self.slot.borrow() {
             return Ok(node.clone());
         }
-        match runtime::timeout(within, self.ready()).await {
+        // Boxed, because it is rare, and would make the futures of all requests larger.
+        match Box::pin(runtime::timeout(within, self.ready())).await {
             Ok(Ok(node)) => Ok(node),
             Ok(Err(error)) => Err(RequestError::Stopped(error.to_string())),
             Err(runtime::TimedOut) if self.get().is_some() => Err(lost("there is no new one yet")),
@@ -200,7 +201,14 @@ impl Requester for CurrentNode {
     }
 
     fn node_id(&self) -> NodeId {
-        self.get().map_or(NodeId::default(), |node| node.id())
+        match &*self.slot.borrow() {
+            Slot::Node(node) | Slot::Lost(node) => node.id(),
+            Slot::Empty(_) => NodeId::default(),
+        }
+    }
+
+    fn batch_timeout(&self) -> Option<Duration> {
+        Some(self.settings.batch_timeout())
     }
 
     fn applied_index(&self, within: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
@@ -225,7 +233,7 @@ impl Requester for CurrentNode {
             };
             let left = within.saturating_sub(self.settings.clock.now().since(start));
             // The lease id of an acquire, and its index, belong to one cluster.
-            if matches!(request, Request::Acquire(acquire) if acquire.owner.node != node.id()) {
+            if request.has_acquire_of_other_than(node.id()) {
                 return FinalResponse::for_old_cluster(lost("ask again"), false);
             }
             let answer = node.router().ask(request, left).await;

@@ -54,6 +54,11 @@ impl AgentSettings {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }
 
+    /// How long a batch of acquires or releases is sent: for two attempts, because the second one gets twice the time.
+    pub(super) fn batch_timeout(&self) -> Duration {
+        3 * self.attempt_timeout()
+    }
+
     /// The longest ttl of a lease while a majority of the voters has no data directory. There is no limit inside one
     /// process, because its clusters end with it.
     pub(super) fn memory_ttl_max(&self) -> Duration {

@@ -1,6 +1,7 @@
 //! Workloads that use every operation on leases, and record the calls in the [history](super::history): [`leases`] with one
 //! name at a time, and [`sets`] with sets, subtrees and any one of several names.
 
+mod bursts;
 mod overlapping;
 mod watchers;
 
@@ -80,6 +81,10 @@ pub async fn leases(sim: Sim) {
         if sim.seed() % 3 == 1 {
             let workload = workload.clone();
             sim.respawn_on(agent, move |handle| run_job(workload.clone(), agent, handle));
+        }
+        if matches!(sim.seed() % 11, 5 | 9) {
+            let workload = workload.clone();
+            sim.respawn_on(agent, move |handle| bursts::client(workload.clone(), agent, handle));
         }
         let workload = workload.clone();
         sim.respawn_on(agent, move |handle| {
@@ -178,7 +183,8 @@ async fn client(workload: Rc<Workload>, agent: usize, handle: Agent) {
             0..4 => read(&workload, agent, &handle, &name, mode).await,
             4 => revoke(&workload, agent, &handle, &name).await,
             _ => {
-                if let Some((lease, renewed)) = acquire(&workload, agent, &handle, &name, mode).await {
+                let acquired = acquire(&workload, agent, &handle, &name, mode, METADATA_BYTES_MAX).await;
+                if let Some((lease, renewed)) = acquired {
                     hold(&workload, agent, lease, mode, renewed).await;
                 }
             }
@@ -237,6 +243,7 @@ async fn acquire(
     handle: &Agent,
     name: &Name,
     mode: Mode,
+    metadata_bytes_max: usize,
 ) -> Option<(Lease, bool)> {
     let sim = &workload.sim;
     let ttl = sim.random_duration(1_200 * MS, TTL_MAX);
@@ -250,7 +257,7 @@ async fn acquire(
         request = request.lock_delay(sim.random_duration(MS, LOCK_DELAY_MAX));
     }
     // Large entries for slow links. The size takes no random number of its own, so that older seeds stay the same.
-    request = request.metadata(vec![0; ttl.subsec_nanos() as usize % METADATA_BYTES_MAX]);
+    request = request.metadata(vec![0; ttl.subsec_nanos() as usize % metadata_bytes_max]);
     let waits = sim.random_below(3) > 0;
     let patience = match sim.random_below(4) {
         0 => sim.random_duration(MS / 10, 500 * MS),

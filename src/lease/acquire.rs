@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `acquire.rs` | checks the options |
 //! | `acquisition.rs` | requests the lease with a new id, waits in the queue if necessary, returns a [`Lease`] |
+//! | `request_batches.rs` | lets concurrent acquires share a request |
 //! | `requester.rs` | the interface for sending the request |
 //! | `retry.rs` | what happens if there is no response |
 //! | `src/agent/current_node.rs`, `requests/` | an agent sends the request to the leader |
@@ -25,6 +26,7 @@ use super::{
     call_batcher::CallBatcher,
     pending_releases::PendingReleases,
     renewer::{RenewalPolicy, Renewer},
+    request_batches::RequestBatches,
     requested_names::RequestedNames,
     requester::Requester,
 };
@@ -337,13 +339,21 @@ pub(crate) struct LeaseContext {
     pub(crate) renewer: Arc<Renewer>,
     pub(super) pending_releases: PendingReleases,
     pub(super) slots: AcquireSlots,
+    pub(super) batches: RequestBatches,
     pub(super) renewals: CallBatcher<LeaseId, RenewResult>,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let (pending_releases, slots) = (PendingReleases::default(), AcquireSlots::default());
-        Arc::new(Self { requester, renewer, pending_releases, slots, renewals: CallBatcher::new(RENEW_MAX) })
+        let (pending_releases, slots, batches) = Default::default();
+        Arc::new(Self {
+            requester,
+            renewer,
+            pending_releases,
+            slots,
+            batches,
+            renewals: CallBatcher::new(RENEW_MAX),
+        })
     }
 }
 

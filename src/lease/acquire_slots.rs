@@ -17,16 +17,19 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
     runtime::{self, Either},
-    types::limits::{ACQUIRES_IN_FLIGHT_MAX, ACQUIRES_WITHOUT_TASK_MAX},
+    types::limits::{ACQUIRES_IN_BATCHES_MAX, ACQUIRES_IN_FLIGHT_MAX, ACQUIRES_WITHOUT_TASK_MAX},
 };
 
 /// Slots for at most [`ACQUIRES_IN_FLIGHT_MAX`] acquires. Later ones wait in the order of their arrival.
 pub(super) struct AcquireSlots {
-    /// For acquires that run in the caller's future. This saves the time to spawn a task.
+    /// Only tasks wait for one: a future of the caller could get it and then never be polled, which would block the acquires
+    /// behind it.
+    slots: Arc<Semaphore>,
+    /// For acquires that run in the caller's future, which saves the time to spawn a task. Fewer than the slots, because such a
+    /// future may not be polled again either.
     without_task: Semaphore,
-    /// For acquires that run in a task. Only tasks wait for a slot: a future of the caller could get one and then
-    /// never be polled, which would block the acquires behind it.
-    with_task: Arc<Semaphore>,
+    /// For more of them, if they can be in a batch.
+    in_batches: Semaphore,
 }
 
 /// Why an acquire was not sent.
@@ -40,31 +43,39 @@ pub(super) enum SlotError {
 
 impl Default for AcquireSlots {
     fn default() -> Self {
-        let with_task = ACQUIRES_IN_FLIGHT_MAX - ACQUIRES_WITHOUT_TASK_MAX;
         Self {
+            slots: Arc::new(Semaphore::new(ACQUIRES_IN_FLIGHT_MAX)),
             without_task: Semaphore::new(ACQUIRES_WITHOUT_TASK_MAX),
-            with_task: Arc::new(Semaphore::new(with_task)),
+            in_batches: Semaphore::new(ACQUIRES_IN_BATCHES_MAX),
         }
     }
 }
 
 impl AcquireSlots {
-    /// Waits for a slot, then runs `acquire`. The timeout limits only the wait for the slot.
+    /// The number of acquires that have a slot.
+    pub(super) fn taken(&self) -> usize {
+        ACQUIRES_IN_FLIGHT_MAX - self.slots.available_permits()
+    }
+
+    /// Waits for a slot, then runs the future that `acquire` returns. The timeout limits only the wait for the slot.
     ///
-    /// `spawn` spawns a task. Dropping the future also drops `acquire`.
-    pub(super) async fn run<T: Send + 'static>(
+    /// `spawn` spawns a task. Dropping the future also drops that of `acquire`.
+    pub(super) async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>),
         timeout: Option<Duration>,
-        acquire: impl Future<Output = T> + Send + 'static,
+        fits_batch: bool,
+        acquire: impl FnOnce() -> F,
     ) -> Result<T, SlotError> {
-        // While others wait for a slot, this acquire must not overtake them.
-        let none_waits = self.with_task.available_permits() > 0;
-        if none_waits && let Ok(_slot) = self.without_task.try_acquire() {
-            return Ok(acquire.await);
+        // While others wait for a slot, none is free. So this acquire doesn't overtake them.
+        let in_batch = || fits_batch.then(|| self.in_batches.try_acquire().ok()).flatten();
+        if let Some(_without_task) = self.without_task.try_acquire().ok().or_else(in_batch)
+            && let Ok(_slot) = self.slots.try_acquire()
+        {
+            return Ok(acquire().await);
         }
         let (mut sender, receiver) = oneshot::channel();
-        let slots = self.with_task.clone();
+        let (slots, acquire) = (self.slots.clone(), Box::pin(acquire()));
         spawn(Box::pin(async move {
             let output = async {
                 let _slot = match timeout {
@@ -106,12 +117,19 @@ mod tests {
         permits: Arc<Semaphore>,
         /// The number of acquires that got a slot.
         started: Arc<AtomicUsize>,
+        fits_batch: bool,
     }
 
     impl Harness {
         fn new() -> Self {
             let (slots, started) = Default::default();
-            Self { slots, tasks: Tasks::new(), permits: Arc::new(Semaphore::new(0)), started }
+            Self {
+                slots,
+                tasks: Tasks::new(),
+                permits: Arc::new(Semaphore::new(0)),
+                started,
+                fits_batch: false,
+            }
         }
 
         fn acquire(&self, timeout: Option<Duration>) -> impl Future<Output = Result<(), SlotError>> + '_ {
@@ -120,7 +138,7 @@ mod tests {
                 started.fetch_add(1, Ordering::Relaxed);
                 permits.acquire().await.unwrap().forget();
             };
-            self.slots.run(|task| self.tasks.spawn(task), timeout, acquire)
+            self.slots.run(|task| self.tasks.spawn(task), timeout, self.fits_batch, || acquire)
         }
 
         fn started(&self) -> usize {
@@ -147,9 +165,8 @@ mod tests {
         };
         run_tasks().await;
         assert_eq!(harness.started(), MAX);
-        harness.permits.add_permits(ACQUIRES_WITHOUT_TASK_MAX + 10);
+        harness.permits.add_permits(10);
         run_tasks().await;
-        // An acquire that waits for a slot with a task doesn't take one without a task.
         assert_eq!(harness.started(), MAX + 10);
         // A new acquire doesn't overtake those that wait.
         let mut late = std::pin::pin!(harness.acquire(None));
@@ -158,15 +175,16 @@ mod tests {
         harness.permits.add_permits(3 * MAX);
         assert!(all.await.iter().all(|result| result == &Ok(())));
         assert_eq!(late.await, Ok(()));
-        assert_eq!(harness.slots.with_task.available_permits(), MAX - ACQUIRES_WITHOUT_TASK_MAX);
+        assert_eq!(harness.slots.taken(), 0);
         assert_eq!(harness.slots.without_task.available_permits(), ACQUIRES_WITHOUT_TASK_MAX);
     }
 
     #[tokio::test]
     async fn unpolled_futures_do_not_block_other_acquires() {
-        let harness = Harness::new();
+        let harness = Harness { fits_batch: true, ..Harness::new() };
         let mut unpolled: Vec<_> = (0..3 * MAX).map(|_| Box::pin(harness.acquire(None))).collect();
         assert!(unpolled.iter_mut().all(|acquire| acquire.as_mut().now_or_never().is_none()));
+        assert_eq!(harness.started(), ACQUIRES_WITHOUT_TASK_MAX + ACQUIRES_IN_BATCHES_MAX);
         harness.permits.add_permits(4 * MAX);
         assert_eq!(harness.acquire(None).await, Ok(()));
         assert_eq!(harness.started(), 3 * MAX + 1);
@@ -185,7 +203,7 @@ mod tests {
         drop(first);
         harness.run_tasks().await;
         assert_eq!(harness.started(), MAX);
-        assert_eq!(harness.slots.with_task.available_permits(), MAX - ACQUIRES_WITHOUT_TASK_MAX);
+        assert_eq!(harness.slots.taken(), 0);
         // The timeout doesn't apply after the acquire has a slot.
         let _taken = harness.slots.without_task.try_acquire_many(ACQUIRES_WITHOUT_TASK_MAX as u32).unwrap();
         let mut acquire = std::pin::pin!(harness.acquire(Some(Duration::from_millis(1))));
@@ -220,11 +238,11 @@ mod tests {
         let _taken = harness.slots.without_task.try_acquire_many(ACQUIRES_WITHOUT_TASK_MAX as u32).unwrap();
         let started = harness.started.clone();
         let panics = async move { assert_eq!(started.load(Ordering::Relaxed), 7, "on purpose") };
-        let acquire = harness.slots.run(|task| harness.tasks.spawn(task), None, panics);
+        let acquire = harness.slots.run(|task| harness.tasks.spawn(task), None, false, || panics);
         assert!(AssertUnwindSafe(acquire).catch_unwind().await.is_err());
         harness.permits.add_permits(1);
         assert_eq!(harness.acquire(None).await, Ok(()));
-        assert_eq!(harness.slots.with_task.available_permits(), MAX - ACQUIRES_WITHOUT_TASK_MAX);
+        assert_eq!(harness.slots.taken(), 0);
     }
 
     #[tokio::test]

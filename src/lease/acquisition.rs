@@ -8,7 +8,7 @@
 //!    the place in the queue alive meanwhile.
 //! 3. [`confirm`](Acquisition::confirm) renews the granted lease once, unless it came quickly.
 //!
-//! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `requester.rs`, which
+//! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `request_batches.rs`, which
 //! sends the requests.
 //!
 //! # Why a returned lease is valid (rule L1)
@@ -52,7 +52,7 @@ use super::{
 use crate::{
     error::AcquireError,
     expiry::holder::HolderExpiry,
-    rpc::{Call, QueueStatus, RenewResult, RequestError},
+    rpc::{BatchedRequest, Call, QueueStatus, RenewResult, RequestError},
     runtime::{self, BoxFuture, Either, injected_bug::injected},
     state_machine::{Acquire, CommandError, LockDelayInfo, Outcome, Owner},
     types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token, floor_ms},
@@ -210,7 +210,9 @@ impl Acquisition {
                     .await
             }
             Outcome::Queued { position } => {
-                self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, repeated, cancel).await
+                // Boxed, as the other steps that most acquires skip. So their futures stay small.
+                Box::pin(self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, repeated, cancel))
+                    .await
             }
             Outcome::Held(holder) => {
                 self.not_free(cancel, AcquireError::Held { name: self.name.clone(), holder })
@@ -278,10 +280,11 @@ impl Acquisition {
 
     /// Requests the lease when this process has a free [slot](super::acquire_slots).
     async fn request_in_slot(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
-        let acquisition = self.clone();
-        let request = async move { acquisition.request_lease().await };
+        let request = || self.clone().request_lease();
         let spawn = |task| self.context.requester.spawn_abortable(task);
-        match self.context.slots.run(spawn, self.remaining(), request).await {
+        let timeout = self.remaining();
+        let fits_batch = self.batch_timeout(timeout.unwrap_or(NO_TIMEOUT)).is_some();
+        match self.context.slots.run(spawn, timeout, fits_batch, request).await {
             Ok(reply) => reply,
             Err(SlotError::TimedOut) => Err(self.timeout_error()),
             Err(SlotError::Stopped) => {
@@ -290,9 +293,15 @@ impl Acquisition {
         }
     }
 
+    /// The timeout of a batch, if the request can be in one. That of a run can't, because each copy says how late it is.
+    fn batch_timeout(&self, timeout: Duration) -> Option<Duration> {
+        let fits = BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0;
+        self.context.batch_timeout(timeout).filter(|_| fits)
+    }
+
     /// Draws a lease id, and requests the lease until there is an answer. `None` if another cluster has replaced the one
     /// to which the lease id and its index belong.
-    async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
+    async fn request_lease(self: Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let requester = &self.context.requester;
         let timeout = || self.remaining_up_to(NO_TIMEOUT);
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
@@ -305,10 +314,10 @@ impl Acquisition {
         })?;
         let timeout = timeout()?;
         let id = LeaseId::from_bits(runtime::random_u128());
-        let mut cancel = CancelOnDrop::new(self, id, owner.node);
+        let mut cancel = CancelOnDrop::new(&self, id, owner.node);
         let sent = self.now();
         let late = self.late_by.saturating_add(sent.since(self.started_at));
-        let call = Call::acquire(Acquire {
+        let acquire = Acquire {
             name: self.name.clone(),
             lease_id: id,
             owner,
@@ -323,8 +332,8 @@ impl Acquisition {
             late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
             set: self.set.clone(),
             program: self.program.clone(),
-        });
-        let answer = call.send(&**requester, timeout).await;
+        };
+        let answer = self.context.send_acquire(acquire, sent, timeout, self.batch_timeout(timeout)).await;
         let repeated = answer.repeated;
         match answer.result {
             Ok(outcome) => Ok(Some(AcquireReply { id, outcome, sent, repeated, cancel })),
@@ -362,7 +371,7 @@ impl Acquisition {
     ) -> Result<Attempt, AcquireError> {
         match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent)) {
             Some(sent) => Ok(Attempt::Granted(self.create_lease(grant, sent, cancel))),
-            None => self.confirm(grant, cancel).await,
+            None => Box::pin(self.confirm(grant, cancel)).await,
         }
     }
 

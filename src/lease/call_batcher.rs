@@ -1,5 +1,6 @@
-//! [`CallBatcher`]: calls at the same time share one message. [`Lease::renew`](super::Lease::renew) uses it, and so do the
-//! acquires and releases that a follower forwards (`src/agent/requests/forwarder.rs`).
+//! [`CallBatcher`]: calls at the same time share one message. [`Lease::renew`](super::Lease::renew) uses it, and so do
+//! an agent's own acquires and releases (`request_batches.rs`), and those that a follower forwards
+//! (`src/agent/requests/forwarder.rs`).
 //!
 //! The first call spawns a task, and later ones join it until it sends the message. So the message is sent after each of
 //! its callers has read the clock (rule L1), and no call waits for the response to another message.
@@ -19,7 +20,8 @@ use crate::{
 /// A call waits this much longer than its message, whose own timeout gives a better reason.
 const TASK_DELAY_MAX: Duration = Duration::from_millis(50);
 
-type Call<Q, R> = (Q, oneshot::Sender<Result<R, RequestError>>);
+/// A request, and the way to its caller.
+pub(super) type Call<Q, R> = (Q, oneshot::Sender<Result<R, RequestError>>);
 
 /// Batches requests of the type `Q`, whose results have the type `R`. See the module's documentation.
 pub(crate) struct CallBatcher<Q, R> {
@@ -51,16 +53,27 @@ impl<Q, R> CallBatcher<Q, R> {
         timeout: Duration,
         spawn: impl FnOnce(Arc<CallBatch<Q, R>>),
     ) -> Result<R, RequestError> {
-        let (sender, result) = oneshot::channel();
-        if let Some(batch) = self.add((request, sender), timeout) {
-            spawn(batch);
-        }
+        let result = self.start_call(request, timeout, spawn);
         let unknown = |detail: &str| Err(RequestError::Unknown(detail.to_owned()));
         match runtime::timeout(timeout + TASK_DELAY_MAX, result).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => unknown("the agent or client in this process has stopped"),
             Err(runtime::TimedOut) => unknown("this process was stalled"),
         }
+    }
+
+    /// The same without a timer. The receiver fails if the task is dropped.
+    pub(super) fn start_call(
+        &self,
+        request: Q,
+        timeout: Duration,
+        spawn: impl FnOnce(Arc<CallBatch<Q, R>>),
+    ) -> oneshot::Receiver<Result<R, RequestError>> {
+        let (sender, result) = oneshot::channel();
+        if let Some(batch) = self.add((request, sender), timeout) {
+            spawn(batch);
+        }
+        result
     }
 
     /// Adds a call to the newest batch. If it doesn't fit there, returns a new batch, which the caller sends.
@@ -79,6 +92,12 @@ impl<Q, R> CallBatcher<Q, R> {
 }
 
 impl<Q: Send + 'static, R: Send + 'static> CallBatch<Q, R> {
+    /// Lets the calls join that are about to, and then returns all.
+    pub(super) async fn close(&self) -> Vec<Call<Q, R>> {
+        runtime::yield_now().await;
+        lock(&self.calls).take().unwrap_or_default()
+    }
+
     /// Returns the task that sends the batch. `ask` sends the message, and returns a result for each request.
     pub(crate) fn send<F>(
         self: Arc<Self>,
@@ -88,8 +107,7 @@ impl<Q: Send + 'static, R: Send + 'static> CallBatch<Q, R> {
         F: Future<Output = Result<Vec<Result<R, RequestError>>, RequestError>> + Send,
     {
         Box::pin(async move {
-            runtime::yield_now().await;
-            let calls = lock(&self.calls).take().into_iter().flatten();
+            let calls = self.close().await.into_iter();
             let (requests, mut senders): (Vec<_>, Vec<_>) =
                 calls.filter(|(_, sender)| !sender.is_closed()).unzip();
             let abandoned = async {

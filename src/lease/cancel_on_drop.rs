@@ -51,7 +51,10 @@ impl Drop for CancelOnDrop {
         let release = PendingRelease::begin(&acquisition.context, acquisition.plain_name(), id);
         acquisition.open_cancels.fetch_add(1, Ordering::AcqRel);
         requester.spawn(Box::pin(async move {
-            let answer = Call::cancel(id).send(&*acquisition.context.requester, acquisition.ttl).await;
+            let requester = &*acquisition.context.requester;
+            // A batch with the acquire is still sent for the others in it.
+            let timeout = acquisition.ttl + requester.batch_timeout().unwrap_or_default();
+            let answer = Call::cancel(id).send(requester, timeout).await;
             let response = answer.result.map_or_else(Response::Failed, Response::Outcome);
             tracing::debug!(%id, ?response, "cancelled an acquire");
             if !matches!(response, Response::Failed(RequestError::Stopped(_))) {

@@ -6,7 +6,7 @@
 //! | Is a lease still valid? | `state.rs` |
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `call_batcher.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs` |
-//! | How does a request reach the cluster? | `requester.rs`, `retry.rs` |
+//! | How does a request reach the cluster? | `request_batches.rs`, `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
 //! | How does a resource reject old holders? | `fence.rs` |
@@ -24,6 +24,7 @@ mod fence;
 mod pending_releases;
 mod renewal_schedule;
 mod renewer;
+mod request_batches;
 mod requested_names;
 mod requester;
 mod retry;
@@ -62,7 +63,7 @@ pub use self::{
     transfer::Transferred,
     watch::Watch,
 };
-use self::{pending_releases::PendingRelease, renewer::RenewalPolicy};
+use self::{pending_releases::PendingRelease, renewer::RenewalPolicy, request_batches::ReleaseReceiver};
 use crate::{
     error::{ReleaseError, RenewError},
     expiry::holder::{LeaseLost, LossReason},
@@ -70,9 +71,6 @@ use crate::{
     runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
     types::{LeaseId, Name, NameSet, NodeId, Token},
 };
-
-/// The timeout of a release. After it, the lease expires.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The right to a name, until its deadline. Returned by [`ClusterHandle::acquire`].
 ///
@@ -356,33 +354,25 @@ impl Lease {
         self.wait_for_release(self.request_release(None)).await
     }
 
-    /// Runs the release in a task, and waits for it. After dropping this future, the task continues.
-    async fn wait_for_release(
-        &self,
-        release: impl Future<Output = Result<(), RequestError>> + Send + 'static,
-    ) -> Result<(), ReleaseError> {
-        let (name, ttl) = (self.name().clone(), self.ttl());
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.context.requester.spawn(Box::pin(async move {
-            let _ = sender.send(release.await);
-        }));
+    /// After dropping this future, the release continues.
+    async fn wait_for_release(&self, receiver: ReleaseReceiver) -> Result<(), ReleaseError> {
+        let (name, ttl) = (|| self.name().clone(), || self.ttl());
         injected!(ReleaseAnsweredBeforeCommit => return Ok(()));
         match receiver.await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(RequestError::Refused(detail))) => Err(ReleaseError::Refused { name, detail }),
-            Ok(Err(failure)) => Err(ReleaseError::Unknown { name, ttl, detail: failure.to_string() }),
+            Ok(Err(RequestError::Refused(detail))) => Err(ReleaseError::Refused { name: name(), detail }),
+            Ok(Err(failure)) => {
+                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.to_string() })
+            }
             Err(_) => {
                 let detail = "the agent or client in this process has stopped".to_owned();
-                Err(ReleaseError::Unknown { name, ttl, detail })
+                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail })
             }
         }
     }
 
-    /// Ends the lease in this process, and returns the request that releases it. `None` if there is nothing to release.
-    fn begin_release(
-        &self,
-        exit_code: Option<i32>,
-    ) -> Option<impl Future<Output = Result<(), RequestError>> + Send + use<>> {
+    /// Ends the lease in this process, and sends its release. `None` if there is nothing to release.
+    fn begin_release(&self, exit_code: Option<i32>) -> Option<ReleaseReceiver> {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return None;
         }
@@ -401,23 +391,14 @@ impl Lease {
         matches!(reason, Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }))
     }
 
-    fn request_release(
-        &self,
-        exit_code: Option<i32>,
-    ) -> impl Future<Output = Result<(), RequestError>> + Send + use<> {
-        let (requester, lease_id) = (self.context.requester.clone(), self.grant.id);
-        let release =
-            PendingRelease::begin(&self.context, self.grant.set().is_none().then_some(self.name()), lease_id);
-        async move {
-            let _release = release;
-            Call::release(lease_id, exit_code).send(&*requester, RELEASE_TIMEOUT).await.result.map(drop)
-        }
+    fn request_release(&self, exit_code: Option<i32>) -> ReleaseReceiver {
+        let name = self.grant.set().is_none().then_some(self.name());
+        self.context.send_release(PendingRelease::begin(&self.context, name, self.grant.id), exit_code)
     }
 
     /// Releases the lease without waiting for the result.
     fn release_in_background(&self) {
-        let release = self.request_release(None);
-        self.context.requester.spawn(Box::pin(async move { drop(release.await) }));
+        drop(self.request_release(None));
     }
 }
 
@@ -439,14 +420,7 @@ impl Drop for Lease {
             }
             return;
         }
-        if let Some(release) = self.begin_release(None) {
-            let name = self.name().clone();
-            self.context.requester.spawn(Box::pin(async move {
-                if let Err(error) = release.await {
-                    tracing::debug!(%name, %error, "a dropped lease was not released; it expires within its ttl");
-                }
-            }));
-        }
+        self.begin_release(None);
     }
 }
 

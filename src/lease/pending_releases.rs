@@ -16,33 +16,38 @@ use crate::types::{LeaseId, Name};
 /// See the module's documentation.
 #[derive(Default)]
 pub(crate) struct PendingReleases {
-    /// Each token is cancelled when the release has ended. A set has no name here, and counts as overlapping everything.
-    releases: Mutex<BTreeMap<(Option<Name>, LeaseId), CancellationToken>>,
+    releases: Mutex<Releases>,
 }
+
+/// A release gets a token when someone waits for it, and cancels it at its end. A set has no name here, and counts as overlapping
+/// everything.
+type Releases = BTreeMap<(Option<Name>, LeaseId), Option<CancellationToken>>;
 
 /// A release that has begun. Dropping it ends the release, whether it succeeded or not.
 pub(super) struct PendingRelease {
     context: Arc<LeaseContext>,
     key: (Option<Name>, LeaseId),
+    is_alone: bool,
 }
 
 impl PendingReleases {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Option<Name>, LeaseId), CancellationToken>> {
+    fn lock(&self) -> MutexGuard<'_, Releases> {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until the releases of this name or set that have begun have ended. Cancel-safe.
     pub(super) async fn wait(&self, name: Option<&Name>) {
         let pending: Vec<_> = {
-            let releases = self.lock();
-            let of = |name: Option<&Name>| {
+            let mut releases = self.lock();
+            let token = |end: &mut Option<CancellationToken>| end.get_or_insert_default().clone();
+            let mut of = |name: Option<&Name>| -> Vec<_> {
                 let id = |bits| (name.cloned(), LeaseId::from_bits(bits));
-                releases.range(id(0)..=id(u128::MAX)).map(|(_, end)| end.clone())
+                releases.range_mut(id(0)..=id(u128::MAX)).map(|(_, end)| token(end)).collect()
             };
             if name.is_some() {
-                of(name).chain(of(None)).collect()
+                [of(name), of(None)].concat()
             } else {
-                releases.values().cloned().collect()
+                releases.values_mut().map(token).collect()
             }
         };
         for end in pending {
@@ -54,15 +59,31 @@ impl PendingReleases {
 impl PendingRelease {
     pub(super) fn begin(context: &Arc<LeaseContext>, name: Option<&Name>, id: LeaseId) -> Self {
         let key = (name.cloned(), id);
-        context.pending_releases.lock().insert(key.clone(), CancellationToken::new());
-        Self { context: context.clone(), key }
+        let mut releases = context.pending_releases.lock();
+        let is_alone = releases.is_empty();
+        releases.entry(key.clone()).or_default();
+        Self { context: context.clone(), key, is_alone }
+    }
+
+    /// `None` for a set.
+    pub(super) fn name(&self) -> Option<&Name> {
+        self.key.0.as_ref()
+    }
+
+    pub(super) fn lease_id(&self) -> LeaseId {
+        self.key.1
+    }
+
+    /// Whether no other release was pending when it began.
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_alone
     }
 }
 
 impl Drop for PendingRelease {
     fn drop(&mut self) {
         let end = self.context.pending_releases.lock().remove(&self.key);
-        if let Some(end) = end {
+        if let Some(end) = end.flatten() {
             end.cancel();
         }
     }

@@ -49,6 +49,17 @@ pub(crate) struct Answer<R> {
     pub(crate) is_unexpected: bool,
 }
 
+impl<R> Answer<R> {
+    /// The answer if an attempt before all of its own may have had an effect.
+    pub(super) fn after_unknown_attempt(self) -> Self {
+        let result = self.result.map_err(|failure| match failure {
+            RequestError::Unavailable(detail) if !self.is_for_old_cluster => RequestError::Unknown(detail),
+            failure => failure,
+        });
+        Self { result, repeated: true, ..self }
+    }
+}
+
 impl<R> Call<R> {
     /// Sends the call with [`Requester::ask`].
     pub(crate) async fn send(&self, requester: &dyn Requester, timeout: Duration) -> Answer<R> {
@@ -73,6 +84,12 @@ pub(crate) trait Requester: Send + Sync + 'static {
 
     /// The present node id of this agent or client. It changes with the cluster.
     fn node_id(&self) -> NodeId;
+
+    /// How long a [batch](super::request_batches) is sent, before its requests are sent alone. `None` if it can't send batches,
+    /// as only members can.
+    fn batch_timeout(&self) -> Option<Duration> {
+        None
+    }
 
     /// The index of the last log entry that an agent had applied at some time during this call. An acquire contains
     /// it as `seen`.

@@ -8,6 +8,7 @@ mod leader_contact;
 pub(crate) mod log;
 mod membership;
 pub(crate) mod network;
+mod pending_acquires;
 mod proposals;
 mod replica;
 mod replication;

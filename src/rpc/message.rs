@@ -18,7 +18,9 @@ use crate::{
         SETS_VERSION, TransferTo, WaiterInfo,
     },
     transport::Method,
-    types::{AgentName, ClusterId, LeaseId, Name, NodeId, Role, Token, limits::BATCHED_METADATA_BYTES_MAX},
+    types::{
+        AgentName, ClusterId, LeaseId, Name, NameSet, NodeId, Role, Token, limits::BATCHED_METADATA_BYTES_MAX,
+    },
 };
 
 /// A [`Request`] to the leader, which other agents refuse. Only members can send it.
@@ -195,12 +197,15 @@ pub(crate) enum BatchedRequest {
 }
 
 impl BatchedRequest {
+    /// Whether an acquire with this set and this metadata is small enough for a batch.
+    pub(crate) fn fits(set: Option<&NameSet>, metadata: &[u8]) -> bool {
+        set.is_none() && metadata.len() <= BATCHED_METADATA_BYTES_MAX
+    }
+
     /// `None` if the request can't be in a batch.
     pub(crate) fn new(request: &Request) -> Option<Self> {
         match request {
-            Request::Acquire(acquire)
-                if acquire.set.is_none() && acquire.metadata.len() <= BATCHED_METADATA_BYTES_MAX =>
-            {
+            Request::Acquire(acquire) if Self::fits(acquire.set.as_ref(), &acquire.metadata) => {
                 Some(Self::Acquire(acquire.clone()))
             }
             &Request::Release { lease_id, exit_code } => Some(Self::Release { lease_id, exit_code }),
@@ -274,6 +279,18 @@ impl Request {
             Self::Revoke { by, .. } => Some(by),
             Self::Join { agent, .. } => Some(agent),
             _ => None,
+        }
+    }
+
+    /// Whether it has an acquire that another node has requested.
+    pub(crate) fn has_acquire_of_other_than(&self, node: NodeId) -> bool {
+        let is_other = |acquire: &Acquire| acquire.owner.node != node;
+        match self {
+            Self::Acquire(acquire) => is_other(acquire),
+            Self::Batch(requests) => requests
+                .iter()
+                .any(|request| matches!(request, BatchedRequest::Acquire(acquire) if is_other(acquire))),
+            _ => false,
         }
     }
 

@@ -68,9 +68,9 @@ pub const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of lease ids in a renewal.
 pub const RENEW_MAX: usize = 4_096;
-/// The maximum number of acquires and releases that a follower forwards in one request.
+/// The maximum number of acquires and releases that share one request to the leader.
 pub const BATCHED_REQUESTS_MAX: usize = 64;
-/// An acquire with more metadata than this, in bytes, is forwarded alone.
+/// An acquire with more metadata than this, in bytes, has a request of its own.
 pub const BATCHED_METADATA_BYTES_MAX: usize = 512;
 /// The maximum size of a request, in bytes: a full renewal fits. It is far below the limit of a frame,
 /// because a decoded request can take dozens of times its encoded size in memory.
@@ -80,8 +80,10 @@ pub const REQUEST_BYTES_MAX: usize = 96 * 1024;
 pub const ACQUIRES_IN_FLIGHT_MAX: usize = 512;
 /// The maximum number of these acquires that the callers' futures send directly, without a task.
 pub const ACQUIRES_WITHOUT_TASK_MAX: usize = 64;
-/// The maximum number of client requests that a leader proposes as one batch. Later ones wait until that
-/// is committed. So the log grows by a bounded number of entries while commits are slow.
+/// The maximum number of further ones whose futures only wait for the task of a batch.
+pub(crate) const ACQUIRES_IN_BATCHES_MAX: usize = 384;
+/// The maximum number of client requests that a leader proposes at the same time. Later ones wait until those
+/// are committed. So the log grows by a bounded number of entries while commits are slow.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// The maximum size of a decoded value, in bytes. Each record of a snapshot is decoded by itself.
@@ -232,7 +234,7 @@ const _: () = {
     assert!(WAITERS_PER_NAME_MAX <= LEASES_MAX);
     // Even the largest frame can be in flight, so no request waits for ever.
     assert!(FRAME_BYTES_MAX / IN_FLIGHT_UNIT_BYTES < REQUESTS_IN_FLIGHT_MAX);
-    assert!(ACQUIRES_WITHOUT_TASK_MAX < ACQUIRES_IN_FLIGHT_MAX);
+    assert!(ACQUIRES_WITHOUT_TASK_MAX + ACQUIRES_IN_BATCHES_MAX < ACQUIRES_IN_FLIGHT_MAX);
     // The other half is for all other requests.
     assert!(ACQUIRES_IN_FLIGHT_MAX <= REQUESTS_IN_FLIGHT_MAX / 2);
     assert!(REFUSAL_TEXT_BYTES_MAX + AGENT_NAME_BYTES_MAX + 256 < HANDSHAKE_BYTES_MAX);

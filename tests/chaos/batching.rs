@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use leasehold::{
     AcquireError, RenewError,
     chaos::{
@@ -211,6 +211,76 @@ fn leader_that_is_cut_off_rejects_requests_behind_its_last_batch() {
         let (first, second) = client.await.unwrap();
         assert!(matches!(first, AcquireError::Unknown { .. }), "{first}");
         assert!(matches!(second, AcquireError::Unavailable { .. }), "{second}");
+    };
+    cluster(3).run(script).unwrap();
+}
+
+#[test]
+fn refusals_in_a_batch_reach_only_their_own_acquires() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let agent = sim.ready(leader).await;
+        let _held = agent.acquire("4").await.unwrap();
+        let acquire = async |number: usize| {
+            let ttl = if number % 3 == 2 { 21 * S } else { 5 * S };
+            agent.lease(&number.to_string()).ttl(ttl).try_acquire().await
+        };
+        for (number, result) in join_all((0..9).map(acquire)).await.into_iter().enumerate() {
+            match result {
+                Ok(lease) if number % 3 != 2 && number != 4 => {
+                    let holder = agent.holder(&number.to_string()).await.unwrap().unwrap();
+                    assert_eq!(holder.token, lease.token());
+                }
+                Err(AcquireError::Refused { detail, .. }) if number % 3 == 2 => {
+                    assert!(detail.contains("too long"), "{detail}");
+                }
+                Err(AcquireError::Held { .. }) if number == 4 => {}
+                other => panic!("{number}: {other:?}"),
+            }
+        }
+    };
+    let timing = leasehold::Timing { memory_ttl_max: 20 * S, ..Default::default() };
+    cluster(3).in_memory().timing(timing).run(script).unwrap();
+}
+
+/// Only the batch reaches the log. The requests after it have no effect, but the errors must not promise that.
+#[test]
+fn acquires_in_a_batch_without_an_answer_have_an_unknown_effect() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let agent = sim.ready(leader).await;
+        sim.nemesis(NemesisOp::Isolate(leader));
+        let client = sim.spawn_on(leader, async move {
+            join_all(["a", "b", "c"].map(|name| agent.lease(name).try_acquire())).await
+        });
+        for result in client.await.unwrap() {
+            assert!(matches!(result, Err(AcquireError::Unknown { .. })), "{result:?}");
+        }
+    };
+    cluster(3).run(script).unwrap();
+}
+
+#[test]
+fn requests_in_a_batch_without_an_answer_are_sent_again_alone() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let follower = (leader + 1) % 3;
+        let agent = sim.ready(follower).await;
+        let names = ["a", "b", "c", "d"];
+        // For longer than a batch is sent.
+        let cut_off = async || {
+            sim.nemesis(NemesisOp::Isolate(follower));
+            sim.sleep(5 * S).await;
+            sim.nemesis(NemesisOp::HealAll);
+        };
+        let acquires = try_join_all(names.map(|name| agent.lease(name).ttl(30 * S).try_acquire()));
+        let ((), leases) = join(cut_off(), acquires).await;
+        let releases = try_join_all(leases.unwrap().into_iter().map(|lease| lease.release()));
+        let ((), released) = join(cut_off(), releases).await;
+        assert_eq!(released.unwrap(), [const { leasehold::Released::Released }; 4]);
+        for name in names {
+            assert_eq!(agent.holder(name).await.unwrap(), None);
+        }
     };
     cluster(3).run(script).unwrap();
 }

@@ -50,6 +50,12 @@ fn all_rules_hold_with_random_faults() {
     assert!(!must_reach_all_goals || summary.missed_goals().is_empty(), "{:?}", summary.missed_goals());
 }
 
+/// The workload has them in two of eleven seeds.
+#[test]
+fn all_rules_hold_with_bursts_of_requests() {
+    run(5).unwrap();
+}
+
 /// The violations when a holder is cut off whose clock is slower than the others by this many parts per million.
 fn violations_with_clock_rates(ppm: i64) -> usize {
     let report = Sim::builder().agents(3).run(|sim| async move {

@@ -3,8 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-
 use crate::{
     agent::{
         context::NodeContext, fleet::ttl_limit::TtlLimit, lessor::Lessor, lifecycle::Lifecycle,
@@ -12,7 +10,7 @@ use crate::{
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{Request, RequestError, Response},
+    rpc::{BatchedRequest, Request, RequestError, Response},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -105,10 +103,7 @@ impl LeaderHandler {
                     requests.len()
                 )));
             }
-            Request::Batch(requests) => {
-                let proposals = requests.into_iter().map(|request| self.propose(request.into()));
-                return Ok(Response::Batch(join_all(proposals).await));
-            }
+            Request::Batch(requests) => return Ok(Response::Batch(self.propose_all(requests).await)),
             Request::Acquire(acquire) => Command::Acquire(acquire),
             Request::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
             Request::Cancel { lease_id } => Command::Cancel { lease_id },
@@ -131,25 +126,61 @@ impl LeaderHandler {
     /// Proposes the command of a request, and waits until it is applied.
     async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
         let proposed_at = self.clock.now();
-        if let Command::Acquire(acquire) = &command {
-            if acquire.set.is_some() && self.lessor.cluster_version() < SETS_VERSION {
-                // A member could not read the entry. The sender has seen a later version, so this replica is behind.
-                return Err(RequestError::Unavailable(CommandError::NoSetsYet.to_string()));
-            }
-            self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
-            let left = self.settings.older_leases.left(proposed_at, &self.replica);
-            if !left.is_zero() {
-                return Err(RequestError::Unavailable(format!(
-                    "this cluster grants nothing for {:?}, until the leases of an older one have ended",
-                    round_to_ms(left)
-                )));
-            }
-        }
-        let command = command.for_version(|| self.lessor.cluster_version());
-        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
-        let outcome = self.consensus.propose(entry).await?;
+        self.check(&command, proposed_at, &mut None)?;
+        let outcome = self.consensus.propose(self.entry(command, clock::wall_unix_ms())).await?;
         crate::metrics::record_commit(self.clock.now().since(proposed_at));
         Ok(outcome)
+    }
+
+    /// The same for the requests of a batch.
+    async fn propose_all(&self, requests: Vec<BatchedRequest>) -> Vec<Result<Outcome, RequestError>> {
+        let (proposed_at, wall_unix_ms) = (self.clock.now(), clock::wall_unix_ms());
+        let (mut refusals, mut allowed_ttl_ms) = (Vec::new(), None);
+        let allowed =
+            requests.into_iter().map(Command::from).enumerate().filter_map(|(position, command)| {
+                let checked = self.check(&command, proposed_at, &mut allowed_ttl_ms);
+                checked.map_err(|refusal| refusals.push((position, refusal))).ok()?;
+                Some(self.entry(command, wall_unix_ms))
+            });
+        let results = self.consensus.propose_all(allowed).await;
+        let duration = self.clock.now().since(proposed_at);
+        results.iter().flatten().for_each(|_| crate::metrics::record_commit(duration));
+        let mut results: Vec<_> = results.into_iter().map(|result| Ok(result?)).collect();
+        for (position, refusal) in refusals {
+            results.insert(position, Err(refusal));
+        }
+        results
+    }
+
+    /// Checks what the lease table can't. `allowed_ttl_ms` is the ttl of the last acquire of this request that has passed.
+    fn check(
+        &self,
+        command: &Command,
+        now: Moment,
+        allowed_ttl_ms: &mut Option<u64>,
+    ) -> Result<(), RequestError> {
+        let Command::Acquire(acquire) = command else { return Ok(()) };
+        if acquire.set.is_some() && self.lessor.cluster_version() < SETS_VERSION {
+            // A member could not read the entry. The sender has seen a later version, so this replica is behind.
+            return Err(RequestError::Unavailable(CommandError::NoSetsYet.to_string()));
+        }
+        if *allowed_ttl_ms == Some(acquire.ttl_ms) {
+            return Ok(());
+        }
+        self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
+        let left = self.settings.older_leases.left(now, &self.replica);
+        if !left.is_zero() {
+            return Err(RequestError::Unavailable(format!(
+                "this cluster grants nothing for {:?}, until the leases of an older one have ended",
+                round_to_ms(left)
+            )));
+        }
+        *allowed_ttl_ms = Some(acquire.ttl_ms);
+        Ok(())
+    }
+
+    fn entry(&self, command: Command, wall_unix_ms: u64) -> Entry {
+        Entry { wall_unix_ms, command: command.for_version(|| self.lessor.cluster_version()) }
     }
 }
 

@@ -417,6 +417,23 @@ async fn slow_log_grows_only_by_the_proposals_in_flight() {
     consensus.shutdown().await;
 }
 
+#[tokio::test]
+async fn one_more_batch_starts_beside_a_large_one() {
+    let journal = SlowJournal::new();
+    let (consensus, _) = start_node(journal.clone(), RecoveredState::default()).await;
+    form_cluster(&consensus).await;
+    assert_eq!(within_10_s(consensus.propose(bootstrap(7))).await, Ok(Outcome::Bootstrapped));
+
+    let large = || consensus.propose_all(vec![bootstrap(9); 64]).map(|mut results| results.remove(0));
+    let entries = journal.appended.load(Ordering::Relaxed);
+    journal.stall_with(large()).await;
+    journal.stall_with(large()).await;
+    assert!(runtime::timeout(Duration::from_millis(200), large()).await.is_err());
+    assert_eq!(journal.appended.load(Ordering::Relaxed), entries + 2 * 64);
+    journal.delayed().take().unwrap().into_iter().for_each(|callback| callback(Ok(())));
+    consensus.shutdown().await;
+}
+
 /// A client may poll its future once and then keep it. Its entry must not block the others.
 #[tokio::test]
 async fn proposals_continue_when_other_futures_are_not_polled() {

@@ -1,0 +1,205 @@
+//! [`PendingAcquires`]: checks the quotas of the acquires that `proposals.rs` proposes.
+//!
+//! The leader enforces those of the [`Quotas`] that limit leases, waiters and metadata. It checks them
+//! before it proposes an acquire. The lease table can't do this, because its limits must be the same on every member.
+//! Each name of a set counts as a lease. Acquires without a response count as well, so that parallel requests can't exceed the quotas of an agent
+//! and of the cluster. They can exceed `waiters_per_name`, up to a fixed limit of the table. A known lease id is
+//! always accepted, so that a retry gets the response to the first request (rule L7).
+
+use std::collections::BTreeMap;
+
+use crate::{
+    config::Quotas,
+    state_machine::{Acquire, LeaseIdState, LeaseTable},
+    types::{AgentName, limits::METADATA_BYTES_MAX},
+};
+
+/// The number of names in the acquires without a response, for each agent. The lease table counts the others.
+#[derive(Debug, Default)]
+pub(super) struct PendingAcquires {
+    by_agent: BTreeMap<AgentName, usize>,
+    total: usize,
+}
+
+impl PendingAcquires {
+    /// Checks the quotas and counts an acquire, until [`remove`](Self::remove). Returns `Ok(false)` if the lease id
+    /// is known. Then the acquire doesn't count.
+    ///
+    /// A node that is not ready to lead ignores the agent's leases in its table. They may have been released, and the
+    /// leader checks them anyway.
+    ///
+    /// # Errors
+    /// The quota that is used up, and what to do.
+    pub(super) fn add(
+        &mut self,
+        acquire: &Acquire,
+        table: &LeaseTable,
+        is_ready: bool,
+        quotas: &Quotas,
+    ) -> Result<bool, String> {
+        let is_known = !matches!(table.state(&acquire.lease_id), LeaseIdState::Unknown);
+        // This limit applies to retries as well, because an entry that is larger than a frame would stop replication.
+        let metadata_bytes = if is_known { METADATA_BYTES_MAX } else { quotas.metadata_bytes };
+        if acquire.metadata.len() > metadata_bytes {
+            return Err(format!(
+                "the metadata has {} bytes, and the quota `metadata_bytes` is {metadata_bytes}; store the data elsewhere, and a reference to it in the metadata",
+                acquire.metadata.len(),
+            ));
+        }
+        if is_known {
+            return Ok(false);
+        }
+        let (agent, names) = (&acquire.owner.agent, acquire.names().count());
+        let advice = || match names {
+            1 => "release some".to_owned(),
+            _ => format!("each of the request's {names} names counts, so release some, or ask for fewer"),
+        };
+        let in_table = if is_ready { table.count_of_agent(agent) } else { 0 };
+        let of_agent = in_table + self.by_agent.get(agent).unwrap_or(&0);
+        if of_agent + names > quotas.leases_per_agent {
+            return Err(format!(
+                "{agent} has {of_agent} leases and waiters, and the quota `leases_per_agent` is {}; {}",
+                quotas.leases_per_agent,
+                advice()
+            ));
+        }
+        let total = table.name_count() + self.total;
+        if total + names > quotas.leases {
+            return Err(format!(
+                "the cluster has {total} leases and waiters, and the quota `leases` is {}; {}",
+                quotas.leases,
+                advice()
+            ));
+        }
+        let mut queues =
+            acquire.names().filter(|_| acquire.wait).map(|name| (name, table.waiter_count(name)));
+        if let Some((name, waiters)) = queues.find(|(_, waiters)| *waiters >= quotas.waiters_per_name) {
+            return Err(format!(
+                "{name:?} has {waiters} waiters, and the quota `waiters_per_name` is {}; try again later",
+                quotas.waiters_per_name
+            ));
+        }
+        if is_ready {
+            // The table would refuse it as well, but the log would grow.
+            table.check_memory(acquire).map_err(|error| error.to_string())?;
+        }
+        match self.by_agent.get_mut(agent) {
+            Some(count) => *count += names,
+            None => drop(self.by_agent.insert(agent.clone(), names)),
+        }
+        self.total += names;
+        Ok(true)
+    }
+
+    /// Removes an acquire that has its response, or was given up.
+    pub(super) fn remove(&mut self, agent: &AgentName, names: usize) {
+        if let Some(count) = self.by_agent.get_mut(agent) {
+            *count -= names;
+            if *count == 0 {
+                self.by_agent.remove(agent);
+            }
+        }
+        self.total -= names;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{
+        LeaseId, NodeId, Token,
+        state_machine::{Command, Entry},
+    };
+
+    fn acquire(id: u128, agent: &str, name: &str) -> Acquire {
+        Acquire::sample(name, id, agent)
+    }
+
+    /// A table after these acquires.
+    fn table_with(acquires: &[Acquire]) -> LeaseTable {
+        let mut table = LeaseTable::new();
+        let bootstrap = Command::Bootstrap { tokens_above: Token::new(0) };
+        let commands = std::iter::once(bootstrap).chain(acquires.iter().cloned().map(Command::Acquire));
+        for (index, command) in (1..).zip(commands) {
+            table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());
+        }
+        table
+    }
+
+    #[test]
+    fn table_counts_leases_and_waiters_of_each_agent() {
+        let agents = ["a", "b", "c"];
+        let mut acquires: Vec<_> = (1..=6).map(|id| acquire(id, agents[id as usize % 3], "one")).collect();
+        acquires.push(acquire(7, "a", "two"));
+        // The same agent after a restart with a new node id.
+        acquires.push(acquire(8, "a", "three"));
+        acquires[7].owner.node = NodeId::from_bits(2);
+        let mut table = table_with(&acquires);
+        let counts =
+            |table: &LeaseTable| agents.map(|agent| table.count_of_agent(&AgentName::new(agent).unwrap()));
+        assert_eq!(counts(&table), [4, 2, 2]);
+        let mut index = 10;
+        let mut apply = |table: &mut LeaseTable, command| {
+            index += 1;
+            table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());
+            counts(table)
+        };
+        assert_eq!(apply(&mut table, Command::Cancel { lease_id: LeaseId::from_bits(2) }), [4, 2, 1]);
+        assert_eq!(
+            apply(&mut table, Command::Release { lease_id: LeaseId::from_bits(1), exit_code: None }),
+            [4, 1, 1]
+        );
+        let ended = table.expiry_targets().map(|(id, live)| (id, live.token)).collect();
+        assert_eq!(apply(&mut table, Command::Expire { term: 1, targets: ended }), [0, 0, 0]);
+    }
+
+    #[test]
+    fn pending_acquires_count_unless_the_lease_id_is_known() {
+        let quotas = Quotas { leases_per_agent: 2, ..Quotas::default() };
+        let (table, mut pending) = (table_with(&[acquire(1, "a", "one")]), PendingAcquires::default());
+        let add = |pending: &mut PendingAcquires, id, agent| {
+            pending.add(&acquire(id, agent, "one"), &table, true, &quotas)
+        };
+        assert_eq!(add(&mut pending, 2, "a"), Ok(true));
+        let error = add(&mut pending, 3, "a").unwrap_err();
+        assert!(error.contains("leases_per_agent"), "{error}");
+        assert_eq!(add(&mut pending, 4, "b"), Ok(true), "another agent");
+        assert_eq!(add(&mut pending, 1, "a"), Ok(false), "a retry");
+        pending.remove(&AgentName::new("a").unwrap(), 1);
+        assert_eq!(add(&mut pending, 3, "a"), Ok(true), "after the second acquire was given up");
+    }
+
+    #[test]
+    fn node_that_is_not_ready_ignores_the_leases_in_its_table() {
+        let quotas = Quotas { leases_per_agent: 1, ..Quotas::default() };
+        let (table, mut pending) = (table_with(&[acquire(1, "a", "one")]), PendingAcquires::default());
+        let second = acquire(2, "a", "two");
+        assert!(pending.add(&second, &table, true, &quotas).is_err());
+        assert_eq!(pending.add(&second, &table, false, &quotas), Ok(true));
+    }
+
+    #[test]
+    fn refusal_names_the_quota() {
+        let table = table_with(&[acquire(1, "a", "one"), acquire(2, "a", "one")]);
+        let mut pending = PendingAcquires::default();
+        let default = Quotas::default();
+        let mut large = acquire(3, "b", "one");
+        large.metadata = Bytes::from_static(b"abc");
+        for (quotas, name) in [
+            (Quotas { leases: 2, ..default }, "`leases`"),
+            (Quotas { waiters_per_name: 1, ..default }, "`waiters_per_name`"),
+            (Quotas { metadata_bytes: 2, ..default }, "`metadata_bytes`"),
+        ] {
+            let error = pending.add(&large, &table, true, &quotas).unwrap_err();
+            assert!(error.contains(name), "{error}");
+        }
+        assert_eq!(pending.add(&large, &table, true, &default), Ok(true));
+        let known = |metadata| Acquire { metadata, ..acquire(1, "a", "one") };
+        let no_metadata = Quotas { metadata_bytes: 0, ..default };
+        assert_eq!(pending.add(&known(large.metadata), &table, true, &no_metadata), Ok(false));
+        let too_large = known(Bytes::from(vec![0; METADATA_BYTES_MAX + 1]));
+        assert!(pending.add(&too_large, &table, true, &no_metadata).is_err());
+    }
+}

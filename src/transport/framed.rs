@@ -23,9 +23,13 @@ use super::{
     tcp::QuotaPermit,
 };
 use crate::{
-    runtime::{Either, lock, select2, sleep, timeout, yield_now},
+    runtime::{
+        Either,
+        clock::{Clock as _, SystemClock},
+        lock, select2, sleep, timeout, yield_now,
+    },
     types::{
-        Role,
+        Moment, Role,
         limits::{FRAME_BYTES_MAX, IN_FLIGHT_UNIT_BYTES, REQUESTS_IN_FLIGHT_MAX, SOCKET_BATCH_BYTES},
     },
 };
@@ -49,6 +53,19 @@ impl Buffers {
     pub(super) fn of(caller: Role) -> Self {
         if caller == Role::Member { Self::Kept } else { Self::Freed }
     }
+}
+
+/// The time until the next keepalive tick. The connections between members tick at the same moments, so that an idle agent wakes
+/// less often. Those of clients don't, because thousands would then have work at once.
+fn until_tick(buffers: Buffers, interval: Duration) -> Duration {
+    if buffers == Buffers::Kept { until_multiple(SystemClock.now(), interval) } else { interval }
+}
+
+/// The time until a multiple of the interval: the first one that leaves a peer most of an interval for its answer.
+pub(super) fn until_multiple(now: Moment, interval: Duration) -> Duration {
+    let passed = u128::from(now.as_nanos()).checked_rem(interval.as_nanos()).unwrap_or(0);
+    let left = interval - Duration::from_nanos(passed as u64);
+    if left < interval - interval / 8 { left + interval } else { left }
 }
 
 /// The units of [`REQUESTS_IN_FLIGHT_MAX`] that a payload uses: one, or more for a large one. See
@@ -311,7 +328,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             is_announced: false,
             bytes_to_skip: 0,
             keepalive_interval,
-            keepalive_timer: Box::pin(sleep(keepalive_interval)),
+            keepalive_timer: Box::pin(sleep(until_tick(buffers, keepalive_interval))),
             received_something: true,
             silent_ticks: 0,
             frame_bytes_max: FRAME_BYTES_MAX,
@@ -383,7 +400,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     self.received_something = true;
                 }
                 Either::Second(()) => {
-                    self.keepalive_timer = Box::pin(sleep(self.keepalive_interval));
+                    self.keepalive_timer = Box::pin(sleep(until_tick(self.buffers, self.keepalive_interval)));
                     let received_nothing = !std::mem::take(&mut self.received_something);
                     self.silent_ticks = if received_nothing { self.silent_ticks + 1 } else { 0 };
                     if self.silent_ticks > 1 {

@@ -71,7 +71,7 @@ pub(crate) struct TcpSettings {
     /// unnecessary, and the connection of a client that has vanished is closed within 15 s.
     pub(crate) client_keepalive_interval: Duration,
     /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a member
-    /// that has moved to another host is found there soon. A client pings only while it waits for a response. Default 1 s.
+    /// that has moved to another host is found there soon. A client without calls waits longer. Default 1 s.
     pub(crate) callee_keepalive_interval: Duration,
     /// A connection without calls is closed after about this long. Default 5 min.
     pub(crate) idle_timeout: Duration,

@@ -174,7 +174,7 @@ impl ClientConnection {
             permissions: settings.security.permissions.clone(),
             keepalive: Keepalive {
                 idle_ticks_max: idle_ticks(settings),
-                pings_without_calls: identity.role == Role::Member,
+                ticks_without_ping: ticks_without_ping(identity.role, settings),
             },
             close: close.clone(),
         };
@@ -217,14 +217,20 @@ fn idle_ticks(settings: &TcpSettings) -> u32 {
     u32::try_from(ticks).unwrap_or(u32::MAX)
 }
 
+/// A client waits until the agent's own ping is overdue. The pings of thousands would cost an agent more than their renewals, and a
+/// busy agent would lose its connections by answering late.
+fn ticks_without_ping(role: Role, settings: &TcpSettings) -> u32 {
+    let silence = if role == Role::Member { Duration::ZERO } else { 3 * settings.client_keepalive_interval };
+    silence.div_duration_f64(settings.callee_keepalive_interval) as u32
+}
+
 /// What a connection without calls does at its keepalive ticks.
 #[derive(Clone, Copy)]
 struct Keepalive {
     /// It is closed after this many.
     idle_ticks_max: u32,
-    /// Not a client: the pings of thousands would cost an agent more than their renewals, and a busy agent would lose its
-    /// connections by answering late.
-    pings_without_calls: bool,
+    /// The peer may be silent for this many, before it gets a ping.
+    ticks_without_ping: u32,
 }
 
 /// Reads the responses of a connection.
@@ -275,6 +281,7 @@ async fn read_responses(
     keepalive: Keepalive,
     received_frames: &mut bool,
 ) -> String {
+    let mut excused_ticks = 0;
     loop {
         let frame = match reader.next().await {
             Ok(ReadEvent::Frame(frame)) => frame,
@@ -282,7 +289,8 @@ async fn read_responses(
                 if calls.close_if_idle(keepalive.idle_ticks_max) {
                     return "it was idle".to_owned();
                 }
-                if !keepalive.pings_without_calls && calls.is_unused() {
+                if excused_ticks < keepalive.ticks_without_ping && calls.is_unused() {
+                    excused_ticks += 1;
                     reader.excuse_silence();
                 } else if received_nothing {
                     frames.send_or_drop(Frame::new(FrameKind::Ping, 0, Bytes::new()));
@@ -292,7 +300,7 @@ async fn read_responses(
             Ok(ReadEvent::LargeFrameBegins { .. }) => continue,
             Err(error) => return error.to_string(),
         };
-        *received_frames = true;
+        (*received_frames, excused_ticks) = (true, 0);
         let result = match frame.kind {
             FrameKind::Response => Ok(RequestOutcome::Response(frame.payload)),
             FrameKind::Refusal => Ok(RequestOutcome::Refused(Frame::decode_refusal(frame.payload))),

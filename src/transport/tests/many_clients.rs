@@ -7,7 +7,7 @@ use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 use super::{
     super::{
         frame_codec::{Decoded, Frame, FrameKind},
-        framed::{Buffers, FrameReader, ReadEvent, SMALL_FRAME_BYTES_MAX},
+        framed::{Buffers, FrameReader, ReadEvent, SMALL_FRAME_BYTES_MAX, until_multiple},
     },
     hostile_peer::{
         accept_handshake, connect_with_handshake, next_frame, read_until_closed, server, start_server,
@@ -90,8 +90,13 @@ async fn unfinished_large_requests_fill_their_quota_and_small_ones_are_served() 
 }
 
 #[tokio::test]
-async fn only_a_member_pings_without_a_call() {
-    for (identity, expected) in [(client(), vec![]), (member("caller", 2, 0), vec![FrameKind::Ping])] {
+async fn client_without_a_call_pings_only_an_agent_whose_own_ping_is_overdue() {
+    let tick = Duration::from_millis(200);
+    for (identity, client_keepalive_interval, idle_ticks, expected) in [
+        (client(), LONG, 4, vec![]),
+        (client(), tick, 20, vec![FrameKind::Ping]),
+        (member("caller", 2, 0), LONG, 4, vec![FrameKind::Ping]),
+    ] {
         let after_the_call = watch::Sender::new(None);
         let received = after_the_call.clone();
         let peer = start_server(move |stream| {
@@ -107,9 +112,12 @@ async fn only_a_member_pings_without_a_call() {
             }
         })
         .await;
-        let tick = Duration::from_millis(200);
-        let settings =
-            TcpSettings { callee_keepalive_interval: tick, idle_timeout: 4 * tick, ..fast_settings() };
+        let settings = TcpSettings {
+            callee_keepalive_interval: tick,
+            client_keepalive_interval,
+            idle_timeout: idle_ticks * tick,
+            ..fast_settings()
+        };
         let caller = TcpTransport::caller(fixed_identity(identity), settings);
         echo(&caller, &peer).await.unwrap();
         let mut kinds = after_the_call.subscribe();
@@ -152,4 +160,12 @@ async fn silent_client_is_closed_after_its_own_interval() {
     let server = server(TestHandler::new(), settings).await;
     let received = read_until_closed(&mut connect_with_handshake(&server).await).await;
     assert!(kinds_of_frames(&received).iter().all(|kind| *kind == FrameKind::Ping), "{received:?}");
+}
+
+#[test]
+fn ticks_of_members_meet_and_leave_time_for_an_answer() {
+    let ms = Duration::from_millis;
+    for (now, left) in [(7_000, 1_000), (7_002, 998), (7_125, 875), (7_126, 1_874), (7_999, 1_001)] {
+        assert_eq!(until_multiple(crate::Moment::ZERO + ms(now), ms(1_000)), ms(left));
+    }
 }

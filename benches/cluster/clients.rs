@@ -1,7 +1,7 @@
 //! Many clients with one lease each: how many get in, what they cost the agents, and whether they survive the leader's death.
 //!
-//! All clients come from one address and list the agents in the same order, the leader first. So one agent has them all, and
-//! they all have to move when it is killed.
+//! All clients come from one address. Each agent is the first in the lists of a third of them, as with a DNS name for all agents.
+//! So a third has to move when the leader is killed.
 //!
 //! `--clients=10000,tls` measures one [`Case`] instead of the usual ones, and can be repeated. This group uses only the
 //! interface of release 0.1.0, so that it can measure that one, too.
@@ -45,8 +45,8 @@ struct Case {
     has_tls: bool,
     /// `raised`: the quota `connections` is set, and admits all clients.
     has_raised_quota: bool,
-    /// `follower`: the clients list the leader last.
-    is_leader_last: bool,
+    /// `herd`: all clients list the leader first, so all have to move.
+    is_herd: bool,
     /// `dead`: the leader is killed before the clients connect, instead of afterwards.
     is_one_dead: bool,
     /// `burst`: all clients connect at the same time.
@@ -61,7 +61,7 @@ impl Case {
         for word in words {
             let mut flags = case.flags().into_iter();
             let (_, flag) = flags.find(|(name, _)| *name == word).ok_or_else(|| {
-                format!("there is no word {word:?}; the words are tls, raised, follower, dead and burst")
+                format!("there is no word {word:?}; the words are tls, raised, herd, dead and burst")
             })?;
             *flag = true;
         }
@@ -75,7 +75,7 @@ impl Case {
         [
             ("tls", &mut self.has_tls),
             ("raised", &mut self.has_raised_quota),
-            ("follower", &mut self.is_leader_last),
+            ("herd", &mut self.is_herd),
             ("dead", &mut self.is_one_dead),
             ("burst", &mut self.is_burst),
         ]
@@ -129,13 +129,14 @@ fn measure_case(case: Case, folder: &Path, report: &mut Report) {
     let mut cluster = ProcessCluster::start_with(3, Some(folder), "no_wait", access.clone());
     let leader = cluster.leader();
     let mut agents = cluster.addresses().to_vec();
-    agents.rotate_left((leader + usize::from(case.is_leader_last)) % 3);
+    agents.rotate_left(leader);
     let mut processes: Vec<ClientProcess> = (0..case.clients)
         .step_by(CLIENTS_PER_PROCESS)
         .map(|first| {
             ClientProcess::start(&Plan {
                 numbers: first..case.clients.min(first + CLIENTS_PER_PROCESS),
                 agents: agents.clone(),
+                is_herd: case.is_herd,
                 access: access.clone(),
                 connecting: if case.is_burst { CLIENTS_PER_PROCESS } else { CONNECTING },
             })

@@ -22,6 +22,8 @@ pub(super) struct Plan {
     /// The numbers in the names of the clients.
     pub(super) numbers: Range<usize>,
     pub(super) agents: Vec<String>,
+    /// Whether all clients list the agents in this order. Otherwise each begins with another one.
+    pub(super) is_herd: bool,
     pub(super) access: Access,
     /// How many clients connect at the same time.
     pub(super) connecting: usize,
@@ -72,8 +74,10 @@ pub(crate) fn run_clients(args: &[String]) {
 
 async fn connect(plan: &Plan, builders: Vec<ClientBuilder>) -> (Vec<(Client, Lease)>, Option<String>) {
     let error = Arc::new(OnceLock::new());
+    let mut agents = plan.agents.clone();
     let start = |builder: ClientBuilder| {
-        let (builder, error) = (builder.agents(&plan.agents), error.clone());
+        agents.rotate_left(usize::from(!plan.is_herd));
+        let (builder, error) = (builder.agents(&agents), error.clone());
         tokio::spawn(async move { hold(builder).await.map_err(|text| error.set(text)).ok() })
     };
     let starts = builders.into_iter().take_while(|_| error.get().is_none()).map(start);
@@ -95,7 +99,8 @@ fn survive(leases: &[&Lease]) -> Survival {
     let mut waiting = leases.to_vec();
     let (mut renewed_after, mut least_left) = (Duration::ZERO, TTL);
     while start.elapsed() < TTL + TTL / 10 {
-        std::thread::sleep(Duration::from_millis(100));
+        // Each look takes time from the clients.
+        std::thread::sleep(Duration::from_millis(250));
         least_left = leases.iter().map(|lease| lease.remaining()).fold(least_left, Duration::min);
         let (elapsed, before) = (start.elapsed(), waiting.len());
         waiting.retain(|lease| lease.check().is_err() || elapsed + lease.remaining() <= renewed_for);

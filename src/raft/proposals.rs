@@ -189,11 +189,22 @@ impl ProposalQueue {
             if let Some(last) = batch.last_mut().and_then(|entries| entries.last_mut()) {
                 last.responder.slot = slot;
             }
-            for PendingProposal { entry, responder } in batch.into_iter().flatten() {
-                if let Err(error) = self.raft.write(entry).responder(responder).await {
-                    // openraft has dropped the responder, so the client gets an error, too.
-                    tracing::debug!(%error, "an entry could not be proposed, because the Raft node has stopped");
-                }
+            propose(self.raft.clone(), batch.into_iter().flatten()).await;
+        }
+    }
+
+    /// Proposes an entry without the queue, if nothing waits and nothing is being committed. That saves a switch of tasks.
+    /// Otherwise the entry stays.
+    fn propose_if_idle(&self, entries: &mut Vec<PendingProposal>) {
+        if let [only] = entries.as_mut_slice()
+            && lock(&self.queue).entries.is_empty()
+            && let Ok(slots) = self.slots.clone().try_acquire_many_owned(SLOTS as u32)
+        {
+            only.responder.slot = Some(slots);
+            let mut proposal = Box::pin(propose(self.raft.clone(), entries.pop().into_iter()));
+            // It waits only if openraft's channel is full. The caller might never poll it again.
+            if !runtime::is_ready(proposal.as_mut()) {
+                self.tasks.spawn(proposal);
             }
         }
     }
@@ -209,6 +220,15 @@ impl ProposalQueue {
             }
         }
         None
+    }
+}
+
+async fn propose(raft: Handle, entries: impl Iterator<Item = PendingProposal>) {
+    for PendingProposal { entry, responder } in entries {
+        if let Err(error) = raft.write(entry).responder(responder).await {
+            // openraft has dropped the responder, so the client gets an error, too.
+            tracing::debug!(%error, "an entry could not be proposed, because the Raft node has stopped");
+        }
     }
 }
 
@@ -255,14 +275,19 @@ impl Consensus {
             }
         }
         drop(results);
-        let _queued = [(false, others), (true, acquires)].map(|(are_acquires, entries)| {
+        if count == 1 && !can_wait {
+            proposals.propose_if_idle(if others.is_empty() { &mut acquires } else { &mut others });
+        }
+        let queued = [(false, others), (true, acquires)].map(|(are_acquires, entries)| {
             (!entries.is_empty()).then(|| WaitingProposals::push(&proposals.queue, are_acquires, entries))
         });
         let start_batch = async {
             if can_wait {
                 runtime::sleep(WAITER_DELAY).await;
             }
-            proposals.entry_queued.notify_one();
+            if queued.iter().any(Option::is_some) {
+                proposals.entry_queued.notify_one();
+            }
         };
         let results =
             match runtime::select2(receiver, start_batch.then(|()| proposals.tasks.stopping())).await {

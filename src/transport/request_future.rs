@@ -57,7 +57,7 @@ pub(crate) fn request_future(
 /// Polls a request for the first time. Returns the outcome if it is ready.
 ///
 /// The task that reads a connection calls this for each request. So requests start in the order of arrival. Only a
-/// request that is not ready at once gets its own task.
+/// request that is not ready at once may need its own task.
 pub(crate) async fn start_request(request: &mut RequestFuture) -> Poll<Option<RequestOutcome>> {
     poll_fn(|cx| Poll::Ready(request.as_mut().poll(cx))).await
 }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{
-        Caller, Handler, Role,
+        Caller, ConnectionClass, Handler, Role,
         error::RejectionCode,
         frame_codec::{Frame, FrameKind},
         framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
@@ -40,7 +40,7 @@ use super::{
     stream::{self, PeerCertificate, Reader, Stream},
 };
 use crate::runtime::{
-    Either,
+    BoxFuture, Either,
     clock::{Clock as _, SystemClock},
     select2, sleep, timeout,
 };
@@ -237,8 +237,19 @@ impl ConnectionHandler {
         let in_flight = framed::in_flight_limit();
         // For the frame that is arriving.
         let mut bytes_permit = None;
+        let mut own_request: Option<BoxFuture<'static, ()>> = None;
         loop {
-            let frame = match reader.next().await {
+            let answered = async {
+                match &mut own_request {
+                    Some(request) => request.await,
+                    None => std::future::pending().await,
+                }
+            };
+            let Either::Second(event) = select2(answered, reader.next()).await else {
+                own_request = None;
+                continue;
+            };
+            let frame = match event {
                 Ok(ReadEvent::Frame(frame)) => frame,
                 Ok(ReadEvent::LargeFrameBegins { bytes }) => {
                     match self.slot.admit_frame(bytes) {
@@ -273,7 +284,7 @@ impl ConnectionHandler {
                     return "the caller belongs to another cluster, which was unknown at the handshake"
                         .to_owned();
                 }
-                FrameKind::Request => self.start(frame, bytes_permit, &in_flight).await,
+                FrameKind::Request => self.start(frame, bytes_permit, &in_flight, &mut own_request).await,
                 FrameKind::Ping => {
                     self.frames.send(Frame::new(FrameKind::Pong, frame.call_id, Bytes::new())).await
                 }
@@ -299,7 +310,7 @@ impl ConnectionHandler {
         matches!((ours, self.caller.cluster), (Some(ours), Some(theirs)) if ours != theirs)
     }
 
-    /// Starts a request. If it is not ready at once, a task of its own continues it.
+    /// Starts a request. If it is not ready at once, it becomes the `own_request` of the connection's task, or gets a task.
     ///
     /// If too many requests are in flight, the response is "busy". To stop reading instead would also leave pings
     /// unanswered. A caller of this library reaches the limit only if it has dropped calls.
@@ -308,6 +319,7 @@ impl ConnectionHandler {
         frame: Frame,
         bytes_permit: Option<OwnedSemaphorePermit>,
         in_flight: &Arc<Semaphore>,
+        own_request: &mut Option<BoxFuture<'static, ()>>,
     ) -> Result<(), ConnectionClosed> {
         let units = framed::in_flight_units(frame.payload.len());
         // A frame that has arrived in one piece has no permit yet.
@@ -327,11 +339,20 @@ impl ConnectionHandler {
             Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome).await,
             Poll::Pending => {
                 let (frames, slot) = (self.frames.clone(), Arc::clone(&self.slot));
-                self.shared.spawn_until(self.stop.clone(), async move {
+                let rest = async move {
                     let outcome = request.await;
                     let _ = respond(&frames, &slot, call_id, outcome).await;
                     drop((in_flight_permit, quota_permit, bytes_permit));
-                });
+                };
+                // Heartbeats and log entries mostly come one at a time. A task for each would wake another thread before
+                // the entry goes to the disk.
+                let is_from_raft =
+                    (self.caller.role, self.caller.class) == (Role::Member, ConnectionClass::Control);
+                if is_from_raft && own_request.is_none() {
+                    *own_request = Some(Box::pin(rest));
+                } else {
+                    self.shared.spawn_until(self.stop.clone(), rest);
+                }
                 Ok(())
             }
         }

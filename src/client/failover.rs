@@ -4,8 +4,8 @@
 //! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
 //! also looks its DNS names up again (`hosts.rs`).
 //!
-//! An attempt takes at most half of the request's time. An agent can be silent although the connection is not broken,
-//! for example after a SIGSTOP. Then a renewal must have time left for another agent. Later attempts are not shorter, and the
+//! An attempt takes at most half of the remaining time. An agent can be silent although the connection is not broken,
+//! for example after a SIGSTOP. Then a renewal must have time left for another agent. But it gets a quarter of the request's time, and the
 //! pauses grow: agents may be slow because thousands of clients have just come to them, and quick retries would keep them so.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
@@ -248,7 +248,7 @@ impl FailoverClient {
         if self.hosts.borrow().count() == 1 {
             return remaining.min(ONLY_ATTEMPT_MAX);
         }
-        (timeout / 2).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
+        (remaining / 2).max(timeout / 4).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.

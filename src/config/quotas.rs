@@ -47,10 +47,10 @@ pub struct Quotas {
     /// The connections of one peer. Default 128.
     pub connections_per_peer: usize,
     /// All handshakes in progress. Default 4,096. If all are in use, a new one replaces one of the host with
-    /// the most handshakes. Beyond 256, they get at most a quarter of the files that the process may open.
+    /// the most handshakes. Beyond 256, the default gives them at most a quarter of the files that the process may open.
     pub handshakes: usize,
     /// The handshakes in progress from one host. Default 2,048. IPv6 addresses with the same first 64 bits
-    /// count as one host. Beyond 128, they get at most an eighth of the files that the process may open.
+    /// count as one host. Beyond 128, the default gives them at most an eighth of the files that the process may open.
     ///
     /// Hazard: all connections through a proxy come from the same host.
     pub handshakes_per_host: usize,

@@ -3,7 +3,7 @@
 //!
 //! A batch has a short timeout. What has no outcome after it is sent again alone, with all the usual retries and errors. That
 //! is harmless, as every repetition is (rule L7). A single acquire or release is sent alone at once, and so is one that has too
-//! little time for both.
+//! little time for both. So concurrent acquires may reach the queue of a name in any order.
 
 use std::{sync::Arc, time::Duration};
 

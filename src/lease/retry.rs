@@ -99,7 +99,9 @@ impl RetryState {
     /// The same for a client that has tried all agents this many times. Each round doubles the pause. Cancel-safe.
     pub(crate) async fn pause_after_rounds(&self, rounds: usize, remaining: Duration) {
         let factor = 1 << rounds.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX);
-        runtime::sleep((runtime::random_between(PAUSE.0, PAUSE.1) * factor).min(remaining)).await;
+        // A long pause leaves time for another attempt.
+        let pause_max = (remaining / 2).max(PAUSE.1).min(remaining);
+        runtime::sleep((runtime::random_between(PAUSE.0, PAUSE.1) * factor).min(pause_max)).await;
     }
 
     /// The request was answered.

@@ -81,8 +81,8 @@ pub(crate) fn spare_connections_max() -> usize {
     (reserve(limit().unwrap_or(u64::MAX)) / 8).min(SPARE_CONNECTIONS_MAX) as usize
 }
 
-/// How many handshakes may be in progress, whatever the quota says. One host gets half of them. So unknown callers can't take the
-/// files that clients need.
+/// How many handshakes may be in progress with the default quotas. One host gets half of them. So unknown callers can take only a
+/// part of the files that clients need.
 pub(crate) fn handshakes_max() -> usize {
     handshakes_within(limit().unwrap_or(u64::MAX))
 }

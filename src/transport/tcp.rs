@@ -65,7 +65,7 @@ pub(crate) struct TcpSettings {
     /// For a write that makes no progress. The connection is closed then. Default 5 s.
     pub(crate) write_timeout: Duration,
     /// A ping is sent when nothing was received for this long, and the connection is closed when nothing comes for
-    /// another interval. Default 1 s: a peer that has vanished is detected within 3 s.
+    /// another interval. Default 1 s: a peer that has vanished is detected within 3 s, or 4 s if a member's tick was moved.
     pub(crate) keepalive_interval: Duration,
     /// The same for connections from clients, which are many. Default 5 s: the renewals of a lease with the default ttl make pings
     /// unnecessary, and the connection of a client that has vanished is closed within 15 s.

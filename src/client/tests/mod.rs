@@ -185,6 +185,13 @@ async fn silent_agent_leaves_time_for_the_next_one() {
     assert_eq!(called(&transport), ["a:1", "b:1"]);
 }
 
+#[tokio::test]
+async fn two_silent_agents_leave_time_for_a_third_one() {
+    let (client, transport) = new_client(std::iter::repeat_with(|| CallResult::Silence).take(3));
+    assert!(client.applied_index(Duration::from_secs(4)).await.is_err());
+    assert_eq!(called(&transport), ["a:1", "b:1", "c:1"]);
+}
+
 /// A busy machine can only make the numbers smaller.
 #[tokio::test]
 async fn request_adds_little_load_to_agents_that_are_slow_or_full() {

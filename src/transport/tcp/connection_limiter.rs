@@ -138,11 +138,15 @@ impl ConnectionLimiter {
     /// If all handshakes are in use, the new one evicts the oldest one of the host that has most, unless that host
     /// would then have fewer than this one. So a flood from some hosts doesn't keep others out.
     pub(super) fn admit_handshake(self: &Arc<Self>, host: IpAddr, room: Room) -> Option<HandshakeSlot> {
-        let (host, files) = (network_of(host), open_files::handshakes_max());
+        let (host, files, default) = (network_of(host), open_files::handshakes_max(), Quotas::default());
+        // Only the defaults follow the open files.
+        let limit = |quota: usize, default, files| if quota == default { quota.min(files) } else { quota };
         let mut state = self.lock();
         let of_host = state.handshakes.get(&host).map_or(0, BTreeMap::len);
         let of_host_max = match room {
-            Room::Plenty | Room::Reserve => self.quotas.handshakes_per_host.min(files / 2),
+            Room::Plenty | Room::Reserve => {
+                limit(self.quotas.handshakes_per_host, default.handshakes_per_host, files / 2)
+            }
             Room::LastReserve => 1,
             Room::Exhausted => 0,
         };
@@ -150,7 +154,7 @@ impl ConnectionLimiter {
             return None;
         }
         let of_all: usize = state.handshakes.values().map(BTreeMap::len).sum();
-        if of_all >= self.quotas.handshakes.min(files) {
+        if of_all >= limit(self.quotas.handshakes, default.handshakes, files) {
             let (_, largest) = state.handshakes.iter_mut().max_by_key(|(_, handshakes)| handshakes.len())?;
             if largest.len() <= of_host + 1 {
                 return None;

@@ -4,7 +4,10 @@
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    cell::OnceCell,
+    sync::{Arc, Mutex},
+};
 
 use crate::{
     codec,
@@ -42,6 +45,8 @@ struct Header {
     name: TextPlace,
     /// An event with a set stays a value: it shares its names with the table, and each watcher sees other changes in it.
     with_set: Option<Box<Event>>,
+    /// The first watcher that sees the record decodes it for all.
+    decoded: OnceCell<Box<Option<ChangeKind>>>,
 }
 
 /// One of the [`RecentEvents`].
@@ -56,15 +61,19 @@ impl RecentEvent<'_> {
         self.header.index
     }
 
-    /// What a watcher with this filter sees of it.
-    pub(crate) fn changes(&self, filter: &Filter) -> Vec<Change> {
-        let &Header { index, wall_unix_ms, name, .. } = self.header;
+    /// Whether a watcher with this filter may see something of it. Each watcher asks this of each event, so it is cheap.
+    pub(crate) fn may_match(&self, filter: &Filter) -> bool {
+        self.header.with_set.is_some() || filter.matches(self.header.name.of(self.record), false)
+    }
+
+    /// Adds what a watcher sees of it, for whose filter it [may match](Self::may_match).
+    pub(crate) fn add_changes(&self, filter: &Filter, changes: &mut Vec<Change>) {
+        let &Header { index, wall_unix_ms, ref decoded, .. } = self.header;
         if let Some(event) = &self.header.with_set {
-            return Change::of_event(index, wall_unix_ms, event, filter).collect();
+            changes.extend(Change::of_event(index, wall_unix_ms, event, filter));
+        } else if let Some(kind) = &**decoded.get_or_init(|| Box::new(codec::decode(self.record).ok())) {
+            changes.push(Change { index, time: time_of(wall_unix_ms), kind: kind.clone(), set: None });
         }
-        let kind =
-            filter.matches(name.of(self.record), false).then(|| codec::decode(self.record).ok()).flatten();
-        kind.map(|kind| Change { index, time: time_of(wall_unix_ms), kind, set: None }).into_iter().collect()
     }
 }
 
@@ -93,6 +102,7 @@ impl RecentEvents {
                 wall_unix_ms,
                 size: event.size() as u32,
                 name: TextPlace::default(),
+                decoded: OnceCell::new(),
                 with_set,
             };
             if let Some(name) = event.name().filter(|_| header.with_set.is_none())
@@ -147,8 +157,9 @@ mod tests {
         history.push(3, 9_000, &[events(1).remove(0), granted.clone()]);
         for (prefix, count) in [("", 1), ("a/", 1), ("b", 0)] {
             let filter = Filter::prefix(prefix).unwrap();
-            let changes: Vec<_> =
-                history.after(0).unwrap().flat_map(|event| event.changes(&filter)).collect();
+            let mut changes = Vec::new();
+            let events = history.after(0).unwrap().filter(|event| event.may_match(&filter));
+            events.for_each(|event| event.add_changes(&filter, &mut changes));
             assert_eq!(changes, Change::of_event(3, 9_000, &granted, &filter).collect::<Vec<_>>());
             assert_eq!(changes.len(), count);
         }

@@ -77,7 +77,7 @@ impl WatchServer {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         // The last entry so far, and the size of the changes before it.
         let (mut index, mut bytes_before) = (after, 0);
-        for event in events {
+        for event in events.filter(|event| event.may_match(filter)) {
             // The changes of one entry stay together, because a watcher continues after an index.
             if event.index() > index {
                 if bytes >= WATCH_ANSWER_BYTES {
@@ -85,10 +85,9 @@ impl WatchServer {
                 }
                 (index, bytes_before) = (event.index(), bytes);
             }
-            for change in event.changes(filter) {
-                bytes += change.size();
-                changes.push(change);
-            }
+            let first = changes.len();
+            event.add_changes(filter, &mut changes);
+            bytes += changes[first..].iter().map(Change::size).sum::<usize>();
             // Each name of a set has a change of its own, so an entry can be too large for some watchers.
             if bytes - bytes_before > WATCH_ENTRY_BYTES {
                 return self.current_leases(&reading, filter, true);

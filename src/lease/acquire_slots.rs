@@ -181,13 +181,15 @@ mod tests {
 
     #[tokio::test]
     async fn unpolled_futures_do_not_block_other_acquires() {
-        let harness = Harness { fits_batch: true, ..Harness::new() };
-        let mut unpolled: Vec<_> = (0..3 * MAX).map(|_| Box::pin(harness.acquire(None))).collect();
-        assert!(unpolled.iter_mut().all(|acquire| acquire.as_mut().now_or_never().is_none()));
-        assert_eq!(harness.started(), ACQUIRES_WITHOUT_TASK_MAX + ACQUIRES_IN_BATCHES_MAX);
-        harness.permits.add_permits(4 * MAX);
-        assert_eq!(harness.acquire(None).await, Ok(()));
-        assert_eq!(harness.started(), 3 * MAX + 1);
+        for (fits_batch, in_batches) in [(false, 0), (true, ACQUIRES_IN_BATCHES_MAX)] {
+            let harness = Harness { fits_batch, ..Harness::new() };
+            let mut unpolled: Vec<_> = (0..3 * MAX).map(|_| Box::pin(harness.acquire(None))).collect();
+            assert!(unpolled.iter_mut().all(|acquire| acquire.as_mut().now_or_never().is_none()));
+            assert_eq!(harness.started(), ACQUIRES_WITHOUT_TASK_MAX + in_batches);
+            harness.permits.add_permits(4 * MAX);
+            assert_eq!(harness.acquire(None).await, Ok(()));
+            assert_eq!(harness.started(), 3 * MAX + 1);
+        }
     }
 
     #[tokio::test]

@@ -63,8 +63,13 @@ struct HistoryState {
 
 impl HistoryState {
     fn push(&mut self, event: &PastEvent) {
+        self.push_with(|events| events.push(event));
+    }
+
+    /// `push` adds one event.
+    fn push_with(&mut self, push: impl FnOnce(&mut EncodedEvents)) {
         self.unwritten += 1;
-        self.events.push(event);
+        push(&mut self.events);
         self.needs_new_file |= self.events.thin_out();
     }
 
@@ -74,9 +79,7 @@ impl HistoryState {
             decode(event.record).is_some_and(|event| event.index <= Some(self.last_index))
         };
         for position in new.iter().take_while(is_known).count()..new.len() {
-            self.unwritten += 1;
-            self.events.push_from(new, position);
-            self.needs_new_file |= self.events.thin_out();
+            self.push_with(|events| events.push_from(new, position));
         }
     }
 

@@ -154,10 +154,6 @@ impl Requester for Router {
         self.node_id
     }
 
-    fn batch_timeout(&self) -> Option<Duration> {
-        Some(self.settings.batch_timeout())
-    }
-
     fn applied_index(&self, _timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
         Box::pin(async move {
             self.lifecycle.check_acquiring()?;

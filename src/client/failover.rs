@@ -4,10 +4,10 @@
 //! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
 //! also looks its DNS names up again (`hosts.rs`).
 //!
-//! An attempt gets half of the remaining time, or a quarter of the request's whole time if that is more. An agent can be silent
-//! although the connection is not broken, for example after a SIGSTOP. Then a renewal must have time left for another agent. But
-//! agents may also be slow because thousands of clients have just come to them, and quick retries would keep them so. Therefore
-//! attempts don't get ever shorter, and the pauses grow.
+//! With several agents, an attempt gets at most half of the remaining time, or a quarter of the request's whole time if that is
+//! more. An agent can be silent although the connection is not broken, for example after a SIGSTOP. Then a renewal must have time
+//! left for another agent. But agents may also be slow because thousands of clients have just come to them, and quick retries would
+//! keep them so. Therefore attempts don't get ever shorter, and the pauses grow.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     config::ConfigError,
     storage::StorageError,
-    transport::BindError,
+    transport::{BindError, error::says_agent_is_full},
     types::{ClusterId, NodeId},
 };
 
@@ -154,10 +154,8 @@ pub enum ConnectError {
     /// The settings are wrong. The error lists all faults.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// No agent answered.
-    #[error(
-        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them. An agent answers only when it has joined its cluster; its log says what it waits for"
-    )]
+    /// No agent answered, or one refused because it is full and no other one admitted the client.
+    #[error("{}", describe_unreachable(addresses, detail))]
     Unreachable {
         /// The addresses that were tried.
         addresses: Vec<String>,
@@ -172,6 +170,15 @@ pub enum ConnectError {
         /// The fault in the certificates, and the remedy.
         detail: String,
     },
+}
+
+fn describe_unreachable(addresses: &[String], detail: &str) -> String {
+    if says_agent_is_full(detail) {
+        return format!("no agent at {addresses:?} admitted this client: {detail}");
+    }
+    format!(
+        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them. An agent answers only when it has joined its cluster; its log says what it waits for"
+    )
 }
 
 impl ConnectError {

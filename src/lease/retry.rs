@@ -29,7 +29,7 @@ use crate::{
     runtime,
     runtime::clock::Clock,
     state_machine::Acquire,
-    transport::{CallError, ConnectionClass, Payload, Peer, Transport},
+    transport::{CallError, ConnectionClass, Payload, Peer, Transport, error::says_agent_is_full},
     types::ClusterId,
     types::{Moment, floor_ms, round_to_ms},
 };
@@ -121,7 +121,7 @@ impl RetryState {
         let last_failure = last_failure.unwrap_or_else(|| "there was no agent to ask".to_owned());
         let mut detail = format!("{asked} answered within {:?} ({last_failure})", round_to_ms(timeout));
         // The asked agent may have failed in the same way, and have given this advice.
-        if !last_failure.contains(ADVICE) {
+        if !last_failure.contains(ADVICE) && !says_agent_is_full(&last_failure) {
             detail = format!("{detail}; {ADVICE}");
         }
         let failure =
@@ -226,6 +226,7 @@ pub(crate) async fn try_ask_once(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::error::NotSentReason;
 
     fn error_after(failures: &[RequestError]) -> RequestError {
         let mut retries = RetryState::new(Moment::ZERO, Duration::from_secs(1));
@@ -248,6 +249,17 @@ mod tests {
             RequestError::Unavailable(_)
         ));
         assert!(matches!(error_after(&[unknown(), unavailable(), unavailable()]), RequestError::Unknown(_)));
+    }
+
+    #[test]
+    fn full_agent_names_its_quota_and_no_majority() {
+        let text_after = |reason| {
+            let error = CallError::NotSent { address: "a:1".to_owned(), reason };
+            error_after(&[classify_call_error(&error)]).to_string()
+        };
+        let busy = text_after(NotSentReason::Busy);
+        assert!(busy.contains("`requests_per_peer`") && !busy.contains(ADVICE), "{busy}");
+        assert!(text_after(NotSentReason::Unreachable { detail: String::new() }).contains(ADVICE));
     }
 
     #[test]

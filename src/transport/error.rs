@@ -8,6 +8,15 @@ use crate::types::{
     limits::{REFUSAL_TEXT_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX},
 };
 
+const BUSY: &str = "the agent there is working on too many requests";
+const TOO_MANY_CONNECTIONS: &str = "too many connections";
+
+/// Whether the text of an error says that an agent is full. Such a text has its remedy, and advice for silent agents would mislead.
+/// Only the text is left when an error has passed through another agent, or is in a public type.
+pub(crate) fn says_agent_is_full(text: &str) -> bool {
+    text.contains(BUSY) || text.contains(TOO_MANY_CONNECTIONS)
+}
+
 /// A handler's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("refused with code {code}: {text}")]
@@ -146,8 +155,10 @@ pub(crate) enum NotSentReason {
         max = REQUESTS_IN_FLIGHT_MAX
     )]
     TooManyInFlight { within: Duration },
-    /// The peer is working on too many requests of this connection and did not run this one.
-    #[error("the agent there is working on too many requests of this one; call less often")]
+    /// The peer is working on too many requests and did not run this one.
+    #[error(
+        "{BUSY}; for clients, each waiting acquire and each watch counts against the quotas `requests_per_peer` and `requests`, and large requests against `large_request_bytes`; have fewer at a time, or raise the quota"
+    )]
     Busy,
     /// This transport is shut down.
     #[error("this agent or client has been shut down")]
@@ -264,7 +275,7 @@ impl std::fmt::Display for RejectionCode {
             Self::Version => "format version",
             Self::Cluster => "wrong cluster",
             Self::NotAdmitted => "not admitted",
-            Self::TooManyConnections => "too many connections",
+            Self::TooManyConnections => TOO_MANY_CONNECTIONS,
             Self::Malformed => "malformed hello",
             Self::OutdatedGeneration => "older generation of the cluster",
             Self::Tls => "TLS",

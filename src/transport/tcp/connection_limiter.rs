@@ -238,8 +238,8 @@ impl ConnectionLimiter {
         let of_peer = state.peers.get(&peer_key(caller)).map_or(0, |peer| peer.connections);
         if of_peer >= connections_per_peer {
             return Err(format!(
-                "{} has {of_peer} connections to this agent, which is the quota `connections_per_peer`; close some, or \
-                 share one between several tasks",
+                "the name \"{}\" has {of_peer} connections to this agent, which is the quota `connections_per_peer`; give \
+                 each client its own name, share one client between several tasks, or raise the quota",
                 caller.agent
             ));
         }

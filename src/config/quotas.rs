@@ -58,6 +58,8 @@ pub struct Quotas {
     /// several times. Each acquire that waits and each watch is such a request.
     pub requests: usize,
     /// The same for the clients with one name. Default 1,024, which one connection can use up.
+    ///
+    /// Hazard: renewals are requests, too. While waiting acquires and watches use up this quota, those clients can lose leases.
     pub requests_per_peer: usize,
     /// All client requests of more than 2 KiB that are arriving, or that the agent is working on, in bytes. Default 256 MiB.
     pub large_request_bytes: usize,
@@ -71,7 +73,8 @@ pub struct Quotas {
     pub leases: usize,
     /// The leases and waiters of the agents and clients with one name. Default 250,000.
     pub leases_per_agent: usize,
-    /// The waiters for one name. The default is the maximum, 100,000.
+    /// The waiters for one name. The default is the maximum, 100,000. Acquires that the leader gets at the same time can
+    /// exceed a lower value.
     pub waiters_per_name: usize,
     /// The metadata of one lease, in bytes. The default is the maximum, 4 KiB. With 0, leases can't have
     /// metadata.
@@ -123,6 +126,11 @@ impl Quotas {
     #[must_use]
     pub fn names() -> Vec<&'static str> {
         Self::default().entries().into_iter().map(|quota| quota.name).collect()
+    }
+
+    /// The default of the quota with this name.
+    pub(crate) fn default_of(name: &str) -> Option<usize> {
+        Self::default().entries().into_iter().find(|quota| quota.name == name).map(|quota| *quota.value)
     }
 
     fn entries(&mut self) -> [QuotaEntry<'_>; 14] {

@@ -132,3 +132,50 @@ pub async fn first_grant(locks: Arc<impl Locks>, prefix: &str) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Grants this number of requests, and refuses the later ones.
+    struct Limited(AtomicUsize);
+
+    impl Locks for Limited {
+        type Lock = ();
+
+        async fn acquire(&self, _: &str) -> Result<()> {
+            tokio::task::yield_now().await;
+            let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            left.map(drop).map_err(|_| "no grant is left".into())
+        }
+
+        async fn release(&self, (): ()) -> Result<()> {
+            Ok(())
+        }
+    }
+
+    fn grants(count: usize) -> Arc<Limited> {
+        Arc::new(Limited(count.into()))
+    }
+
+    #[tokio::test]
+    async fn failed_request_gives_no_figure() {
+        let error = pairs_per_second(grants(0), 2, Duration::from_millis(1)).await.unwrap_err();
+        assert_eq!(error.to_string(), "no grant is left");
+    }
+
+    #[tokio::test]
+    async fn task_that_takes_the_name_back_makes_no_handover() {
+        let duration = Duration::from_millis(20);
+        let per_second = handovers_per_second(grants(usize::MAX), 1, duration).await.unwrap();
+        // Only the first grant counts, and the run takes at least its duration.
+        assert!(per_second * duration.as_secs_f64() <= 1.0, "{per_second}");
+    }
+
+    #[tokio::test]
+    async fn latency_leaves_out_the_warm_up() {
+        let locks = grants(25);
+        let latency = latency_while(&*locks, || locks.0.load(Ordering::Relaxed) > 0).await.unwrap();
+        assert_eq!((latency.acquire_ms.len(), latency.pair_ms.len()), (5, 5));
+    }
+}

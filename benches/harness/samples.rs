@@ -65,3 +65,23 @@ impl FromIterator<f64> for Samples {
         Self(values.into_iter().collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantiles_do_not_depend_on_the_order() {
+        let samples: Samples = (0..=100).map(|number| f64::from(number * 37 % 101)).collect();
+        assert_eq!((samples.p50(), samples.p99(), samples.range()), (50.0, 99.0, (0.0, 100.0)));
+        assert!(Samples::default().p50().is_nan());
+    }
+
+    #[test]
+    fn text_has_three_digits_and_no_fraction_of_a_count() {
+        let text = |values: &[f64], unit| values.iter().copied().collect::<Samples>().median_and_range(unit);
+        assert_eq!(text(&[1.7, 1.1, 1.254], "ms"), "1.25 ms (1.10–1.70)");
+        assert_eq!(text(&[0.0, 2.0, 0.0], ""), "0 (0–2)");
+        assert_eq!(text(&[1234.6], "MiB"), "1235 MiB");
+    }
+}

@@ -137,10 +137,11 @@ impl Acquisition {
         // Well within the tenth of a period by which a tick may be off.
         let mut tick_error_max = Duration::from_millis(self.period_ms / 20).max(SHORT_WAIT);
         let result = loop {
-            if let Err(error) = self.wait_for_own_releases().await {
-                break Err(error);
-            }
-            match self.attempt(on_wait, &mut tick_error_max).await {
+            let attempt = match self.wait_for_own_releases().await {
+                Ok(()) => self.attempt(on_wait, &mut tick_error_max).await,
+                Err(error) => Err(error),
+            };
+            match attempt {
                 Ok(Attempt::Granted(lease)) => break Ok(lease),
                 Ok(Attempt::Retry) => has_retried = true,
                 Err(error) if has_retried => break Err(self.error_after_retry(error).await),

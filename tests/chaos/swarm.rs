@@ -100,6 +100,8 @@ fn checkers_notice_clocks_that_differ_by_more_than_the_drift_bound() {
 /// - 40: a host with an old tick waited for a run that was then cancelled, and repeated the run before that one.
 /// - 721: a wall clock jumped back while a job waited, and the next run seemed too early. This was a bug of the checker.
 /// - 6651: a volume was restored although no member could know that it was old. This was a bug of the simulation.
+/// - 8104: a job timed out while it waited for the cancellation of its last attempt, and reported that nothing was held.
+/// - 8222: a start succeeded, although the storage had failed while the agent ended the leases of its last process.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn seeds_that_found_bugs() {
@@ -113,7 +115,7 @@ fn seeds_that_found_bugs() {
         let faults = faults.only(old_faults.map(|(number, _)| *number));
         cluster(seed, faults).fixed_membership().workload(workload::leases).run().unwrap();
     }
-    for seed in [40, 222, 228, 241, 554, 721, 957, 1089, 2126, 2338, 2883, 3160, 3462, 6651] {
+    for seed in [40, 222, 228, 241, 554, 721, 957, 1089, 2126, 2338, 2883, 3160, 3462, 6651, 8104, 8222] {
         run(seed).unwrap();
     }
 }

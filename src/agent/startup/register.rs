@@ -37,7 +37,8 @@ pub(super) async fn run(
             }
         }
     }
-    Ok(())
+    // Its storage may have failed meanwhile.
+    node.lifecycle().stop_reason().map_or(Ok(()), |reason| Err(StartError::StoppedItself { reason }.into()))
 }
 
 /// Registers the node as a member, and waits until it can serve requests.

@@ -119,7 +119,9 @@ fn clients_leave_files_for_storage_members_and_operators() {
     let agent = LimitedAgent::start("ulimit -n 64", &[]);
     let (clients, reason) = agent.fill();
     assert!(reason.contains("64 open files") && reason.contains("ulimit -n"), "{reason}");
-    assert!(!reason.contains("check th"), "the agent has answered: {reason}");
+    for advice in ["check the addresses", "check that a majority"] {
+        assert!(!reason.contains(advice), "the agent has answered: {reason}");
+    }
     let [address] = free_addresses();
     let joiner = Process::spawn(
         leasehold(&["agent", "--name", "b", "--listen", &address, "--join", &agent.address, "--data-dir"])

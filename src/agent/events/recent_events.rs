@@ -45,7 +45,7 @@ struct Header {
     name: TextPlace,
     /// An event with a set stays a value: it shares its names with the table, and each watcher sees other changes in it.
     with_set: Option<Box<Event>>,
-    /// The first watcher that sees the record decodes it for all.
+    /// The first watcher that sees the record decodes it for all. So a watched event takes up to twice its `size`.
     decoded: OnceCell<Box<Option<ChangeKind>>>,
 }
 

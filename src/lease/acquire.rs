@@ -24,6 +24,7 @@ use super::{
     acquire_slots::AcquireSlots,
     acquisition::{Acquisition, OnWait},
     call_batcher::CallBatcher,
+    cancel_on_drop::OpenCancels,
     pending_releases::PendingReleases,
     renewer::{RenewalPolicy, Renewer},
     request_batches::RequestBatches,
@@ -328,7 +329,7 @@ impl LeaseRequest {
             period_ms: self.period.map_or(0, ceil_ms),
             retry_failed: self.retry_failed,
             late_by: self.late_by,
-            open_cancels: 0.into(),
+            open_cancels: OpenCancels::default(),
         })
     }
 }

@@ -30,14 +30,7 @@
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
-use std::{
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -45,7 +38,7 @@ use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
     acquire_slots::SlotError,
-    cancel_on_drop::{CANCEL_TIMEOUT, CancelOnDrop},
+    cancel_on_drop::{CANCEL_TIMEOUT, CancelOnDrop, OpenCancels},
     renewer::RenewalPolicy,
     state::LeaseState,
 };
@@ -101,8 +94,7 @@ pub(super) struct Acquisition {
     pub(super) retry_failed: bool,
     /// How long the job's tick was before `started_at`.
     pub(super) late_by: Duration,
-    /// The cancellations in the background that are running, or that ended because the agent or client stopped.
-    pub(super) open_cancels: AtomicU32,
+    pub(super) open_cancels: OpenCancels,
 }
 
 /// The cluster's answer for a lease id.
@@ -155,13 +147,16 @@ impl Acquisition {
     /// The error of another attempt. The earlier ones are cancelled in the background. Until that has succeeded, no error may
     /// promise that nothing is held.
     async fn error_after_retry(&self, error: AcquireError) -> AcquireError {
-        if matches!(error, AcquireError::Stopped { .. } | AcquireError::Unknown { .. }) {
+        if self.open_cancels.is_empty()
+            || matches!(error, AcquireError::Stopped { .. } | AcquireError::Unknown { .. })
+        {
             return error;
         }
-        let cancelled = self.context.pending_releases.wait(self.plain_name());
-        match runtime::timeout(CANCEL_TIMEOUT, cancelled).await {
-            Ok(()) if self.open_cancels.load(Ordering::Acquire) == 0 => error,
-            _ => {
+        match self.finish_releases(CANCEL_TIMEOUT).await {
+            Ok(()) => error,
+            // It may have waited for the release of another lease.
+            Err(_) if self.open_cancels.is_empty() => error,
+            Err(_) => {
                 let detail =
                     format!("an earlier attempt of this call may still be in the queue; then: {error}");
                 self.error_of(RequestError::Unknown(detail))
@@ -175,13 +170,24 @@ impl Acquisition {
         if self.wait && self.period_ms == 0 {
             return Ok(());
         }
-        let releases = self.context.pending_releases.wait(self.plain_name());
-        runtime::timeout(self.remaining().unwrap_or(NO_TIMEOUT), releases).await.map_err(
-            |runtime::TimedOut| {
-                let detail = "the release of this process's last lease was not confirmed in time".to_owned();
-                self.error_of(RequestError::Unavailable(detail))
-            },
-        )
+        self.finish_releases(self.remaining().unwrap_or(NO_TIMEOUT))
+            .await
+            .map_err(|failure| self.error_of(failure))
+    }
+
+    /// Waits for this process's releases of the name, and repeats the cancellations of earlier attempts that have failed.
+    async fn finish_releases(&self, timeout: Duration) -> Result<(), RequestError> {
+        let releases = async {
+            self.context.pending_releases.wait(self.plain_name()).await;
+            if self.open_cancels.is_empty() {
+                return Ok(());
+            }
+            Box::pin(self.open_cancels.repeat(&*self.context.requester, timeout)).await
+        };
+        runtime::timeout(timeout, releases).await.unwrap_or_else(|runtime::TimedOut| {
+            let detail = "the release of this process's last lease was not confirmed in time".to_owned();
+            Err(RequestError::Unavailable(detail))
+        })
     }
 
     /// Tries to acquire the lease with a new lease id. For a run, the answer must come within `tick_error_max`.
@@ -251,10 +257,10 @@ impl Acquisition {
                 cancel.disarm();
                 Err(AcquireError::Refused { name: self.name.clone(), detail: refusal.to_string() })
             }
-            other => Err(AcquireError::Refused {
-                name: self.name.clone(),
-                detail: format!("unexpected outcome: {other:?}"),
-            }),
+            other => {
+                let reason = self.error_of(RequestError::Refused(format!("unexpected outcome: {other:?}")));
+                Err(Box::pin(self.give_up(cancel, reason)).await)
+            }
         }
     }
 
@@ -387,6 +393,9 @@ impl Acquisition {
 
     /// Cancels the acquisition, and returns the error that says why.
     async fn give_up(&self, cancel: CancelOnDrop, reason: AcquireError) -> AcquireError {
+        if matches!(reason, AcquireError::Stopped { .. }) {
+            return reason;
+        }
         match cancel.run().await {
             None => reason,
             Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
@@ -432,7 +441,7 @@ impl Acquisition {
                 {
                     tracing::debug!(name = %self.name, detail, "could not confirm a granted lease; trying again");
                 }
-                Err(failure) => return Err(self.error_of(failure)),
+                Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
             }
         }
     }
@@ -489,7 +498,7 @@ impl Acquisition {
                     tracing::debug!(name = %self.name, detail, "could not ask for the position in the queue; trying again");
                     continue;
                 }
-                Err(failure) => return Err(self.error_of(failure)),
+                Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
             };
             if !waiter.finish() {
                 // The lease was revoked, and may have been released already. A renewal must not hide that.

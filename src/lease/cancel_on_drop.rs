@@ -1,18 +1,62 @@
 //! [`CancelOnDrop`]: an acquire that is given up at any await leaves no lease and no waiter behind.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use super::{acquisition::Acquisition, pending_releases::PendingRelease};
+use super::{acquisition::Acquisition, pending_releases::PendingRelease, requester::Requester};
 use crate::{
-    rpc::{Call, RequestError, Response},
+    rpc::{Call, RequestError},
     types::{LeaseId, NodeId},
 };
 
 /// How long a call that has timed out waits until the cluster has removed it from the queue.
 pub(super) const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The lease ids of an acquisition whose cancellation in the background has not succeeded. Time doesn't end them: without a
+/// leader, a waiter outlives its ttl.
+#[derive(Default)]
+pub(super) struct OpenCancels(Mutex<Vec<LeaseId>>);
+
+impl OpenCancels {
+    fn ids(&self) -> MutexGuard<'_, Vec<LeaseId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ids().is_empty()
+    }
+
+    /// Sends each cancellation once more.
+    pub(super) async fn repeat(
+        &self,
+        requester: &dyn Requester,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let ids = self.ids().clone();
+        for id in ids {
+            self.send(requester, id, timeout).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        requester: &dyn Requester,
+        id: LeaseId,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let answer = Call::cancel(id).send(requester, timeout).await;
+        tracing::debug!(%id, result = ?answer.result, "cancelled an acquire");
+        // A lease id ends with its cluster.
+        if !answer.is_for_old_cluster {
+            answer.result?;
+        }
+        self.ids().retain(|open| *open != id);
+        Ok(())
+    }
+}
 
 /// Cancels a lease id in the background when dropped, unless it was disarmed.
 pub(super) struct CancelOnDrop {
@@ -49,17 +93,13 @@ impl Drop for CancelOnDrop {
         let Some(acquisition) = self.acquisition.take() else { return };
         let (id, requester) = (self.id, acquisition.context.requester.clone());
         let release = PendingRelease::begin(&acquisition.context, acquisition.plain_name(), id);
-        acquisition.open_cancels.fetch_add(1, Ordering::AcqRel);
+        acquisition.open_cancels.ids().push(id);
         requester.spawn(Box::pin(async move {
             let requester = &*acquisition.context.requester;
             // A batch with the acquire is still sent for the others in it.
             let timeout = acquisition.ttl + requester.batch_timeout().unwrap_or_default();
-            let answer = Call::cancel(id).send(requester, timeout).await;
-            let response = answer.result.map_or_else(Response::Failed, Response::Outcome);
-            tracing::debug!(%id, ?response, "cancelled an acquire");
-            if !matches!(response, Response::Failed(RequestError::Stopped(_))) {
-                acquisition.open_cancels.fetch_sub(1, Ordering::AcqRel);
-            }
+            // After a failure the id stays open, and an acquisition that still runs tries again.
+            let _ = acquisition.open_cancels.send(requester, id, timeout).await;
             drop(release);
         }));
     }

@@ -15,6 +15,7 @@
 //! | `schedules.rs` | each tick of a schedule runs once, with outages and slow jobs |
 //! | `shards.rs` | each shard has one owner, and the workers get equal shares |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
+//! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 mod batching;
 mod bootstrap;
+mod cancellation;
 mod cluster;
 mod copied_disks;
 mod deployment;

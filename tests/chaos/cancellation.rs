@@ -1,0 +1,85 @@
+//! An error promises that nothing is held only after the cluster has cancelled each attempt of the acquire.
+
+use std::time::Duration;
+
+use leasehold::{
+    AcquireError, Lease,
+    chaos::{LinkConditions, NemesisOp, Sim},
+};
+
+use crate::{MS, S, cluster::find_leader};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A job gets its first answer too late, and tries again. An outage of many ttls swallows the cancellation of its first attempt.
+/// Returns when the outage and the call are both over.
+async fn job_with_lost_cancellation(
+    sim: &Sim,
+    leader: usize,
+    outage: Duration,
+) -> Result<Lease, AcquireError> {
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let agent = sim.ready(follower).await;
+    // Opens the connection, while the link is still fast.
+    agent.acquire("other").await.unwrap().release().await.unwrap();
+    let request = agent.lease("job").once_per(S).ttl(2 * S).wait_at_most(TIMEOUT);
+    let conditions = LinkConditions { delay: (200 * MS, 200 * MS), slow: 0.0, ..LinkConditions::default() };
+    sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: follower, conditions });
+    let applied = || sim.agent(leader).unwrap().status().applied;
+    let before = applied();
+    let job = sim.spawn_on(follower, request.acquire());
+
+    sim.sleep(150 * MS).await;
+    assert_eq!(applied(), before + 1, "the first attempt is in the table");
+    sim.nemesis(NemesisOp::Cut { from: follower, to: leader });
+    sim.sleep(100 * MS).await;
+    for agent in [leader, other] {
+        sim.nemesis(NemesisOp::Crash(agent));
+    }
+    let conditions = LinkConditions::default();
+    sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: follower, conditions });
+    sim.nemesis(NemesisOp::HealAll);
+    sim.sleep(outage).await;
+    for agent in [leader, other] {
+        sim.nemesis(NemesisOp::Restart(agent));
+    }
+    job.await.unwrap()
+}
+
+/// The error of such a job if its name is held, and the number of waiters that are left.
+async fn queued_job_with_lost_cancellation(sim: &Sim, outage: Duration) -> (AcquireError, u64) {
+    let leader = find_leader(sim).await;
+    let holder = sim.ready((leader + 1) % 3).await;
+    let _held = holder.lease("job").ttl(5 * TIMEOUT).acquire().await.unwrap();
+    let error = job_with_lost_cancellation(sim, leader, outage).await.unwrap_err();
+    (error, holder.inspect("job").await.unwrap().waiter_count)
+}
+
+#[test]
+fn error_promises_nothing_while_an_earlier_attempt_may_be_queued() {
+    let script = async |sim: Sim| {
+        let (error, waiters) = queued_job_with_lost_cancellation(&sim, TIMEOUT + S).await;
+        assert_eq!(waiters, 1, "without a leader, a waiter outlives its ttl");
+        assert!(matches!(error, AcquireError::Unknown { .. }), "{error}");
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}
+
+#[test]
+fn timeout_is_certain_again_when_the_cluster_is_back() {
+    let script = async |sim: Sim| {
+        let (error, waiters) = queued_job_with_lost_cancellation(&sim, TIMEOUT / 2).await;
+        assert_eq!(waiters, 0);
+        assert!(matches!(error, AcquireError::TimedOut { .. }), "{error}");
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}
+
+#[test]
+fn job_does_not_take_its_own_earlier_attempt_for_a_run() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        job_with_lost_cancellation(&sim, leader, TIMEOUT / 2).await.unwrap();
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}

@@ -307,6 +307,9 @@ impl MembershipManager {
                 "another timing is set: {difference}. Give all agents of a cluster the same timing"
             ));
         }
+        if !member.in_memory {
+            self.note_return(node);
+        }
         self.run_change(move |manager, view| async move { manager.set_member(&view, node, member).await })
             .await
     }

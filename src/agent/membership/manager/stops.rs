@@ -39,6 +39,11 @@ impl MembershipManager {
         }
     }
 
+    /// A member that has stepped down registers after a restart. It can take the vote of the next one that stops.
+    pub(super) fn note_return(&self, node: NodeId) {
+        lock(&self.stopping).retain(|stopping, it| *stopping != node || it.voters_min.is_none());
+    }
+
     /// The members that have asked to go a moment ago. They ask again and again, until they have their answer.
     pub(super) fn stopping_members(&self) -> BTreeSet<NodeId> {
         let (mut stopping, now) = (lock(&self.stopping), self.clock.now());

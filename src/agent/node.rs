@@ -158,7 +158,8 @@ impl Node {
     /// Gives up the node's vote or its membership, if the settings say so. For a node that is being stopped.
     pub(super) async fn depart(&self) {
         if self.lifecycle().stop_reason().is_none() && !self.lifecycle().has_left() {
-            departure::depart(&self.context, &self.router, &self.manager).await;
+            let start_number = self.registration.start_number();
+            departure::depart(&self.context, &self.router, &self.manager, start_number).await;
         }
     }
 

@@ -45,6 +45,11 @@ impl Membership {
         let names: BTreeSet<&str> = in_memory().map(|member| member.agent.as_str()).collect();
         names.len() < in_memory().count()
     }
+
+    /// Whether it lists a later start of this member than the one with this number.
+    pub(crate) fn has_start_after(&self, node: NodeId, start_number: u64) -> bool {
+        self.members.get(&node).is_some_and(|(member, _)| member.start_number > start_number)
+    }
 }
 
 /// The leader's view of the replication to one member.

@@ -180,8 +180,8 @@ impl Call<()> {
         Self::without_reply(Request::RemoveSelf { node })
     }
 
-    pub(crate) fn step_down(node: NodeId, voters_min: usize) -> Self {
-        Self::without_reply(Request::StepDown { node, voters_min: voters_min as u64 })
+    pub(crate) fn step_down(node: NodeId, voters_min: usize, start_number: u64) -> Self {
+        Self::without_reply(Request::StepDown { node, voters_min: voters_min as u64, start_number })
     }
 
     pub(crate) fn meet(

@@ -39,7 +39,12 @@ pub(crate) enum Departure {
 
 /// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
 /// that fails to do so looks like one that has crashed.
-pub(crate) async fn depart(context: &NodeContext, router: &Router, manager: &Arc<MembershipManager>) {
+pub(crate) async fn depart(
+    context: &NodeContext,
+    router: &Router,
+    manager: &Arc<MembershipManager>,
+    start_number: u64,
+) {
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let Some(departure) = settings.departure_on_stop() else { return };
     injected!(StopsWithoutLeaving => return);
@@ -63,7 +68,7 @@ pub(crate) async fn depart(context: &NodeContext, router: &Router, manager: &Arc
             runtime::sleep(settings.timing.heartbeat).await;
         }
         loop {
-            match step_down(context, router, manager, departure).await {
+            match step_down(context, router, manager, departure, start_number).await {
                 Ok(true) => return true,
                 Ok(false) => {}
                 Err(RequestError::Stopped(_)) => return false,
@@ -95,6 +100,7 @@ async fn step_down(
     router: &Router,
     manager: &Arc<MembershipManager>,
     departure: Departure,
+    start_number: u64,
 ) -> Result<bool, RequestError> {
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let members = consensus.membership().members;
@@ -124,7 +130,9 @@ async fn step_down(
         return Ok(is_last);
     }
     let call = match departure {
-        Departure::ForGood | Departure::MayReturn { .. } if is_known => Call::step_down(*node_id, voters_min),
+        Departure::ForGood | Departure::MayReturn { .. } if is_known => {
+            Call::step_down(*node_id, voters_min, start_number)
+        }
         _ => Call::remove_self(*node_id),
     };
     // Short, because this node may become the leader meanwhile.

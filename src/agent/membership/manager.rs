@@ -133,8 +133,8 @@ impl MembershipManager {
                 self.join(node, member, timing).await?;
             }
             Request::RemoveSelf { node } => self.remove_self(node).await?,
-            Request::StepDown { node, voters_min } => {
-                self.step_down(node, usize::try_from(voters_min).unwrap_or(usize::MAX)).await?;
+            Request::StepDown { node, voters_min, start_number } => {
+                self.step_down(node, usize::try_from(voters_min).unwrap_or(usize::MAX), start_number).await?;
             }
             Request::Promote { node } => self.promote(node).await?,
             Request::Remove { node } => self.remove_unreachable(node).await?,
@@ -307,9 +307,6 @@ impl MembershipManager {
                 "another timing is set: {difference}. Give all agents of a cluster the same timing"
             ));
         }
-        if !member.in_memory {
-            self.note_return(node);
-        }
         self.run_change(move |manager, view| async move { manager.set_member(&view, node, member).await })
             .await
     }
@@ -348,7 +345,7 @@ impl MembershipManager {
 
     /// Removes a member that asks for it.
     async fn remove_self(self: &Arc<Self>, node: NodeId) -> Result<(), RequestError> {
-        self.note_stopping(node, None);
+        self.note_leaving(node);
         self.run_change(move |manager, view| async move { manager.remove(&view, node).await }).await
     }
 

@@ -131,10 +131,10 @@ impl Registration {
         let mut accepted_at = None;
         loop {
             let membership = self.consensus.membership();
-            let listed = membership.members.get(&self.node_id);
-            if listed.is_some_and(|(member, _)| member.start_number > self.start_number()) {
+            if membership.has_start_after(self.node_id, self.start_number()) {
                 return Err(RegistrationError::Superseded);
             }
+            let listed = membership.members.get(&self.node_id);
             let wanted = self.wanted(&membership);
             let is_registered = listed.is_some_and(|(member, _)| *member == wanted);
             // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
@@ -261,7 +261,8 @@ impl Registration {
         Call::join(self.settings.name.clone(), self.node_id, &self.wanted(membership), self.settings.timing)
     }
 
-    fn start_number(&self) -> u64 {
+    /// The number of this start, which the membership may not list yet.
+    pub(crate) fn start_number(&self) -> u64 {
         self.start_number.load(Ordering::Acquire)
     }
 

@@ -238,7 +238,7 @@ fn encoding_of_requests_matches_golden_files() {
             BatchedRequest::Acquire(acquire()),
             BatchedRequest::Release { lease_id: id(0x22), exit_code: Some(-1) },
         ]),
-        Request::StepDown { node: owner().node, voters_min: 3 },
+        Request::StepDown { node: owner().node, voters_min: 3, start_number: LARGE },
         Request::Meet {
             address: "10.0.0.1:7100".to_owned(),
             cluster: Some(crate::types::ClusterId::from_bits(7)),

@@ -277,9 +277,3 @@ fn run(seed: u64) -> Result<(), String> {
 fn fleet_scales_at_any_pace() {
     run_seeds(seeds(1, 300), run);
 }
-
-/// Two members step down and restart at once. Less than two seconds later, two of the three voters stop.
-#[test]
-fn member_that_has_just_returned_takes_a_vote() {
-    run(842).unwrap();
-}

@@ -6,6 +6,7 @@
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
+//! | `returning.rs` | agents with data directories that stop and return at once |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `any_pace.rs` | random scaling with random faults |
 
@@ -18,6 +19,7 @@ mod forming;
 mod harness;
 mod observer;
 mod older_clusters;
+mod returning;
 mod scaling;
 
 /// The bugs that have a story here.

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::{MembershipManager, refused, view::MembershipView};
 use crate::{
     agent::membership::planner::MembershipChange,
+    raft::Membership,
     rpc::RequestError,
     runtime::lock,
     types::{Moment, NodeId},
@@ -21,6 +22,8 @@ pub(super) struct Stopping {
     asked_at: Moment,
     /// From its request to step down. `None` if it has asked to leave.
     voters_min: Option<usize>,
+    /// The start of the member that stops. Each restart registers a higher number, at this leader or at another.
+    start_number: u64,
 }
 
 /// What a leader that stops has achieved.
@@ -33,27 +36,34 @@ pub(crate) enum Handover {
 }
 
 impl MembershipManager {
-    pub(super) fn note_stopping(&self, node: NodeId, voters_min: Option<usize>) {
-        if self.consensus.membership().members.contains_key(&node) {
-            lock(&self.stopping).insert(node, Stopping { asked_at: self.clock.now(), voters_min });
+    /// A request to leave names no start, so it counts for the one that is listed.
+    pub(super) fn note_leaving(&self, node: NodeId) {
+        if let Some((member, _)) = self.consensus.membership().members.get(&node) {
+            self.note_stopping(node, None, member.start_number);
         }
     }
 
-    /// A member that has stepped down registers after a restart. It can take the vote of the next one that stops.
-    pub(super) fn note_return(&self, node: NodeId) {
-        lock(&self.stopping).retain(|stopping, it| *stopping != node || it.voters_min.is_none());
+    fn note_stopping(&self, node: NodeId, voters_min: Option<usize>, start_number: u64) {
+        let membership = self.consensus.membership();
+        if membership.members.contains_key(&node) && !membership.has_start_after(node, start_number) {
+            let stop = Stopping { asked_at: self.clock.now(), voters_min, start_number };
+            lock(&self.stopping).insert(node, stop);
+        }
     }
 
-    /// The members that have asked to go a moment ago. They ask again and again, until they have their answer.
-    pub(super) fn stopping_members(&self) -> BTreeSet<NodeId> {
+    /// The members that have asked to go a moment ago. They ask again and again, until they have their answer. One that has
+    /// started again since then is not among them, so it can take the vote of the next one that stops.
+    pub(super) fn stopping_members(&self, membership: &Membership) -> BTreeSet<NodeId> {
         let (mut stopping, now) = (lock(&self.stopping), self.clock.now());
-        stopping
-            .retain(|_, it| it.asked_at <= now && now.since(it.asked_at) < self.policy.reachable_within * 2);
+        stopping.retain(|node, it| {
+            let is_recent = it.asked_at <= now && now.since(it.asked_at) < self.policy.reachable_within * 2;
+            is_recent && !membership.has_start_after(*node, it.start_number)
+        });
         stopping.keys().copied().collect()
     }
 
     pub(crate) fn has_stopping_members(&self) -> bool {
-        !self.stopping_members().is_empty()
+        !self.stopping_members(&self.consensus.membership()).is_empty()
     }
 
     /// Handles [`Request::StepDown`](crate::rpc::Request::StepDown).
@@ -61,9 +71,14 @@ impl MembershipManager {
         self: &Arc<Self>,
         node: NodeId,
         voters_min: usize,
+        start_number: u64,
     ) -> Result<(), RequestError> {
-        self.note_stopping(node, Some(voters_min));
+        self.note_stopping(node, Some(voters_min), start_number);
         self.run_change(move |manager, view| async move {
+            if view.membership.has_start_after(node, start_number) {
+                // The request was delayed, and its process has ended.
+                return Ok(());
+            }
             let in_memory = view.membership.members.get(&node).is_some_and(|(member, _)| member.in_memory);
             match manager.change_for_stop(&view, node, voters_min) {
                 Some(change) => manager.execute(&view, change).await,
@@ -115,7 +130,8 @@ impl MembershipManager {
             return Ok(Handover::KeepsVote);
         } else if has_voter {
             let within = self.timing.election_timeout_max;
-            self.consensus.transfer_leadership_except(&self.stopping_members(), within).await;
+            let stopping = self.stopping_members(&view.membership);
+            self.consensus.transfer_leadership_except(&stopping, within).await;
         } else {
             return Err(RequestError::Unavailable("no member that stays has caught up yet".to_owned()));
         }

@@ -69,8 +69,7 @@ impl MembershipView {
 
     /// Whether the member has been started again after the start with which it wants to be registered.
     pub(super) fn has_later_start(&self, node: &NodeId, wanted: &Member) -> bool {
-        let listed = self.membership.members.get(node);
-        listed.is_some_and(|(listed, _)| listed.start_number > wanted.start_number)
+        self.membership.has_start_after(*node, wanted.start_number)
     }
 
     /// The name of the member's agent.
@@ -125,7 +124,7 @@ impl MembershipManager {
         observation.first_seen.retain(|node, _| membership.members.contains_key(node));
         observation.progress.retain(|node, _| membership.members.contains_key(node));
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
-        let (stopping, unlisted) = (self.stopping_members(), lock(&self.unlisted).clone());
+        let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
         let mut members = BTreeMap::new();
         for (node, (member, is_voter)) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);

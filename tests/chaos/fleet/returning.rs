@@ -1,0 +1,102 @@
+//! Agents with data directories that stop and return at once. What the leader knows of a stop must not outlast it.
+
+use leasehold::{
+    MemberRole, Timing,
+    chaos::{LinkConditions, NemesisOp},
+};
+
+use super::harness::{Fleet, Storage, TTL_MAX, tell};
+use crate::{MS, S};
+
+async fn until_five_vote(fleet: &Fleet) {
+    fleet.until(5 * S, "five agents vote", || (0..5).all(|agent| fleet.voters(agent).len() == 5)).await;
+}
+
+/// One of the first three agents.
+fn leader(fleet: &Fleet) -> usize {
+    (0..3).find(|agent| fleet.agent(*agent).unwrap().status().role == MemberRole::Leader).unwrap()
+}
+
+/// Two of five voters stop and return, twice. As soon as they are ready, two of the other three stop.
+async fn return_before_others_stop(fleet: &Fleet, leaves: bool, moves: bool) {
+    for agent in 3..5 {
+        fleet.configure(agent, move |builder| builder.ttl_max(TTL_MAX).leave_on_stop(leaves));
+    }
+    fleet.start(0..3);
+    fleet.settled().await;
+    fleet.start(3..5);
+    fleet.settled().await;
+    let first_leader = leader(fleet);
+    // After this time, the leader forgets a stop anyway.
+    let remembered_for = Timing::default().election_timeout_max * 4;
+    // Only the second stop is that of a start with a number.
+    for _ in 0..2 {
+        until_five_vote(fleet).await;
+        let returned = async {
+            fleet.stop(3..5);
+            fleet.stopped().await;
+            assert_eq!(fleet.voters(first_leader), [0, 1, 2]);
+            for agent in (3..5).filter(|_| moves) {
+                fleet.apply(NemesisOp::SwapAddresses(agent, agent + 2));
+            }
+            fleet.start(3..5);
+            fleet.ready(3).await;
+            fleet.ready(4).await;
+        };
+        fleet.within(remembered_for - 200 * MS, "the agents return", returned).await;
+    }
+    assert_eq!(leader(fleet), first_leader);
+    let survivor = fleet.random_below(3) as usize;
+    fleet.stop((0..3).filter(|agent| *agent != survivor));
+    fleet.stopped().await;
+    fleet.assert_nothing_lost().await;
+    assert_eq!(fleet.voters(survivor), [survivor, 3, 4]);
+}
+
+#[test]
+fn agent_that_returns_at_its_address_takes_a_vote_at_once() {
+    tell(Storage::Disks, async |fleet| return_before_others_stop(fleet, false, false).await);
+}
+
+#[test]
+fn agent_that_returns_at_another_address_takes_a_vote_at_once() {
+    tell(Storage::Disks, async |fleet| return_before_others_stop(fleet, false, true).await);
+}
+
+#[test]
+fn agent_that_returns_after_leaving_takes_a_vote_at_once() {
+    tell(Storage::Disks, async |fleet| return_before_others_stop(fleet, true, false).await);
+}
+
+#[test]
+fn late_request_to_step_down_leaves_the_next_start_its_vote() {
+    tell(Storage::Disks, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        // It has no leases to release, so the request is the first message of its stop.
+        fleet.apply(NemesisOp::Restart(3));
+        fleet.start([4]);
+        until_five_vote(fleet).await;
+        let (leader, delay) = (leader(fleet), 3 * S);
+        let set_link =
+            |conditions| fleet.apply(NemesisOp::LinkConditionsBetween { from: 3, to: leader, conditions });
+        set_link(LinkConditions {
+            delay: (delay, delay),
+            reordering: 1.0,
+            slow: 0.0,
+            ..LinkConditions::default()
+        });
+        let arrival = fleet.now() + delay;
+        fleet.stop([3]);
+        fleet.sleep(20 * MS).await;
+        fleet.apply(NemesisOp::PowerLoss(3));
+        set_link(LinkConditions::default());
+        fleet.start([3]);
+        fleet.ready(3).await;
+        assert!(fleet.now() < arrival, "the agent returned after its request had arrived");
+        while fleet.now() < arrival + S {
+            assert_eq!(fleet.voters(leader), [0, 1, 2, 3, 4]);
+            fleet.sleep(20 * MS).await;
+        }
+    });
+}

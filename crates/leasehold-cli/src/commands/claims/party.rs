@@ -8,6 +8,13 @@ const MARK: &str = "\nleasehold-mcp ";
 /// The longest name of a caller. With a node id, it must be a valid name of a program.
 pub(crate) const CALLER_BYTES_MAX: usize = 100;
 
+/// Begins the name of every caller that the hook has named.
+pub(crate) const CALLER_START: &str = "session:";
+/// Stands between a session and a name that the model has given. The hook can't tell which of these callers edits.
+pub(crate) const GIVEN_NAME_MARK: &str = "/as:";
+/// The value of `caller` that asks for a name.
+pub(crate) const NEW_CALLER: &str = "new";
+
 /// One of the conversations that share a server. All calls without a name are one caller.
 pub(crate) type Caller = Option<String>;
 
@@ -26,6 +33,20 @@ impl Party {
 
 pub(crate) fn is_caller_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "-_.:/".contains(c)
+}
+
+pub(crate) fn is_named_by_hook(caller: &Caller) -> bool {
+    caller.as_ref().is_some_and(|name| name.starts_with(CALLER_START))
+}
+
+pub(crate) fn has_given_name(caller: &Caller) -> bool {
+    caller.as_ref().is_some_and(|name| name.contains(GIVEN_NAME_MARK))
+}
+
+/// Whether the caller is this one, or one of its subagents.
+pub(crate) fn is_within(caller: &Caller, outer: &str) -> bool {
+    let rest = caller.as_ref().and_then(|name| name.strip_prefix(outer));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The metadata of a claim. Usually that is the purpose alone, as in release 0.1.0.

@@ -10,24 +10,22 @@ use std::{
 
 use leasehold::Name;
 
-use super::target::{Extent, Target, fold};
-use crate::{error::CliError, input::file};
+use super::{
+    checkout::{self, Checkout, repository},
+    settings::{entries, has_root_above, has_settings},
+    target::{Extent, Target, fold},
+};
+use crate::error::CliError;
 
 /// How many symbolic links a path may lead through, as on Linux.
 const LINKS_MAX: usize = 40;
-/// The longest file in which git keeps a path.
-const GIT_FILE_BYTES_MAX: usize = 8 << 10;
-/// Where coding agents keep a project's servers and hooks.
-const SETTINGS: [&str; 5] =
-    [".mcp.json", ".claude/settings.json", ".gemini/settings.json", ".cursor/mcp.json", ".codex/config.toml"];
-const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
+#[derive(Clone)]
 pub(crate) struct Project {
     root: PathBuf,
     /// The working directory of the AI agent.
     directory: PathBuf,
-    /// The git directory that all worktrees share.
-    repository: Option<PathBuf>,
+    checkout: Option<Checkout>,
     prefix: String,
 }
 
@@ -52,19 +50,38 @@ impl Project {
         let (root, directory) = match root {
             Some(root) => {
                 let root = open(root)?;
-                let inside = directory.canonicalize().ok().filter(|directory| directory.starts_with(&root));
-                (root.clone(), inside.unwrap_or(root))
+                let (checkout, directory) =
+                    (Checkout::of(&root), directory.canonicalize().unwrap_or_default());
+                // Each worktree has its own copy of the root.
+                match directory.ancestors().find(|folder| is_root(folder, &root, checkout.as_ref())) {
+                    Some(own) => (own.to_owned(), directory),
+                    None => (root.clone(), root),
+                }
             }
             None => {
                 let directory = open(directory)?;
                 (find_root(&directory).to_owned(), directory)
             }
         };
-        Ok(Self { repository: repository(&root), root, directory, prefix: prefix.to_owned() })
+        Ok(Self { checkout: Checkout::of(&root), root, directory, prefix: prefix.to_owned() })
     }
 
     pub(crate) fn root(&self) -> &Path {
         &self.root
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(crate) fn checkout(&self) -> Option<&Checkout> {
+        self.checkout.as_ref()
+    }
+
+    /// The same for all worktrees of the project, and for no other project on this machine.
+    pub(crate) fn identity(&self) -> PathBuf {
+        self.checkout()
+            .map_or_else(|| self.root.clone(), |checkout| checkout.repository.join(&checkout.below_top))
     }
 
     pub(crate) fn prefix(&self) -> &str {
@@ -178,12 +195,14 @@ impl Project {
 
     /// The path from the root, or from another worktree of the same repository.
     fn relative(&self, path: &Path) -> Option<String> {
-        let is_top = |folder: &&Path| {
-            *folder == self.root || self.repository.is_some() && repository(folder) == self.repository
-        };
-        let top = path.ancestors().find(is_top)?;
+        let top = path.ancestors().find(|folder| is_root(folder, &self.root, self.checkout()))?;
         Some(path.strip_prefix(top).ok()?.to_string_lossy().into_owned())
     }
+}
+
+/// Whether the folder is the root, in any worktree.
+fn is_root(folder: &Path, root: &Path, checkout: Option<&Checkout>) -> bool {
+    folder == root || checkout.is_some_and(|checkout| checkout.is_at(folder))
 }
 
 /// The entry of the folder that has this name on some file system, or else the name as it is.
@@ -203,40 +222,17 @@ fn find_root(directory: &Path) -> &Path {
     // A home directory may have both, and is no project.
     let home = std::env::var_os("HOME").and_then(|home| fs::canonicalize(home).ok());
     let folders = || directory.ancestors().take_while(|folder| Some(*folder) != home.as_deref());
-    let has = |folder: &Path, names: &[&str]| names.iter().any(|name| folder.join(name).exists());
-    let checkouts =
-        || folders().filter(|folder| repository(folder).is_some() || has(folder, &[".hg", ".jj"]));
+    let checkouts = || folders().filter(|folder| checkout::is_top(folder));
     // A clone inside of the project is a part of it. A worktree of the project has its own root.
-    let project = checkouts().find(|folder| has_settings(folder));
+    let project = checkouts().find(|folder| has_settings(folder) && !has_root_above(folder));
     let checkout = checkouts().find(|folder| {
         project.is_none_or(|project| {
             *folder == project || repository(project).is_some_and(|git| repository(folder) == Some(git))
         })
     });
-    checkout.or_else(|| folders().find(|folder| has(folder, &[".mcp.json"]))).unwrap_or(directory)
-}
-
-/// Whether leasehold is set up in this folder.
-fn has_settings(folder: &Path) -> bool {
-    let files = SETTINGS.iter().map(|name| folder.join(name)).filter(|path| path.is_file());
-    files
-        .filter_map(|path| file::read_text(&path, SETTINGS_BYTES_MAX).ok())
-        .any(|text| text.contains("leasehold"))
-}
-
-/// The git directory that all worktrees share, if this folder is the top of one. A submodule is a part of its parent.
-fn repository(folder: &Path) -> Option<PathBuf> {
-    let git = folder.join(".git");
-    if !git.is_file() {
-        return git.canonicalize().ok();
-    }
-    let read = |path: &Path| file::read_text(path, GIT_FILE_BYTES_MAX).ok();
-    let text = read(&git)?;
-    let own = text.strip_prefix("gitdir:")?.trim();
-    let own_path = folder.join(own);
-    match read(&own_path.join("commondir")) {
-        Some(common) => own_path.join(common.trim()).canonicalize().ok(),
-        None if own.contains("/modules/") => None,
-        None => own_path.canonicalize().ok(),
-    }
+    let own = || folders().filter(|folder| !has_root_above(folder));
+    checkout
+        .or_else(|| own().find(|folder| folder.join(".mcp.json").exists()))
+        .or_else(|| own().find(|folder| !entries(folder).is_empty()))
+        .unwrap_or(directory)
 }

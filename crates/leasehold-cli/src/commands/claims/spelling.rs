@@ -7,8 +7,10 @@ use leasehold::Name;
 use percent_encoding::percent_decode_str;
 
 use super::{
+    file_list::FileList,
     project::{NoTarget, Project},
-    target::{Extent, Target},
+    target::{Extent, Target, fold},
+    url::Url,
 };
 
 /// The longest text that is looked at, in bytes.
@@ -40,7 +42,11 @@ impl Project {
             return Err(format!("A name has {} bytes, which is too long. {USE_PATH}", written.len()));
         }
         let refuse = |why: String| format!("{written:?} {why}");
-        let path = self.to_path(written).map_err(refuse)?;
+        if let Some(url) = Url::parse(written) {
+            return self.resolve_url(written, &url).map(Some).map_err(refuse);
+        }
+        let hint = if written.contains("://") { " For a task, give its URL and nothing else." } else { "" };
+        let path = self.to_path(written).map_err(|why| refuse(why + hint))?;
         let meant = if self.has(&path) { path.clone() } else { self.interpret(&path).map_err(refuse)? };
         let mut target = match self.locate(&meant) {
             Ok(target) => target,
@@ -61,6 +67,33 @@ impl Project {
             target.plain_name = (meant == path).then_some(plain_name);
         }
         Ok(Some(target))
+    }
+
+    /// The task that has this address.
+    fn resolve_url(&self, written: &str, url: &Url<'_>) -> Result<Target, String> {
+        let last = url.path.rsplit('/').next().unwrap_or_default();
+        if url.query.is_empty()
+            && has_extension(last)
+            && !FileList::read(self.root()).ending_with(last).is_empty()
+        {
+            return Err(format!(
+                "looks like the address of a file of this project, and a claim on it would not protect that file. {USE_PATH}"
+            ));
+        }
+        let path = url.to_name();
+        let key = Extent::plain(format!("{}{}", self.prefix(), fold(&path)));
+        Name::new(&key.name).map_err(|error| format!("can't be claimed: {error}."))?;
+        let extents = vec![key.clone()];
+        // It counts as existing, because it can't be a new file or folder.
+        Ok(Target {
+            written: written.to_owned(),
+            path,
+            key,
+            other_key: None,
+            extents,
+            exists: true,
+            plain_name: None,
+        })
     }
 
     /// Replaces a URL, a home directory and backslashes.

@@ -67,6 +67,9 @@ pub(crate) fn describe_holder(holder: &Holder, reader: Option<&Party>) -> String
         describe_purpose(&holder.note.purpose),
         format_age(age)
     );
+    if holder.info.revoked {
+        text.push_str(", but that claim is revoked, and ends soon");
+    }
     if holder.info.waiters > 0 {
         text.push_str(&format!(" ({} waiting)", holder.info.waiters));
     }
@@ -152,11 +155,22 @@ pub(crate) fn describe_loss(targets: &[Target], purpose: &str, reason: &LossReas
         }
         other => other.to_string(),
     };
+    describe_end(&format!("{}{}", quote_all(targets), describe_purpose(purpose)), &reason)
+}
+
+pub(crate) fn describe_caller_end(targets: &[Target], purpose: &str) -> String {
+    let claims = format!("{}{}", quote_all(targets), describe_purpose(purpose));
+    describe_end(&claims, "it was released when your session or subagent ended")
+}
+
+pub(super) fn describe_server_end(claims: &str) -> String {
+    describe_end(claims, "the server of leasehold that held it was stopped or restarted")
+}
+
+fn describe_end(claims: &str, reason: &str) -> String {
     format!(
-        "You have lost your claim on {}{}: {reason}. Another agent may work on it now, so stop changing it. To go on, \
-         claim it again, and then check what has changed.",
-        quote_all(targets),
-        describe_purpose(purpose)
+        "You have lost your claim on {claims}: {reason}. Another agent may work on it now, so stop changing it. To go on, \
+         claim it again, and then check what has changed."
     )
 }
 

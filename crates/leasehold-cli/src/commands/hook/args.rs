@@ -10,21 +10,24 @@ pub(crate) const HELP: &str = "\
 A coding agent runs this command before it edits a file, and passes the call of
 its tool as JSON on standard input. The command refuses the edit if another AI
 agent has claimed the file with `leasehold mcp`. It reads the input of Claude
-Code, Codex, Gemini CLI and Cursor. Give it the same cluster, --prefix, --root
-and --as as the server. It doesn't see what a shell command changes.
+Code, Codex, Gemini CLI, Cursor and VS Code. Give it the same cluster, --prefix,
+--root and --as as the server. It doesn't see what a shell command changes,
+except for a patch in it.
 
 With --install, it adds itself and the server to the settings of the project in
-the working directory, and leaves everything else in those files as it is. The
-default prefix is then the name of the project's folder. For all sessions on
-this machine, that is the whole set-up:
+the working directory, and leaves everything else in those files as it is. In a
+subfolder, it also adds them there, for coding agents that start there. The
+default prefix is then the one that the project has in any worktree, or else a
+new one. For all sessions on this machine, that is the whole set-up:
   leasehold hook --install --local
 
 Exit codes:
   0  the tool may run
-  1  a warning: the tool names no file, or the claims of a session that has
-     ended could not be freed; with --install, an error
-  2  the edit is refused: another agent has claimed the file, the cluster
-     doesn't answer, or the input is unknown; standard error says which
+  1  a warning: the hook can't tell which files the tool changes, or the claims
+     of a session that has ended could not be freed; with --install, an error
+  2  the edit is refused: another agent has claimed the file, the editor has
+     lost a claim, the cluster doesn't answer, or the input is unknown;
+     standard error says which
 
 Example:
   leasehold hook --install --connect 127.0.0.1:7101";

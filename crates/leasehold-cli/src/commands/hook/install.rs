@@ -1,6 +1,6 @@
 //! `hook --install`: adds the server and the hook to the settings of a project.
 //!
-//! It only adds. If the files have other settings for leasehold, or can't be understood, it changes none of them.
+//! It adds, and updates a hook that an earlier release has written. If the files have other settings for leasehold, or can't be understood, it changes none of them.
 
 use std::{
     fs,
@@ -10,77 +10,54 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{HookArgs, args::CodingAgent, json_text};
+use super::{
+    HookArgs,
+    args::CodingAgent,
+    clients::{CLAUDE_LAYOUT, GEMINI_LAYOUT, Layout},
+    json_text, prefix,
+};
 use crate::{
-    commands::claims::project::Project, connect::Connector, error::CliError, input::file, output::print_line,
+    commands::claims::{
+        checkout,
+        project::Project,
+        settings::{is_hook_command, value_of},
+    },
+    connect::Connector,
+    error::CliError,
+    input::file,
+    output::print_line,
 };
 
 const PROGRAM: &str = "leasehold";
 const SERVER_KEYS: [&str; 2] = ["mcpServers", "leasehold"];
-
-/// Where a coding agent looks for servers and hooks.
-struct Layout {
-    servers_file: &'static str,
-    hooks_file: &'static str,
-    event_before_tool: &'static str,
-    /// Matches the tools that edit, and those of the server.
-    matcher: &'static str,
-    events_at_end: &'static [&'static str],
-}
-
-const CLAUDE: Layout = Layout {
-    servers_file: ".mcp.json",
-    hooks_file: ".claude/settings.json",
-    event_before_tool: "PreToolUse",
-    matcher: "^(Edit|MultiEdit|Write|NotebookEdit|mcp__leasehold__.*)$",
-    events_at_end: &["SubagentStop", "SessionEnd"],
-};
-
-const GEMINI: Layout = Layout {
-    servers_file: ".gemini/settings.json",
-    hooks_file: ".gemini/settings.json",
-    event_before_tool: "BeforeTool",
-    matcher: "^(write_file|replace|mcp_+leasehold_.*)$",
-    events_at_end: &["SessionEnd"],
-};
+/// Ends the command before a tool. A warning stays one. Without the exit code 2, the agent would edit if the program is missing.
+const REFUSE_ON_FAILURE: &str = " || exit $(($? == 1 ? 1 : 2))";
+/// Ends the other commands. The exit code 2 would make a subagent go on.
+const WARN_ON_FAILURE: &str = " || exit 1";
+/// What release 0.1.1 has written before a tool.
+const OLD_REFUSE_ON_FAILURE: &str = " || exit 2";
+const OLD_MATCHER: &str = "^(Edit|MultiEdit|Write|NotebookEdit|mcp__leasehold__.*)$";
 
 pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliError> {
     let layout = match agent {
-        CodingAgent::Claude => CLAUDE,
-        CodingAgent::Gemini => GEMINI,
+        CodingAgent::Claude => CLAUDE_LAYOUT,
+        CodingAgent::Gemini => GEMINI_LAYOUT,
     };
     // Finds mistakes in the flags now, and not before the first edit.
     Connector::new(&args.connect, None)?;
     let project = Project::open(Path::new("."), args.root.as_deref(), "")?;
-    let mut files = vec![Settings::read(project.root().join(layout.servers_file))?];
-    if layout.hooks_file != layout.servers_file {
-        files.push(Settings::read(project.root().join(layout.hooks_file))?);
-    }
+    let (root, directory) = (project.root(), project.directory());
+    let own_prefix = Settings::read(root.join(layout.servers_file))?
+        .server_words()
+        .map(|words| value_of(&words, "--prefix").unwrap_or_default().to_owned());
+    let (prefix, remarks) = prefix::choose(&project, args.prefix.as_deref().or(own_prefix.as_deref()));
 
-    let server = files[0].get(&SERVER_KEYS);
-    let old_flags: Option<Vec<String>> =
-        server.map(|server| serde_json::from_value(server["args"].clone()).unwrap_or_default());
-    let prefix = args.prefix.clone().unwrap_or_else(|| match &old_flags {
-        Some(flags) => value_of(flags, "--prefix").unwrap_or_default().to_owned(),
-        None => format!("{}/", project.root().file_name().unwrap_or_default().to_string_lossy()),
-    });
-    let (program, flags) = (program()?, flags(args, &prefix)?);
-    let words: Vec<&str> =
-        flags.iter().flat_map(|(flag, value)| [Some(*flag), value.as_deref()]).flatten().collect();
-    match old_flags {
-        None => files[0]
-            .add(&SERVER_KEYS, &json!({ "command": program, "args": ([&["mcp"], &words[..]].concat()) }))?,
-        Some(old) if is_same_server(&old, &flags) => {}
-        Some(_) => return Err(files[0].conflict("server")),
-    }
-
-    let command: Vec<String> = [&*program, "hook"].into_iter().chain(words).map(quote_for_shell).collect();
-    let command = command.join(" ");
-    let last = files.len() - 1;
-    // Without the exit code 2, the agent would edit if the program is missing.
-    files[last].add_hook(layout.event_before_tool, Some(layout.matcher), &format!("{command} || exit 2"))?;
-    for event in layout.events_at_end {
-        files[last].add_hook(event, None, &format!("{command} || exit 1"))?;
+    let mut files = prepare(&layout, root, &flags(args, args.root.as_deref(), &prefix)?)?;
+    if directory != root {
+        // Otherwise these settings could make the subfolder a project of its own.
+        let needs_root = !checkout::is_top(root) || checkout::is_top(directory);
+        let flags = flags(args, args.root.as_deref().or(needs_root.then_some(root)), &prefix)?;
+        files.extend(prepare(&layout, directory, &flags)?);
     }
     for file in &files {
         file.write().map_err(|error| CliError::new(format!("can't write {:?}: {error}", file.path)))?;
@@ -90,11 +67,51 @@ pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliErro
             file.path.display()
         ))?;
     }
+    remarks.iter().try_for_each(|remark| print_line(remark))?;
+    print_line(&format!(
+        "{} reads these settings only in the folder in which it starts, and has no hook in a subfolder or worktree without \
+         them. To start it there, run this command there, too.",
+        layout.name
+    ))?;
     print_line("Start the coding agents in this project again, and approve the server leasehold.")
 }
 
+/// The files of this folder with the server and the hook. Nothing is written yet.
+fn prepare(
+    layout: &Layout,
+    folder: &Path,
+    flags: &[(&str, Option<String>)],
+) -> Result<Vec<Settings>, CliError> {
+    let mut files = vec![Settings::read(folder.join(layout.servers_file))?];
+    if layout.hooks_file != layout.servers_file {
+        files.push(Settings::read(folder.join(layout.hooks_file))?);
+    }
+    let program = program()?;
+    let words: Vec<&str> =
+        flags.iter().flat_map(|(flag, value)| [Some(*flag), value.as_deref()]).flatten().collect();
+    match files[0].server_words() {
+        None => files[0]
+            .add(&SERVER_KEYS, &json!({ "command": program, "args": ([&["mcp"], &words[..]].concat()) }))?,
+        Some(old) if is_same_server(&old, flags) => {}
+        Some(_) => return Err(files[0].conflict("server")),
+    }
+
+    let command: Vec<String> = [&*program, "hook"].into_iter().chain(words).map(quote_for_shell).collect();
+    let command = command.join(" ");
+    let last = files.len() - 1;
+    files[last].add_hook(layout.event_before_tool, Some(layout.matcher), &command, None)?;
+    for (event, timeout) in layout.events_at_end {
+        files[last].add_hook(event, None, &command, *timeout)?;
+    }
+    Ok(files)
+}
+
 /// The flags that the server and the hook share.
-fn flags(args: &HookArgs, prefix: &str) -> Result<Vec<(&'static str, Option<String>)>, CliError> {
+fn flags(
+    args: &HookArgs,
+    root: Option<&Path>,
+    prefix: &str,
+) -> Result<Vec<(&'static str, Option<String>)>, CliError> {
     let connect = &args.connect;
     let switches = [("--local", connect.local), ("--danger-plaintext", connect.tls.danger_plaintext)];
     let mut flags: Vec<_> =
@@ -108,7 +125,7 @@ fn flags(args: &HookArgs, prefix: &str) -> Result<Vec<(&'static str, Option<Stri
         ("--tls-ca", &connect.tls.tls_ca),
         ("--tls-cert", &connect.tls.tls_cert),
         ("--tls-key", &connect.tls.tls_key),
-        ("--root", &args.root),
+        ("--root", &root.map(Path::to_owned)),
     ];
     for (flag, path) in paths {
         if let Some(path) = path {
@@ -124,11 +141,6 @@ fn flags(args: &HookArgs, prefix: &str) -> Result<Vec<(&'static str, Option<Stri
     }
     flags.extend((!prefix.is_empty()).then(|| ("--prefix", Some(prefix.to_owned()))));
     Ok(flags)
-}
-
-fn value_of<'a>(words: &'a [String], flag: &str) -> Option<&'a str> {
-    let separate = words.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1].as_str());
-    separate.or_else(|| words.iter().find_map(|word| word.strip_prefix(flag)?.strip_prefix('=')))
 }
 
 /// Whether a server with these words has the claims that a hook with these flags looks at.
@@ -180,8 +192,18 @@ impl Settings {
         keys.iter().try_fold(&all, |value, key| value.get(key)).cloned()
     }
 
+    /// The arguments of the server, if the file has one.
+    fn server_words(&self) -> Option<Vec<String>> {
+        self.get(&SERVER_KEYS)
+            .map(|server| serde_json::from_value(server["args"].clone()).unwrap_or_default())
+    }
+
     fn add(&mut self, keys: &[&str], value: &Value) -> Result<(), CliError> {
-        self.text = json_text::add(&self.text, keys, value).map_err(|cause| {
+        self.change(json_text::add(&self.text, keys, value))
+    }
+
+    fn change(&mut self, text: Result<String, String>) -> Result<(), CliError> {
+        self.text = text.map_err(|cause| {
             CliError::new(format!(
                 "can't add to {:?}: {cause}; nothing was changed; make the file plain JSON",
                 self.path
@@ -191,22 +213,54 @@ impl Settings {
         Ok(())
     }
 
-    fn add_hook(&mut self, event: &str, matcher: Option<&str>, command: &str) -> Result<(), CliError> {
-        let keys = ["hooks", event];
-        let groups = self.get(&keys).unwrap_or_default();
-        let hooks =
-            groups.as_array().into_iter().flatten().filter_map(|group| group["hooks"].as_array()).flatten();
-        let is_own = |old: &&str| *old == command || old.replace(['\'', '"'], "").contains("leasehold hook");
-        match hooks.filter_map(|hook| hook["command"].as_str()).find(is_own) {
-            Some(old) if old == command => Ok(()),
-            Some(_) => Err(self.conflict("hook")),
-            None => {
-                let mut group = json!({ "hooks": [{ "type": "command", "command": command }] });
-                if let Some(matcher) = matcher {
-                    group["matcher"] = matcher.into();
-                }
-                self.add(&keys, &json!([group]))
+    /// Only the hook before a tool has a matcher.
+    fn add_hook(
+        &mut self,
+        event: &str,
+        matcher: Option<&str>,
+        call: &str,
+        timeout: Option<u64>,
+    ) -> Result<(), CliError> {
+        let command =
+            format!("{call}{}", if matcher.is_some() { REFUSE_ON_FAILURE } else { WARN_ON_FAILURE });
+        let groups = self.get(&["hooks", event]).unwrap_or_default();
+        let is_own = |hook: &Value| {
+            hook["command"].as_str().is_some_and(|old| old.starts_with(call) || is_hook_command(old))
+        };
+        let find_own = |(number, group): (usize, &Value)| {
+            Some((number, group["hooks"].as_array()?.iter().position(is_own)?))
+        };
+        let Some((group, hook)) = groups.as_array().into_iter().flatten().enumerate().find_map(find_own)
+        else {
+            let mut group = json!({ "hooks": [{ "type": "command", "command": command }] });
+            if let Some(matcher) = matcher {
+                group["matcher"] = matcher.into();
             }
+            if let Some(timeout) = timeout {
+                group["hooks"][0]["timeout"] = timeout.into();
+            }
+            return self.add(&["hooks", event], &json!([group]));
+        };
+
+        let (old_group, old) = (&groups[group], &groups[group]["hooks"][hook]);
+        let (group, hook) = (group.to_string(), hook.to_string());
+        let key = |name| ["hooks", event, &group, "hooks", &hook, name];
+        if old["command"] == format!("{call}{OLD_REFUSE_ON_FAILURE}") {
+            self.change(json_text::replace(&self.text, &key("command"), &command.into()))?;
+        } else if old["command"] != command {
+            return Err(self.conflict("hook"));
+        }
+        // The user's own hooks in the group must not get other tools.
+        if old_group["matcher"] == OLD_MATCHER && old_group["hooks"][1].is_null() {
+            self.change(json_text::replace(
+                &self.text,
+                &["hooks", event, &group, "matcher"],
+                &matcher.into(),
+            ))?;
+        }
+        match timeout {
+            Some(timeout) if old.get("timeout").is_none() => self.add(&key("timeout"), &timeout.into()),
+            _ => Ok(()),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Adds a value to the text of a JSON file. The order of its keys and its layout stay as they are.
+//! Adds or replaces a value in the text of a JSON file. The order of its keys and its layout stay as they are.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,7 @@ use serde_json::{Value, json, value::RawValue};
 pub(super) fn add(text: &str, keys: &[&str], value: &Value) -> Result<String, String> {
     let mut container: &RawValue = serde_json::from_str(text).map_err(|error| error.to_string())?;
     for (depth, key) in keys.iter().enumerate() {
-        let members: BTreeMap<String, &RawValue> = serde_json::from_str(container.get())
-            .map_err(|_| format!("the value that should contain {key:?} is not an object"))?;
-        let Some(&member) = members.get(*key) else {
+        let Some(member) = member(container, key)? else {
             let nested =
                 keys[depth + 1..].iter().rev().fold(value.clone(), |inner, key| json!({ *key: inner }));
             return Ok(insert(text, container, &format!("{}: {nested:#}", json!(key)), depth));
@@ -26,9 +24,35 @@ pub(super) fn add(text: &str, keys: &[&str], value: &Value) -> Result<String, St
     }
 }
 
+/// Replaces the value under these nested keys.
+pub(super) fn replace(text: &str, keys: &[&str], value: &Value) -> Result<String, String> {
+    let all: &RawValue = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let old = keys
+        .iter()
+        .try_fold(all, |container, key| member(container, key)?.ok_or(format!("{key:?} is missing")))?;
+    let start = start_of(old, text);
+    Ok(format!("{}{value}{}", &text[..start], &text[start + old.get().len()..]))
+}
+
+/// The member of an object. A number as the key can also mean an item of an array.
+fn member<'a>(container: &'a RawValue, key: &str) -> Result<Option<&'a RawValue>, String> {
+    if let (Ok(index), Ok(items)) =
+        (key.parse::<usize>(), serde_json::from_str::<Vec<&RawValue>>(container.get()))
+    {
+        return Ok(items.get(index).copied());
+    }
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(container.get())
+        .map_err(|_| format!("the value that should contain {key:?} is not an object"))?;
+    Ok(members.get(key).copied())
+}
+
+fn start_of(part: &RawValue, text: &str) -> usize {
+    part.get().as_ptr().addr() - text.as_ptr().addr()
+}
+
 /// Puts the item at the end of the object or array, which is a part of the text.
 fn insert(text: &str, container: &RawValue, item: &str, depth: usize) -> String {
-    let start = container.get().as_ptr().addr() - text.as_ptr().addr();
+    let start = start_of(container, text);
     let (before, after) = text.split_at(start + container.get().len() - 1);
     let before = before.trim_end();
     let comma = if before.ends_with(['{', '[']) { "" } else { "," };

@@ -13,28 +13,38 @@
 //! | file | content |
 //! | --- | --- |
 //! | `args.rs` | the flags and the help |
-//! | `input.rs` | what coding agents pass to a hook |
+//! | `input.rs`, `clients/` | what coding agents pass to a hook, and what they expect from it |
+//! | `patch.rs`, `unknown_tool.rs` | the files of a patch, and of a tool that no client here has |
+//! | `caller.rs` | names the caller |
+//! | `edit.rs`, `workspace.rs`, `losses.rs` | checks an edit in each project that it touches, and tells of lost claims |
 //! | `own_server.rs` | finds the process of the editor's server |
-//! | `install.rs`, `json_text.rs` | `--install` |
+//! | `caller_end.rs` | frees the claims of a session or subagent that has ended |
+//! | `install.rs`, `prefix.rs`, `json_text.rs` | `--install` |
 
 mod args;
+mod caller;
+mod caller_end;
+mod clients;
+mod edit;
 mod input;
 mod install;
 mod json_text;
-mod own_server;
+mod losses;
+pub(super) mod own_server;
+mod patch;
+mod prefix;
+mod unknown_tool;
+mod workspace;
 
-use std::{cell::LazyCell, collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use leasehold::Client;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub(crate) use self::args::{HELP, HookArgs};
-use self::input::{Action, CALLER_START, Input};
-use super::claims::{
-    overlaps::{Holder, Overlaps, distinct, read_holders},
-    project::{NoTarget, Project},
-    target::{Extent, Target, extents_of, fold},
-    text::{describe_claims, describe_demand, quote, shorten},
+use self::{
+    edit::Remarks,
+    input::{Action, Input},
 };
 use crate::{connect::connect, error::CliError, output::print_line, runtime};
 
@@ -48,169 +58,59 @@ pub(crate) async fn hook(args: HookArgs) -> Result<(), CliError> {
         return install::install(&args, agent);
     }
     let unknown = |why: String| {
-        refusal(format!(
+        format!(
             "can't use the hook's input: {why}. So the tool is refused. Tell the user to check the settings of this hook; \
              see `leasehold hook --help`"
-        ))
-    };
-    let input = Input::read().map_err(unknown)?;
-    match input.action().map_err(unknown)? {
-        Action::Edit(paths) => check_edit(&args, &input, &paths).await,
-        Action::Read => Ok(()),
-        Action::OwnTool(tool) => name_caller(&input, tool),
-        Action::OtherTool(tool) => Err(CliError::new(format!(
-            "can't tell which files {tool:?} changes, so no claim was checked; run this hook only for tools that edit files"
-        ))),
-        Action::EndSession => free_claims(&args, &input, true).await,
-        Action::EndSubagent => free_claims(&args, &input, false).await,
-    }
-}
-
-fn refusal(message: String) -> CliError {
-    CliError::with_exit_code(REFUSED, message)
-}
-
-async fn check_edit(args: &HookArgs, input: &Input, paths: &[&str]) -> Result<(), CliError> {
-    let unchecked = |why: &str| {
-        refusal(format!(
-            "the edit is refused, because the claims of other agents can't be checked: {why}. Try again in a minute; if that \
-             fails, too, tell the user."
-        ))
-    };
-    let prefix = args.prefix.as_deref().unwrap_or_default();
-    let project = Project::open(&input.start_directory(), args.root.as_deref(), prefix);
-    let project = project.map_err(|error| unchecked(error.message()))?;
-    let mut targets: Vec<Target> = Vec::new();
-    for path in paths {
-        let path = project.to_path(path).map_err(|why| unchecked(&format!("{path:?} {why}")))?;
-        match project.locate(&input.working_directory().join(&path).to_string_lossy()) {
-            Ok(target) => targets.push(target),
-            // No agent can claim it.
-            Err(NoTarget::Outside) => {}
-            Err(NoTarget::Root) => return Err(unchecked(&format!("{path:?} is the whole project"))),
-            Err(NoTarget::Invalid(why)) => return Err(unchecked(&format!("{path:?}: {why}"))),
-        }
-    }
-    if targets.is_empty() {
-        return Ok(());
-    }
-    let extents = extents_of(&targets);
-    let read = with_client(args, async |client| Ok(Overlaps::read(client, &extents).await?));
-    let overlaps = read.await.map_err(|error| unchecked(error.message()))?;
-
-    let caller = input.caller();
-    let own_server = LazyCell::new(|| args.holder.clone().or_else(own_server::find));
-    let is_of_own_server = |holder: &Holder| {
-        let server = holder.note.server.as_deref().unwrap_or(holder.info.agent.as_str());
-        own_server.as_deref() == Some(server)
-    };
-    let is_own = |holder: &&Holder| match &holder.party.caller {
-        Some(_) => holder.party.caller == caller,
-        None => is_of_own_server(holder),
-    };
-    let (own, others): (Vec<&Holder>, Vec<&Holder>) = overlaps.holders.iter().partition(is_own);
-    if !others.is_empty() {
-        let may_be_own = others.iter().any(|holder| match &holder.party.caller {
-            Some(caller) => {
-                !caller.starts_with(CALLER_START) && (own_server.is_none() || is_of_own_server(holder))
-            }
-            None => own_server.is_none(),
-        });
-        let remedy = caller.filter(|_| may_be_own).map(|caller| {
-            format!(" If you have made that claim yourself, release it, and claim it again with `caller` set to {caller:?}.")
-        });
-        return Err(refusal(format!(
-            "the edit is refused. {} Work on something else, or call the tool `wait` of leasehold. Don't change the file in \
-             another way.{}",
-            shorten(describe_claims(&project, &targets, others, None), " "),
-            remedy.unwrap_or_default()
-        )));
-    }
-    let waiters =
-        overlaps.waiters.iter().filter(|waiter| own.first().is_some_and(|own| own.party != waiter.party));
-    let demand = describe_demand(
-        waiters.filter_map(|waiter| Some((waiter, targets.iter().find(|own| own.overlaps(&waiter.extent))?))),
-    );
-    match (demand, input.hook_event_name.as_deref()) {
-        (Some(demand), Some("PreToolUse")) => {
-            answer(json!({ "hookEventName": "PreToolUse", "additionalContext": demand }))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Sets the argument `caller` of a tool of the server.
-fn name_caller(input: &Input, tool: &str) -> Result<(), CliError> {
-    let Some(caller) = input.caller() else { return Ok(()) };
-    let mut arguments = input.tool_input.as_object().cloned().unwrap_or_default();
-    // An agent may release for a subagent that has ended.
-    let given = arguments.get("caller").and_then(Value::as_str);
-    if !(tool == "release" && given.is_some_and(|given| given.starts_with(CALLER_START))) {
-        arguments.insert("caller".to_owned(), caller.into());
-    }
-    match input.hook_event_name.as_deref() {
-        Some("BeforeTool") => answer(json!({ "hookEventName": "BeforeTool", "tool_input": arguments })),
-        // New arguments need a decision. The server's tools change no file, so the user isn't asked.
-        _ => answer(
-            json!({ "hookEventName": "PreToolUse", "permissionDecision": "allow", "updatedInput": arguments }),
-        ),
-    }
-}
-
-fn answer(output: Value) -> Result<(), CliError> {
-    print_line(&json!({ "hookSpecificOutput": output }).to_string())
-}
-
-/// Revokes the claims that a caller has left behind, because its server may run for much longer.
-async fn free_claims(args: &HookArgs, input: &Input, includes_subagents: bool) -> Result<(), CliError> {
-    let Some(caller) = input.caller() else { return Ok(()) };
-    let has_ended = |holder: &Holder| {
-        let rest = holder.party.caller.as_deref().and_then(|name| name.strip_prefix(&caller));
-        rest.is_some_and(|rest| rest.is_empty() || includes_subagents && rest.starts_with('/'))
-    };
-    let prefix = args.prefix.as_deref().unwrap_or_default();
-    let free = with_client(args, async |client| {
-        let mut left = read_holders(client, prefix).await?;
-        left.retain(has_ended);
-        let (mut tokens, mut files) = (BTreeSet::new(), BTreeSet::new());
-        let file = |holder: &Holder| (holder.party.clone(), fold(&holder.extent.name));
-        for holder in &left {
-            if tokens.contains(&holder.info.token) {
-                continue;
-            }
-            // A revocation hits all readers of a name. One name without another reader is enough to end a set, and the
-            // server releases a file's other names by itself.
-            let present = Overlaps::read(client, &[Extent::plain(&holder.extent.name)]).await?.holders;
-            if present.iter().all(has_ended) {
-                if !present.is_empty() {
-                    client.revoke(&holder.extent.name, "its session or subagent has ended").await?;
-                }
-                tokens.insert(holder.info.token);
-                files.insert(file(holder));
-            }
-        }
-        left.retain(|holder| !tokens.contains(&holder.info.token) && !files.contains(&file(holder)));
-        Ok(left)
-    });
-    // The exit code 2 would make a subagent go on.
-    let failure = |why: &str| CliError::new(format!("can't free the claims of {caller}: {why}"));
-    let left = free.await.map_err(|error| failure(error.message()))?;
-    if left.is_empty() {
-        return Ok(());
-    }
-    let describe = |holder: &Holder| {
-        let name = holder.extent.name.strip_prefix(prefix).unwrap_or(&holder.extent.name);
-        format!(
-            "{} with `caller` set to {:?}",
-            quote(name),
-            holder.party.caller.as_deref().unwrap_or_default()
         )
     };
-    Err(failure(&format!(
-        "other agents share some, and would lose theirs, too. They stay until their server ends, or until you let the \
-         agent call `release` for {}",
-        shorten(distinct(&left, prefix).into_iter().map(describe).collect(), ", ")
-    )))
+    let input = Input::read().map_err(|why| CliError::with_exit_code(REFUSED, unknown(why)))?;
+    match input.action().map_err(|why| refuse(&input, &unknown(why)))? {
+        Action::Edit(edit) => match edit::check_edit(&args, &input, edit).await {
+            Ok(remarks) => allow_edit(&input, remarks),
+            Err(reason) => Err(refuse(&input, &reason)),
+        },
+        Action::Nothing => Ok(()),
+        Action::OwnTool(tool) => input
+            .arguments_with_caller(tool)
+            .map_or(Ok(()), |arguments| answer(&(input.format().with_arguments)(arguments))),
+        Action::Unchecked(warning) => warn(&input, &warning),
+        Action::EndCaller => caller_end::free_claims(&args, &input).await,
+    }
+}
+
+fn allow_edit(input: &Input, Remarks { losses, demand, warning }: Remarks) -> Result<(), CliError> {
+    let with_context = input.format().with_context.filter(|_| warning.is_none());
+    match (with_context, losses) {
+        (Some(with_context), losses) => {
+            let text = losses.into_iter().chain(demand).reduce(|first, next| format!("{first} {next}"));
+            text.map_or(Ok(()), |text| answer(&with_context(&text)))
+        }
+        // Only a refusal reaches this model.
+        (None, Some(losses)) => Err(refuse(
+            input,
+            &format!(
+                "the edit is refused once, so that you read this. {losses} If the edit is still right, repeat it."
+            ),
+        )),
+        (None, None) => warning.map_or(Ok(()), |warning| warn(input, &warning)),
+    }
+}
+
+fn refuse(input: &Input, reason: &str) -> CliError {
+    if let Some(with_refusal) = input.format().with_refusal {
+        // The exit code refuses without it, too.
+        let _ = answer(&with_refusal(reason));
+    }
+    CliError::with_exit_code(REFUSED, reason)
+}
+
+/// Lets the tool run, and tells the user.
+fn warn(input: &Input, warning: &str) -> Result<(), CliError> {
+    input.format().with_warning.map_or_else(|| Err(CliError::new(warning)), |output| answer(&output(warning)))
+}
+
+fn answer(output: &Value) -> Result<(), CliError> {
+    print_line(&output.to_string())
 }
 
 async fn with_client<T>(

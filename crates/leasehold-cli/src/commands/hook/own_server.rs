@@ -33,18 +33,36 @@ impl Process {
 
 /// The server's `host/pid`. `None` if there is none, or if it could be one of several.
 pub(super) fn find() -> Option<String> {
-    let processes = read_proc().or_else(read_ps)?;
-    let pid = choose(&processes, std::process::id())?;
+    let pid = choose(&read_processes()?, std::process::id())?;
     let own_name = process_name();
     Some(format!("{}/{pid}", own_name.rsplit_once('/')?.0))
 }
 
+/// The process of the coding agent, if this process is its server.
+pub(crate) fn starter() -> Option<u32> {
+    let processes = read_processes()?;
+    ancestors(&processes, std::process::id())
+        .find(|pid| processes.get(pid).is_none_or(|process| !process.is_server))
+}
+
+/// Whether this process descends from that one.
+pub(super) fn is_ancestor(pid: u32) -> bool {
+    read_processes()
+        .is_some_and(|processes| ancestors(&processes, std::process::id()).any(|other| other == pid))
+}
+
+fn read_processes() -> Option<BTreeMap<u32, Process>> {
+    read_proc().or_else(read_ps)
+}
+
+fn ancestors(processes: &BTreeMap<u32, Process>, pid: u32) -> impl Iterator<Item = u32> {
+    let parent = |pid: &u32| processes.get(pid).map(|process| process.parent);
+    std::iter::successors(parent(&pid), parent).take(processes.len())
+}
+
 /// The only server of the nearest ancestor that has any.
 fn choose(processes: &BTreeMap<u32, Process>, hook: u32) -> Option<u32> {
-    let ancestors = |pid: u32| {
-        let parent = |pid: &u32| processes.get(pid).map(|process| process.parent);
-        std::iter::successors(parent(&pid), parent).take(processes.len())
-    };
+    let ancestors = |pid: u32| ancestors(processes, pid);
     let is_server = |pid: &u32| processes.get(pid).is_some_and(|process| process.is_server);
     let is_launcher = |pid: u32| processes.values().any(|other| other.is_server && other.parent == pid);
     let servers = processes.keys().copied().filter(|pid| is_server(pid) && !is_launcher(*pid));

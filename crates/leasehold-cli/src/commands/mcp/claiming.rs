@@ -8,6 +8,7 @@ use super::{
     exchange::ExchangeError,
     place::Place,
     request::{Request, is_taken},
+    revocations::renew,
     session::{Answer, Session, TRY_AGAIN},
     state::{Claim, TARGETS_MAX},
     waiting::Call,
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     commands::claims::{
         overlaps::Overlaps,
-        party::{Caller, Party},
+        party::{Caller, Party, is_named_by_hook},
         target::{Target, extents_of},
         text::{describe_claims, describe_missing, describe_party, quote, quote_all, quote_extent, shorten},
     },
@@ -55,8 +56,14 @@ impl Session {
         let mut request = self.request(&wish.caller, &wish.purpose, targets, wish.is_shared);
         request.is_any = wish.is_any;
 
+        let is_confirmed = self.confirm_claims_of(&wish.caller).await;
         let changes = self.changes.lock().await;
         let already_claimed = self.remove_own_targets(&mut request)?;
+        if already_claimed.is_some() && !is_confirmed {
+            return Err(format!(
+                "The cluster doesn't answer, so it is unknown whether you still have your claim. Don't rely on it. {TRY_AGAIN}"
+            ));
+        }
         let answer = if request.targets.is_empty() {
             None
         } else {
@@ -84,7 +91,7 @@ impl Session {
     pub(super) fn remove_own_targets(&self, request: &mut Request) -> Result<Option<String>, String> {
         let state = self.state();
         let caller = &request.note.caller;
-        let (mut sentences, mut missing) = (Vec::new(), Vec::new());
+        let (mut sentences, mut missing, mut has_other_purpose) = (Vec::new(), Vec::new(), false);
         for target in &request.targets {
             let name = quote(&target.path);
             let mut own =
@@ -96,6 +103,7 @@ impl Session {
                     ));
                 }
                 Some((claim, own)) => {
+                    has_other_purpose |= claim.purpose != request.note.purpose;
                     let folder = if own.key == target.key {
                         String::new()
                     } else {
@@ -113,9 +121,12 @@ impl Session {
                 "This server has {held} claims, and can't take more. Release some, or claim folders."
             ));
         }
+        // Some coding agents give all subagents the name of their session.
+        let may_be_subagent =
+            |name: &str| is_named_by_hook(caller) && !name.contains('/') && has_other_purpose;
         let advice = match caller {
-            Some(_) => "Go on.",
-            None => {
+            Some(name) if !may_be_subagent(name) => "Go on.",
+            _ => {
                 "If you did that for this task, go on. If it was another task of yours, such as a subagent, leave it alone \
                  until that task has released it. Tasks that pass `caller` are told apart."
             }
@@ -183,8 +194,12 @@ impl Session {
     ) -> Answer {
         if let Some(mut place) = place {
             match place.result.try_recv() {
-                Ok(Ok(claim)) if claim.check().is_ok() => return Ok(self.accept(claim)),
-                Ok(_) => {}
+                Ok(Ok(claim)) => {
+                    if let Some(answer) = self.accept_grant(claim, call).await {
+                        return answer;
+                    }
+                }
+                Ok(Err(_)) => {}
                 Err(_) => return Err(self.keep_waiting(client, place).await),
             }
         }
@@ -214,6 +229,26 @@ impl Session {
             retries += 1;
             runtime::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Accepts what a place has got, unless it was lost or revoked since then.
+    pub(super) async fn accept_grant(&self, claim: Claim, call: &Call) -> Option<Answer> {
+        let is_confirmed = renew(&claim.leases).await;
+        if claim.check().is_err() {
+            // The caller was never told that it has this claim, so the loss needs no notice.
+            let _ = self.end_claim(claim).await;
+            return None;
+        }
+        Some(if call.cancelled.is_cancelled() {
+            Err(CANCELLED.to_owned())
+        } else if is_confirmed {
+            Ok(self.accept(claim))
+        } else {
+            Err(format!(
+                "The cluster doesn't answer. You don't have {}. {TRY_AGAIN}",
+                quote_all(&claim.targets)
+            ))
+        })
     }
 
     /// Records a granted claim, and returns the answer.

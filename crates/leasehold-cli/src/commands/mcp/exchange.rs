@@ -60,7 +60,7 @@ impl Session {
             // The caller may have lost a claim just now. Then another agent may have changed its files.
             let caller = claim.caller.clone();
             if let Err(failure) = self.end_claim(claim).await {
-                self.state().notify(&caller, failure);
+                self.state().notify_of_loss(&caller, failure);
             }
         }
         match granted {

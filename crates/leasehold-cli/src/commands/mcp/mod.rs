@@ -15,16 +15,22 @@
 //! | `request.rs`, `place.rs` | acquires the leases of a claim, at once or in the queue |
 //! | `exchange.rs` | lets a claim grow or shrink |
 //! | `deadlock.rs` | finds callers that wait for each other |
+//! | `revocations.rs` | finds revoked claims before their next renewal |
+//! | `recorder.rs` | lets the next server tell a caller that its claims have ended with this one |
+//! | `hook_requests.rs` | releases the claims of a caller that has ended, and tells a hook of losses |
 
 mod args;
 mod claiming;
 mod deadlock;
 mod exchange;
+mod hook_requests;
 mod parameters;
 mod place;
 mod queries;
+mod recorder;
 mod releasing;
 mod request;
+mod revocations;
 mod server;
 mod session;
 mod state;
@@ -57,7 +63,8 @@ pub(crate) async fn mcp(args: McpArgs) -> Result<(), CliError> {
         Either::First(session) => Arc::new(session?),
         Either::Second(_) => return Ok(()),
     };
-    let served = match select2(serve(session.clone()), select2(signals.next(), session.sweep())).await {
+    let background = select2(session.sweep(), select2(session.watch_revocations(), session.serve_hooks()));
+    let served = match select2(serve(session.clone()), select2(signals.next(), background)).await {
         Either::First(served) => served,
         Either::Second(_) => Ok(()),
     };

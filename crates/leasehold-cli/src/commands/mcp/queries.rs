@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use leasehold::{Client, HolderInfo, Lease, Name, ReadError, Token, http::json};
+use leasehold::{Client, HolderInfo, Name, ReadError, Token, http::json};
 use serde_json::Value;
 
 use super::session::{Answer, Session};
@@ -100,8 +100,12 @@ impl Session {
 
     /// Warns of leases of the caller that are no claims: lost ones, and grants that no call has returned.
     fn describe_unusable(&self, own: &Party, holders: &[Holder]) -> Option<String> {
-        let tokens: BTreeSet<Token> =
-            self.state().claims_of(&own.caller).flat_map(|claim| &claim.leases).map(Lease::token).collect();
+        let tokens: BTreeSet<Token> = self
+            .state()
+            .claims_of(&own.caller)
+            .flat_map(|claim| &claim.leases)
+            .map(|lease| lease.token())
+            .collect();
         let unusable =
             holders.iter().filter(|holder| holder.party == *own && !tokens.contains(&holder.info.token));
         let names: Vec<String> = unusable.map(|holder| quote_extent(&self.project, &holder.extent)).collect();

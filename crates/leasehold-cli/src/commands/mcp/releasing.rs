@@ -1,5 +1,7 @@
 //! The tools `release` and `hand_over`.
 
+use std::sync::Arc;
+
 use leasehold::{Lease, TransferError};
 
 use super::{
@@ -146,7 +148,7 @@ impl Session {
             |waiter: &&Waiter| waiter.info.agent == chosen.info.agent && waiter.extent == chosen.extent;
         let can_transfer = chosen.info.set.is_none()
             && waiters.iter().find(same_name).is_some_and(|first| first.party == chosen.party);
-        let is_awaited = |lease: &Lease| {
+        let is_awaited = |lease: &Arc<Lease>| {
             lease.names().len() == 1
                 && lease.subtrees().is_empty()
                 && lease.name().as_str() == chosen.extent.name
@@ -171,10 +173,10 @@ impl Session {
 
     /// Transfers one lease of the claim, and releases the others. `false` if the waiter has gone: then the claim stays.
     async fn transfer(&self, mut claim: Claim, at: usize, to: &Waiter) -> Result<bool, String> {
-        match claim.leases.remove(at).transfer(to.info.agent.clone()).await {
+        match claim.leases.remove(at).transfer_shared(to.info.agent.clone()).await {
             Ok(_) => self.end_claim(claim).await.map(|()| true),
             Err(TransferError::NoSuchWaiter { lease, .. }) => {
-                claim.leases.insert(at, *lease);
+                claim.leases.insert(at, lease.into());
                 self.state().held.push(claim);
                 Ok(false)
             }

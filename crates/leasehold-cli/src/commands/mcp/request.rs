@@ -148,6 +148,7 @@ impl Request {
 
     fn claim(&self, targets: Vec<Target>, leases: Vec<Lease>) -> Claim {
         let (caller, purpose) = (self.note.caller.clone(), self.note.purpose.clone());
+        let leases = leases.into_iter().map(Arc::new).collect();
         Claim { caller, purpose, is_shared: self.is_shared, targets, leases, warning: None }
     }
 }

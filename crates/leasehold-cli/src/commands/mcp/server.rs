@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -25,6 +25,7 @@ use rmcp::{
 use serde_json::Value;
 
 use super::{
+    claiming::Wish,
     parameters::{
         ClaimParameters, HandOverParameters, HolderParameters, ListParameters, ReleaseParameters,
         WaitParameters,
@@ -33,7 +34,8 @@ use super::{
     waiting::Call,
 };
 use crate::commands::claims::{
-    party::{CALLER_BYTES_MAX, Caller, is_caller_char},
+    party::{CALLER_BYTES_MAX, Caller, GIVEN_NAME_MARK, NEW_CALLER, is_caller_char, is_named_by_hook},
+    settings,
     text::shorten,
 };
 
@@ -56,21 +58,26 @@ const JSON: &str = "application/json";
 /// With the time to connect and to explain the result, such a call ends within the 60 s that many clients allow.
 const WAIT_DEFAULT_SECONDS: u64 = 30;
 const WAIT_MAX_SECONDS: u64 = 3_600;
-/// The value of `caller` that asks for a name.
-const NEW_CALLER: &str = "new";
 
 pub(super) struct Server {
     session: Arc<Session>,
     tools: ToolRouter<Self>,
     /// How many names of callers were given out.
     callers: AtomicU64,
+    /// Whether a call has looked for the settings of the hook.
+    has_checked_hook: AtomicBool,
 }
 
 // No tool changes a file or takes anything from another agent, so none is destructive.
 #[tool_router]
 impl Server {
     pub(super) fn new(session: Arc<Session>) -> Self {
-        Self { session, tools: Self::tool_router(), callers: AtomicU64::new(0) }
+        Self {
+            session,
+            tools: Self::tool_router(),
+            callers: AtomicU64::new(0),
+            has_checked_hook: AtomicBool::new(false),
+        }
     }
 
     /// Claims files, folders, or anything else with a name, before you change them: all of them or none. Doesn't wait: if
@@ -87,8 +94,8 @@ impl Server {
         Parameters(claim): Parameters<ClaimParameters>,
         context: RequestContext<RoleServer>,
     ) -> Answer {
-        let call = Call { wait: Duration::ZERO, cancelled: context.ct, progress: None };
-        self.session.claim(claim.into_wish()?, &call).await
+        let call = Call { wait: Duration::ZERO, cancelled: context.ct.child_token(), progress: None };
+        self.run_claim(claim.into_wish()?, call).await
     }
 
     /// Waits until the names are free, and claims them. Agents get them in the order in which they called. If the time ends
@@ -109,8 +116,8 @@ impl Server {
     ) -> Answer {
         let seconds = wait.seconds.unwrap_or(WAIT_DEFAULT_SECONDS).min(WAIT_MAX_SECONDS);
         let progress = context.meta.get_progress_token().map(|token| (context.peer, token));
-        let call = Call { wait: Duration::from_secs(seconds), cancelled: context.ct, progress };
-        self.session.claim(wait.claim.into_wish()?, &call).await
+        let call = Call { wait: Duration::from_secs(seconds), cancelled: context.ct.child_token(), progress };
+        self.run_claim(wait.claim.into_wish()?, call).await
     }
 
     /// Releases claims, or a part of one, so that other agents can work on them. Save your change before. It also gives up
@@ -164,21 +171,51 @@ impl Server {
 }
 
 impl Server {
+    /// Runs a call that the end of its caller can cancel.
+    async fn run_claim(&self, wish: Wish, call: Call) -> Answer {
+        let _end = call.cancelled.clone().drop_guard();
+        self.session.state().add_call(&wish.caller, call.cancelled.clone());
+        self.session.claim(wish, &call).await
+    }
+
+    /// Says once if the coding agent has started in a subfolder, and so has missed the hook of the project.
+    async fn describe_missing_hook(&self, caller: &Caller) -> Option<String> {
+        if self.has_checked_hook.swap(true, Ordering::Relaxed) || is_named_by_hook(caller) {
+            return None;
+        }
+        let describe = self.session.in_project(|project| {
+            let has_hook = |folder| settings::entries(folder).iter().any(|entry| entry.is_hook);
+            Ok((has_hook(project.root()) && !has_hook(project.directory())).then(|| {
+                format!(
+                    "Warning: no hook may check your edits, because this session has started in {:?}, and only {:?} has the \
+                     settings for it. Tell the user to start there, or to run `leasehold hook --install` in this folder, too.",
+                    project.directory(),
+                    project.root()
+                )
+            }))
+        });
+        describe.await.ok()?
+    }
+
     /// Checks the argument `caller`. If it asks for a name, replaces it by one, and adds a remark about that.
     fn identify(&self, arguments: &mut JsonObject, remarks: &mut Vec<String>) -> Result<Caller, String> {
         let caller = match arguments.remove("caller").unwrap_or_default() {
             Value::Null => return Ok(None),
             Value::String(caller) if caller.is_empty() => return Ok(None),
-            Value::String(caller) if caller == NEW_CALLER => {
-                let caller =
-                    format!("c{}-{}", std::process::id(), self.callers.fetch_add(1, Ordering::Relaxed) + 1);
-                remarks.push(format!("Your `caller` is {caller:?}. Pass it in every further call."));
-                caller
-            }
             Value::String(caller)
                 if caller.len() <= CALLER_BYTES_MAX && caller.chars().all(is_caller_char) =>
             {
-                caller
+                // The hook puts the session before it.
+                let start = caller.strip_suffix(NEW_CALLER);
+                match start.filter(|start| start.is_empty() || start.ends_with(GIVEN_NAME_MARK)) {
+                    Some(start) => {
+                        let number = self.callers.fetch_add(1, Ordering::Relaxed) + 1;
+                        let caller = format!("{start}c{}-{number}", std::process::id());
+                        remarks.push(format!("Your `caller` is {caller:?}. Pass it in every further call."));
+                        caller
+                    }
+                    None => caller,
+                }
             }
             _ => {
                 return Err(format!(
@@ -231,6 +268,11 @@ impl ServerHandler for Server {
             Err(error) => return Ok(CallToolResult::error(vec![ContentBlock::text(error)]).into()),
         };
         let cancelled = context.ct.clone();
+        remarks.extend(self.describe_missing_hook(&caller).await);
+        // `claim` and `wait` do this themselves, because their answers depend on it.
+        if !matches!(&*tool.name, "claim" | "wait") {
+            self.session.confirm_claims_of(&caller).await;
+        }
         let mut result = match self.tools.call(ToolCallContext::new(self, request, context)).await {
             Ok(CallToolResponse::Complete(result)) => result,
             Ok(other) => return Ok(other),
@@ -245,8 +287,12 @@ impl ServerHandler for Server {
         if !cancelled.is_cancelled()
             && let Some(ContentBlock::Text(text)) = result.content.first_mut()
         {
-            let notices = self.session.state().take_notices(&caller);
-            text.text = [notices, vec![text.text.clone()], remarks].concat().join("\n\n");
+            let earlier = match &self.session.recorder {
+                Some(recorder) => recorder.take_earlier_losses(&caller).await,
+                None => Vec::new(),
+            };
+            let notices = self.session.tell(&caller, |state| state.take_notices(&caller)).await;
+            text.text = [earlier, notices, vec![text.text.clone()], remarks].concat().join("\n\n");
         }
         Ok(result.into())
     }

@@ -10,7 +10,7 @@ use std::{
 use leasehold::{Client, environment::values::process_name};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::{McpArgs, place::PLACES_MAX, request::Request, state::State};
+use super::{McpArgs, place::PLACES_MAX, recorder::Recorder, request::Request, state::State};
 use crate::{
     commands::claims::{
         party::{Caller, Note},
@@ -40,7 +40,10 @@ pub(super) struct Session {
     state: Mutex<State>,
     /// Held by a call that takes claims out of the state and may put them back. Other calls would miss them.
     pub(super) changes: tokio::sync::Mutex<()>,
+    /// Held while revoked claims are found and released. A call in between would see them in the cluster as its own.
+    pub(super) confirming: tokio::sync::Mutex<()>,
     pub(super) places: Arc<Semaphore>,
+    pub(super) recorder: Option<Recorder>,
 }
 
 impl Session {
@@ -56,12 +59,14 @@ impl Session {
             connected => Some(connected?),
         };
         Ok(Self {
+            recorder: Recorder::start(&args, &project),
             args,
             project,
             connector,
             client: OnceCell::new_with(client),
             state: Mutex::default(),
             changes: tokio::sync::Mutex::default(),
+            confirming: tokio::sync::Mutex::default(),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
         })
     }
@@ -75,6 +80,9 @@ impl Session {
 
     /// Releases all claims.
     pub(super) async fn close(&self) {
+        if let Some(recorder) = &self.recorder {
+            recorder.close();
+        }
         if let Some(client) = self.client.get() {
             client.close().await;
         }

@@ -2,13 +2,14 @@
 //!
 //! A caller has no record of its own. So one that has released everything takes no memory.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use leasehold::{Clock as _, Lease, LeaseLost, Moment, SystemClock};
+use tokio_util::sync::CancellationToken;
 
 use super::place::Place;
 use crate::commands::claims::{
-    party::Caller,
+    party::{Caller, has_given_name},
     target::Target,
     text::{describe_loss, quote_all},
 };
@@ -25,14 +26,14 @@ pub(super) struct Claim {
     pub(super) is_shared: bool,
     pub(super) targets: Vec<Target>,
     /// One set, or a plain lease for each name of one file, in the order in which they were acquired.
-    pub(super) leases: Vec<Lease>,
+    pub(super) leases: Vec<Arc<Lease>>,
     /// Why the claim protects less than usual.
     pub(super) warning: Option<String>,
 }
 
 impl Claim {
     pub(super) fn check(&self) -> Result<(), LeaseLost> {
-        self.leases.iter().try_for_each(Lease::check)
+        self.leases.iter().try_for_each(|lease| lease.check())
     }
 
     pub(super) fn overlaps(&self, caller: &Caller, targets: &[Target]) -> bool {
@@ -47,6 +48,10 @@ pub(super) struct State {
     ended: VecDeque<Claim>,
     /// The places that no call waits at, each with the end of its last call.
     kept: Vec<(Moment, Place)>,
+    /// The running calls of `claim` and `wait`. A call cancels its token when it ends.
+    calls: Vec<(Caller, CancellationToken)>,
+    /// Unread notices of lost claims. The hook shows them, too.
+    losses: VecDeque<(Caller, String)>,
     notices: VecDeque<(Caller, String)>,
 }
 
@@ -55,7 +60,10 @@ impl State {
     pub(super) fn sweep(&mut self, keep_place: Duration) {
         for mut claim in self.take_claims(|claim| claim.check().is_err()) {
             if let Err(lost) = claim.check() {
-                self.notify(&claim.caller, describe_loss(&claim.targets, &claim.purpose, &lost.reason));
+                self.notify_of_loss(
+                    &claim.caller,
+                    describe_loss(&claim.targets, &claim.purpose, &lost.reason),
+                );
             }
             // This releases the other names of the file.
             claim.leases.retain(|lease| lease.check().is_err());
@@ -107,16 +115,46 @@ impl State {
         self.kept.extract_if(.., is_taken).map(|(_, place)| place).collect()
     }
 
+    pub(super) fn add_call(&mut self, caller: &Caller, cancelled: CancellationToken) {
+        self.calls.retain(|(_, token)| !token.is_cancelled());
+        self.calls.push((caller.clone(), cancelled));
+    }
+
+    /// Cancels the calls of these callers, and gives up their places.
+    pub(super) fn stop_waiting(&mut self, is_chosen: impl Fn(&Caller) -> bool) {
+        self.calls.iter().filter(|(caller, _)| is_chosen(caller)).for_each(|(_, token)| token.cancel());
+        self.kept.retain(|(_, place)| !is_chosen(&place.request.note.caller));
+    }
+
+    /// Keeps a text for the caller's next answer or edit.
+    pub(super) fn notify_of_loss(&mut self, caller: &Caller, notice: String) {
+        push_bounded(&mut self.losses, (caller.clone(), notice));
+    }
+
+    /// Takes the losses for a hook.
+    pub(super) fn take_losses(&mut self, caller: &Caller) -> Vec<String> {
+        let losses = take_texts(&mut self.losses, caller);
+        if has_given_name(caller) {
+            // The editor may be another caller of the same session.
+            losses.iter().for_each(|loss| self.notify(caller, loss.clone()));
+        }
+        losses
+    }
+
     /// Keeps a text for the caller's next answer.
     pub(super) fn notify(&mut self, caller: &Caller, notice: String) {
         push_bounded(&mut self.notices, (caller.clone(), notice));
     }
 
     pub(super) fn take_notices(&mut self, caller: &Caller) -> Vec<String> {
-        let (taken, others): (VecDeque<_>, _) = self.notices.drain(..).partition(|(to, _)| to == caller);
-        self.notices = others;
-        taken.into_iter().map(|(_, notice)| notice).collect()
+        [take_texts(&mut self.losses, caller), take_texts(&mut self.notices, caller)].concat()
     }
+}
+
+fn take_texts(queue: &mut VecDeque<(Caller, String)>, caller: &Caller) -> Vec<String> {
+    let (taken, others): (VecDeque<_>, _) = queue.drain(..).partition(|(to, _)| to == caller);
+    *queue = others;
+    taken.into_iter().map(|(_, text)| text).collect()
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {

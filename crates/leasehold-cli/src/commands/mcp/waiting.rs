@@ -58,9 +58,11 @@ impl Session {
                 return Err(CANCELLED.to_owned());
             };
             match turn {
-                Either::First(Ok(Ok(claim))) if claim.check().is_ok() => return Ok(self.accept(claim)),
-                Either::First(Ok(Ok(lost))) => {
-                    drop((place, lost));
+                Either::First(Ok(Ok(claim))) => {
+                    if let Some(answer) = self.accept_grant(claim, call).await {
+                        return answer;
+                    }
+                    drop(place);
                     place = self.take_place(client, &request)?;
                 }
                 Either::First(Ok(Err(error))) => return Err(describe_failure(&error, &request)),

@@ -38,6 +38,24 @@ fn every_tool_resolves_every_spelling() {
 }
 
 #[test]
+fn task_is_claimed_by_its_url() {
+    const TASK: &str = "https://tracker.invalid/app/issues/APP-12";
+    let project = Project::new();
+    let (mut ada, mut bob) = (project.server("ada"), project.server("bob"));
+    let answer = ada.call("claim", json!({ "names": [TASK, "src/a.py"] })).text;
+    assert_eq!(
+        answer,
+        format!(r#""{TASK}", "src/a.py" are yours. Release them as soon as you have finished."#)
+    );
+    bob.on("claim", &format!("{TASK}/")).fails("claimed by ada");
+    bob.on("holder", TASK).succeeds("claimed by ada");
+    bob.call("list", json!({ "start": "https://tracker.invalid/" })).succeeds("claimed by ada");
+    bob.call("claim", json!({ "any_of": [TASK, format!("{TASK}3")] })).succeeds(r#"APP-123" is yours"#);
+    ada.on("release", TASK).succeeds("is released");
+    bob.on("claim", TASK).succeeds("is yours");
+}
+
+#[test]
 fn claim_excludes_the_name_that_other_programs_take() {
     let project = Project::new();
     let mut ada = project.server("ada");

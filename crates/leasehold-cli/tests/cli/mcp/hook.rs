@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{LONG, Project, Server};
+use super::{LONG, Project, Server, create_checkout};
 use crate::harness::{Output, command, free_addresses, wait_for};
 
 /// Runs a hook with this input.
@@ -45,11 +45,11 @@ pub(super) fn before_tool(root: &Path, session: &str, tool: &str, input: Value) 
 }
 
 impl Project {
-    fn hook(&self, input: &impl ToString) -> Output {
+    pub(super) fn hook(&self, input: &impl ToString) -> Output {
         run(&mut self.command(&["hook"]), input)
     }
 
-    fn edit(&self, session: &str, file: &str) -> Value {
+    pub(super) fn edit(&self, session: &str, file: &str) -> Value {
         let input = json!({ "file_path": self.root.join(file), "old_string": "a", "new_string": "b", "replace_all": false });
         before_tool(&self.root, session, "Edit", input)
     }
@@ -142,9 +142,14 @@ fn sessions_and_subagents_of_one_server_edit_only_their_own_claims() {
 }
 
 #[test]
-fn shared_claims_of_an_ended_subagent_are_freed_or_named() {
+fn shared_claims_in_a_server_that_the_hook_can_not_reach_are_revoked_or_named() {
     let project = Project::new();
-    let (mut ada, mut bob) = (project.server("ada"), project.server("bob"));
+    // The hook finds only the servers of its own checkout. Without a renewal, this one must watch for revocations.
+    let elsewhere = project.agent.path("elsewhere");
+    create_checkout(&elsewhere);
+    let mut ada =
+        Server::start(project.command(&["mcp", "--as", "ada", "--ttl", "1h"]).current_dir(elsewhere));
+    let mut bob = project.server("bob");
     for names in [json!(["README.md"]), json!(["docs/"]), json!(["src/a.py", "src/b.py"])] {
         ada.call("claim", json!({ "names": names, "shared": true, "caller": "session:one/sub" }))
             .succeeds("to read");

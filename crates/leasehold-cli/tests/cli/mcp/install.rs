@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    Server, create_checkout,
+    Project, Server, create_checkout,
     hook::{before_tool, run},
 };
 use crate::harness::{Output, command, leasehold};
@@ -47,7 +47,9 @@ fn one_command_sets_up_two_agents() {
     let laptop = Laptop::new();
     laptop.install(&["--local"]).assert(0, &[]);
     let server = &laptop.json(".mcp.json")["mcpServers"]["leasehold"];
-    assert_eq!(server["args"], json!(["mcp", "--local", "--prefix", "Ada's project/"]));
+    let prefix = server["args"][3].as_str().unwrap();
+    assert!(prefix.starts_with("Ada's project-"), "{prefix}");
+    assert_eq!(server["args"], json!(["mcp", "--local", "--prefix", prefix]));
     let start = || {
         let args = server["args"].as_array().unwrap().iter().map(|arg| arg.as_str().unwrap());
         Server::start(laptop.prepare(command(server["command"].as_str().unwrap()).args(args)))
@@ -69,6 +71,11 @@ fn one_command_sets_up_two_agents() {
     let edit = json!({ "file_path": laptop.root().join("src/a.py") });
     hook("one", "Edit", edit.clone()).assert(0, &[]);
     hook("two", "Edit", edit).assert(2, &["is claimed"]);
+    hook("two", "Bash", json!({ "command": "ls" })).assert(1, &["no claim was checked"]);
+    let script = settings["hooks"]["PreToolUse"][0]["hooks"][0]["command"].as_str().unwrap();
+    let without_program =
+        script.replacen("leasehold hook", "missing hook", 1).replacen("leasehold' hook", "missing' hook", 1);
+    run(command("sh").args(["-c", &without_program]), &"").assert(2, &["missing"]);
     // Without claims, the agent of the local cluster ends by itself.
     for mut server in [first, second] {
         drop(server.process.stdin.take());
@@ -105,6 +112,54 @@ fn existing_settings_stay_as_they_are() {
     laptop.install(&["--local", "--prefix", "new/"]).assert(1, &["other flags"]);
     laptop.install(&[]).assert(2, &["--local"]);
     assert_eq!((laptop.text(".mcp.json"), laptop.text(".claude/settings.json")), (SERVERS.to_owned(), text));
+}
+
+#[test]
+fn hooks_of_an_earlier_release_are_updated_and_keep_their_prefix() {
+    let laptop = Laptop::new();
+    laptop.install(&["--local", "--prefix", "app/"]).assert(0, &[]);
+    let new = laptop.json(".claude/settings.json");
+    assert_eq!(new["hooks"]["SessionEnd"][0]["hooks"][0]["timeout"], 30);
+    let mut old = new.clone();
+    let end = old["hooks"]["SessionEnd"][0]["hooks"][0].as_object_mut().unwrap();
+    end.remove("timeout");
+    let command = end["command"].as_str().unwrap().replace("exit 1", "exit 2");
+    old["hooks"]["PreToolUse"][0]["hooks"][0]["command"] = command.into();
+    old["hooks"]["PreToolUse"][0]["matcher"] =
+        "^(Edit|MultiEdit|Write|NotebookEdit|mcp__leasehold__.*)$".into();
+    fs::write(laptop.root().join(".claude/settings.json"), format!("{old:#}")).unwrap();
+    laptop.install(&["--local"]).assert(0, &[]);
+    assert_eq!(laptop.json(".claude/settings.json"), new);
+}
+
+#[test]
+fn subfolder_gets_the_hook_and_stays_a_part_of_the_project() {
+    for (agent, file) in [("claude", ".claude/settings.json"), ("gemini", ".gemini/settings.json")] {
+        let project = Project::new();
+        fs::remove_dir(project.root.join(".git")).unwrap();
+        let install = |folder: &str| {
+            let mut command = project.command(&["hook", "--install", agent, "--prefix", "app/"]);
+            run(command.current_dir(project.root.join(folder)), &"")
+        };
+        let start = || {
+            Server::start(project.command(&["mcp", "--prefix", "app/"]).current_dir(project.root.join("src")))
+        };
+        assert!(install("").stdout.contains("has no hook in a subfolder"));
+        let mut early = start();
+        early.on("claim", "b.py").succeeds("no hook may check your edits");
+        assert!(!early.on("holder", "b.py").text.contains("hook"));
+
+        install("src").assert(0, &[]);
+        let mut ada = start();
+        assert!(!ada.on("claim", "a.py").succeeds(r#""src/a.py" is yours"#).contains("hook"));
+        let folder = project.root.join("src");
+        let settings: Value = fs::read_to_string(folder.join(file)).unwrap().parse().unwrap();
+        let event = if agent == "claude" { "PreToolUse" } else { "BeforeTool" };
+        let script = settings["hooks"][event][0]["hooks"][0]["command"].as_str().unwrap();
+        let edit = before_tool(&folder, "s", "Edit", json!({ "file_path": "a.py" }));
+        run(command("sh").args(["-c", script]).current_dir(&folder), &edit)
+            .assert(2, &[r#""src/a.py" is claimed"#]);
+    }
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! `mcp` and `hook`: AI agents can rely on a claim.
 
 mod claims;
+mod clients;
 mod hook;
 mod install;
+mod losses;
+mod prefixes;
 mod waits;
 
 use std::{

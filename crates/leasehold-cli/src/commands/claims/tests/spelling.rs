@@ -155,6 +155,50 @@ fn other_names_stay_as_they_are() {
 }
 
 #[test]
+fn spellings_of_a_url_are_one_task_and_other_urls_are_others() {
+    let disk = Disk::new();
+    let project = disk.open("project/src");
+    for spelling in [
+        "https://tracker.invalid/app/issues/12",
+        " HTTP://Tracker.invalid:80/App/issues/12/ ",
+        "https://ada:secret@tracker.invalid:443/app/issues/12#issuecomment-7",
+    ] {
+        assert_eq!(names(&project, spelling), ["P/https://tracker.invalid/app/issues/12"]);
+        assert!(!project.resolve(spelling).unwrap().path.contains("secret"));
+    }
+    for task in [
+        "https://t.invalid/bug.cgi?id=1",
+        "https://t.invalid/#/review/1",
+        "https://t.invalid/board#2",
+        "https://t.invalid/org/next.js",
+        "jira://app-7",
+    ] {
+        assert_eq!(key(&project, task), task.replace("/#", "#"));
+    }
+    for (text, advice) in [
+        ("https://git.invalid/app/blob/main/src/a.py#L3", "would not protect that file"),
+        ("fix https://t.invalid/12", "give its URL and nothing else"),
+        ("vscode://file/src/c.py", "no path in this project"),
+    ] {
+        let refusal = project.resolve(text).unwrap_err();
+        assert!(refusal.contains(advice), "{refusal}");
+    }
+}
+
+#[test]
+fn root_below_the_top_is_found_in_every_worktree() {
+    let disk = Disk::new();
+    fs::create_dir(disk.path("worktree/src")).unwrap();
+    for directory in ["project", "worktree/src"] {
+        let project = Project::open(&disk.path(directory), Some(&disk.path("project/src")), "P/").unwrap();
+        for spelling in ["a.py", "TOP/project/src/a.py", "TOP/worktree/src/a.py"] {
+            assert_eq!(key(&project, &disk.expand(spelling)), "a.py");
+        }
+        assert!(project.resolve(&disk.expand("TOP/worktree/README.md")).unwrap_err().contains("outside"));
+    }
+}
+
+#[test]
 fn claim_covers_the_name_of_the_first_release() {
     let disk = Disk::new();
     let project = disk.open("project");

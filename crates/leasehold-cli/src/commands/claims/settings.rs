@@ -59,8 +59,12 @@ pub(super) fn has_root_above(folder: &Path) -> bool {
     roots.any(|root| folder.join(root).canonicalize().is_ok_and(is_above))
 }
 
+/// The program may have a name such as `leasehold-0.1.1`, and may stand in the script of another shell.
 pub(crate) fn is_hook_command(command: &str) -> bool {
-    command.replace(['\'', '"'], "").contains("leasehold hook")
+    let command = command.replace(['\'', '"'], "");
+    let mut programs =
+        command.match_indices(" hook").filter_map(|(at, _)| command[..at].rsplit([' ', '/']).next());
+    programs.any(|program| program.contains("leasehold"))
 }
 
 pub(crate) fn value_of<'a>(words: &'a [String], flag: &str) -> Option<&'a str> {

@@ -50,9 +50,14 @@ pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliErro
     let own_prefix = Settings::read(root.join(layout.servers_file))?
         .server_words()
         .map(|words| value_of(&words, "--prefix").unwrap_or_default().to_owned());
-    let (prefix, remarks) = prefix::choose(&project, args.prefix.as_deref().or(own_prefix.as_deref()));
+    let (prefix, mut remarks) = prefix::choose(&project, args.prefix.as_deref().or(own_prefix.as_deref()));
 
     let mut files = prepare(&layout, root, &flags(args, args.root.as_deref(), &prefix)?)?;
+    let server_program = files[0].get(&SERVER_KEYS).unwrap_or_default()["command"].take();
+    if server_program != program()? {
+        remarks
+            .push(format!("The settings go on using the program {server_program}; upgrade that one, too."));
+    }
     if directory != root {
         // Otherwise these settings could make the subfolder a project of its own.
         let needs_root = !checkout::is_top(root) || checkout::is_top(directory);
@@ -163,6 +168,10 @@ fn program() -> Result<String, CliError> {
     Ok(if found.as_ref() == Some(&own) { PROGRAM.to_owned() } else { own.to_string_lossy().into_owned() })
 }
 
+fn flags_of(call: &str) -> Option<&str> {
+    call.split_once(" hook --").map(|(_, flags)| flags)
+}
+
 fn quote_for_shell(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,".contains(c)) {
         return word.to_owned();
@@ -221,8 +230,7 @@ impl Settings {
         call: &str,
         timeout: Option<u64>,
     ) -> Result<(), CliError> {
-        let command =
-            format!("{call}{}", if matcher.is_some() { REFUSE_ON_FAILURE } else { WARN_ON_FAILURE });
+        let end = if matcher.is_some() { REFUSE_ON_FAILURE } else { WARN_ON_FAILURE };
         let groups = self.get(&["hooks", event]).unwrap_or_default();
         let is_own = |hook: &Value| {
             hook["command"].as_str().is_some_and(|old| old.starts_with(call) || is_hook_command(old))
@@ -232,7 +240,7 @@ impl Settings {
         };
         let Some((group, hook)) = groups.as_array().into_iter().flatten().enumerate().find_map(find_own)
         else {
-            let mut group = json!({ "hooks": [{ "type": "command", "command": command }] });
+            let mut group = json!({ "hooks": [{ "type": "command", "command": format!("{call}{end}") }] });
             if let Some(matcher) = matcher {
                 group["matcher"] = matcher.into();
             }
@@ -245,10 +253,14 @@ impl Settings {
         let (old_group, old) = (&groups[group], &groups[group]["hooks"][hook]);
         let (group, hook) = (group.to_string(), hook.to_string());
         let key = |name| ["hooks", event, &group, "hooks", &hook, name];
-        if old["command"] == format!("{call}{OLD_REFUSE_ON_FAILURE}") {
-            self.change(json_text::replace(&self.text, &key("command"), &command.into()))?;
-        } else if old["command"] != command {
+        // The program stays the same as the server's, even if this one is in another place.
+        let command = old["command"].as_str().unwrap_or_default();
+        let old_call = command.strip_suffix(end).or_else(|| command.strip_suffix(OLD_REFUSE_ON_FAILURE));
+        let Some(old_call) = old_call.filter(|old_call| flags_of(old_call) == flags_of(call)) else {
             return Err(self.conflict("hook"));
+        };
+        if !command.ends_with(end) {
+            self.change(json_text::replace(&self.text, &key("command"), &format!("{old_call}{end}").into()))?;
         }
         // The user's own hooks in the group must not get other tools.
         if old_group["matcher"] == OLD_MATCHER && old_group["hooks"][1].is_null() {

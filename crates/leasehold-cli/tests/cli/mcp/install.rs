@@ -130,6 +130,12 @@ fn hooks_of_an_earlier_release_are_updated_and_keep_their_prefix() {
     fs::write(laptop.root().join(".claude/settings.json"), format!("{old:#}")).unwrap();
     laptop.install(&["--local"]).assert(0, &[]);
     assert_eq!(laptop.json(".claude/settings.json"), new);
+
+    let moved = |text: String| text.replace(env!("CARGO_BIN_EXE_leasehold"), "/opt/leasehold-0.1.1");
+    fs::write(laptop.root().join(".claude/settings.json"), moved(old.to_string())).unwrap();
+    fs::write(laptop.root().join(".mcp.json"), moved(laptop.text(".mcp.json"))).unwrap();
+    assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold-0.1.1""#));
+    assert_eq!(laptop.json(".claude/settings.json").to_string(), moved(new.to_string()));
 }
 
 #[test]

@@ -21,6 +21,8 @@ from typing import Any
 DAY_MS = 24 * 60 * 60 * 1000
 TOKEN = "the-token-of-this-recording-0123456789"
 KINDS = ["held", "shared", "permits", "revoked", "delayed", "job", "failed-job", "größe 1"]
+KINDS += ["set-a", "set-b", "tree", "tree/file", "any-a", "any-b", "free", "late-job"]
+KINDS += ["group/shards/workers", "group/shards/0", "group/shards/1"]
 
 
 def free_address() -> str:
@@ -57,7 +59,8 @@ class Agent:
         # A new connection, because the agent closes an idle one.
         self.connections = threading.local()
         lease_id = self.lease_ids[f"{name} {agent}"] = f"a5c3e1f7b9d24680{len(self.lease_ids) + 1:016x}"
-        self.post("acquire", name=name, agent=agent, lease_id=lease_id, **{"ttl_ms": DAY_MS, **options})
+        request = {"name": None if "any_of" in options else name, "ttl_ms": DAY_MS, **options}
+        self.post("acquire", agent=agent, lease_id=lease_id, **request)
         return lease_id
 
     def create_every_kind(self, prefix: str) -> None:
@@ -74,9 +77,26 @@ class Agent:
             lease_id = self.acquire(f"{prefix}/{name}", "anna", once_per_ms=366 * DAY_MS)
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
+        self.create_sets_and_shards(prefix)
         self.acquire(f"{prefix}/delayed", "anna", ttl_ms=3000, lock_delay_ms=DAY_MS)
         while not self.command("holder", f"{prefix}/delayed")[0]["lock_delay"]:
             time.sleep(0.2)
+
+    def create_sets_and_shards(self, prefix: str) -> None:
+        self.acquire(
+            f"{prefix}/set-a", "anna", names=[f"{prefix}/set-b"], subtrees=[f"{prefix}/tree"], program="p"
+        )
+        self.acquire(f"{prefix}/tree/file", "bert", wait_ms=1)
+        self.acquire(f"{prefix}/set-b", "cleo", names=[f"{prefix}/free"], wait_ms=1, metadata="waits for two")
+        for agent in ["anna", "bert", "cleo"]:
+            self.acquire(f"{prefix}/any", agent, any_of=[f"{prefix}/any-a", f"{prefix}/any-b"], wait_ms=1)
+        lease_id = self.acquire(f"{prefix}/late-job", "anna", once_per_ms=366 * DAY_MS, late_ms=5000)
+        self.post("release", lease_id=lease_id)
+        # The cluster knows a shard group only as these leases.
+        for number, agent in enumerate(["anna", "bert"]):
+            metadata = f'{{"shards":2,"worker":"{number + 1:016x}","address":"{agent}:80"}}'
+            self.acquire(f"{prefix}/group/shards/workers", agent, mode="shared", metadata=metadata)
+            self.acquire(f"{prefix}/group/shards/{number}", agent, metadata=metadata)
 
     def write_two_entries(self, number: int) -> None:
         lease_id = f"f1e2d3c4b5a69788{number + 1:016x}"

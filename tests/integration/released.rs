@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use leasehold::{Fence, FenceError, StoreLease, Token, WriteLeaseProvider as _};
 use tempfile::TempDir;
 
-const RELEASES: [&str; 2] = ["0.1.0", "5134bc2"];
+const RELEASES: [&str; 3] = ["0.1.1", "0.1.0", "5134bc2"];
 
 /// A copy of a folder in `tests/released/`.
 fn copy_of(release: &str, folder: &str) -> TempDir {
@@ -33,10 +33,12 @@ fn fences_keep_their_largest_token() {
 /// The recorded token is far above the clock, so the next one can only come from the file.
 #[tokio::test]
 async fn write_lease_in_a_file_continues_after_its_last_token() {
-    let dir = copy_of("0.1.0", "write_lease");
-    let lease = StoreLease::file(dir.path().join("orders.lock")).unwrap();
-    let guard = lease.acquire().await.unwrap();
-    assert_eq!(lease.token(&guard), Some(Token::new(9_000_000_000_000_000_002)));
+    for release in ["0.1.1", "0.1.0"] {
+        let dir = copy_of(release, "write_lease");
+        let lease = StoreLease::file(dir.path().join("orders.lock")).unwrap();
+        let guard = lease.acquire().await.unwrap();
+        assert_eq!(lease.token(&guard), Some(Token::new(9_000_000_000_000_000_002)), "{release}");
+    }
 }
 
 #[cfg(feature = "dynamodb")]

@@ -1,13 +1,21 @@
-"""The names and signatures of release 0.1.0. No list here may lose or change an entry."""
+"""The names and signatures of each release. No list may lose or change an entry.
+
+Those of 0.1.0 are here. `.ci/record_python.py` has written those of later releases.
+"""
 
 from __future__ import annotations
 
 import ast
 import dataclasses
+import datetime
 import inspect
+import json
 from inspect import Parameter
+from pathlib import Path
+from typing import Any
 
 import leasehold
+import leasehold.testing
 import pytest
 
 CALLS = """
@@ -106,12 +114,18 @@ SUBCLASSES = {
 }
 DATACLASSES = ["Change", "Holder", "Leader", "Member", "Tls"]
 
+RECORDINGS = {
+    release: json.loads((Path(__file__).parents[3] / f"tests/released/{release}/python.json").read_text())
+    for release in ["0.1.1"]
+}
+SOURCES = {"0.1.0": CALLS} | {release: "\n".join(one["calls"]) for release, one in RECORDINGS.items()}
+
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def released_calls() -> dict[str, Function]:
+def released_calls(release: str) -> dict[str, Function]:
     calls = {}
-    for node in ast.parse(CALLS).body:
+    for node in ast.parse(SOURCES[release]).body:
         prefix, members = (f"{node.name}.", node.body) if isinstance(node, ast.ClassDef) else ("", [node])
         for member in members:
             assert isinstance(member, Function)
@@ -123,18 +137,31 @@ def pairs(table: dict[str, str]) -> list[tuple[str, str]]:
     return [(owner, name) for owner, names in table.items() for name in names.split()]
 
 
+def all_pairs(table: dict[str, str], key: str) -> list[tuple[str, str]]:
+    """The pairs of this table of 0.1.0, and of the one with this key in each recording."""
+    tables = [table, *(recording[key] for recording in RECORDINGS.values())]
+    return sorted({pair for table in tables for pair in pairs(table)})
+
+
+def item(name: str) -> Any:
+    return getattr(leasehold.testing if name in leasehold.testing.__all__ else leasehold, name)
+
+
 def test_star_import_has_every_released_name() -> None:
-    names = {path.split(".")[0] for path in released_calls()}
+    names = {path.split(".")[0] for path in released_calls("0.1.0")}
     names |= {*PROTOCOLS, *SUBCLASSES, *(name for _, name in pairs(SUBCLASSES))}
     assert len(names) == 26
+    names |= {name for recording in RECORDINGS.values() for name in recording["names"]}
     assert names <= set(leasehold.__all__)
 
 
-@pytest.mark.parametrize("path", released_calls())
-def test_released_call_has_the_same_meaning(path: str) -> None:
-    released = released_calls()[path]
+@pytest.mark.parametrize(
+    ("release", "path"), [(one, path) for one in SOURCES for path in released_calls(one)]
+)
+def test_released_call_has_the_same_meaning(release: str, path: str) -> None:
+    released = released_calls(release)[path]
     owner, _, name = path.rpartition(".")
-    function = getattr(getattr(leasehold, owner) if owner else leasehold, name)
+    function = getattr(item(owner), name) if owner else item(name)
     assert inspect.iscoroutinefunction(function) == isinstance(released, ast.AsyncFunctionDef)
 
     parameters = inspect.signature(function).parameters
@@ -143,31 +170,38 @@ def test_released_call_has_the_same_meaning(path: str) -> None:
     assert list(parameters)[: len(positional)] == positional
     assert all(parameters[name].kind == Parameter.POSITIONAL_OR_KEYWORD for name in positional)
     assert set(keywords) <= set(parameters)
+    kinds = {parameter.kind for parameter in parameters.values()}
+    assert released.args.vararg is None or Parameter.VAR_POSITIONAL in kinds
+    assert released.args.kwarg is None or Parameter.VAR_KEYWORD in kinds
 
     defaults = dict(zip(reversed(positional), reversed(released.args.defaults), strict=False))
     defaults |= {name: node for name, node in zip(keywords, released.args.kw_defaults, strict=True) if node}
     for name, node in defaults.items():
-        assert parameters[name].default == ast.literal_eval(node), name
+        assert parameters[name].default == eval(ast.unparse(node), {"datetime": datetime}), name
     # Raises an error if a new parameter has no default.
     inspect.signature(function).bind(**{name: None for name in positional + keywords if name not in defaults})
 
 
-@pytest.mark.parametrize(("owner", "name"), pairs(PROPERTIES))
+@pytest.mark.parametrize(("owner", "name"), all_pairs(PROPERTIES, "properties"))
 def test_released_property_is_not_a_method(owner: str, name: str) -> None:
-    assert not callable(getattr(getattr(leasehold, owner), name))
+    assert not callable(getattr(item(owner), name))
 
 
-@pytest.mark.parametrize(("owner", "name"), pairs(PROTOCOLS))
+@pytest.mark.parametrize(("owner", "name"), all_pairs(PROTOCOLS, "protocols"))
 def test_released_protocol_is_implemented(owner: str, name: str) -> None:
-    assert callable(getattr(getattr(leasehold, owner), name))
+    assert callable(getattr(item(owner), name))
 
 
-@pytest.mark.parametrize(("base", "name"), pairs(SUBCLASSES))
+@pytest.mark.parametrize(("base", "name"), all_pairs(SUBCLASSES, "subclasses"))
 def test_released_class_keeps_its_base(base: str, name: str) -> None:
     assert issubclass(getattr(leasehold, name), getattr(leasehold, base))
 
 
-@pytest.mark.parametrize("name", DATACLASSES)
-def test_released_dataclass_has_its_fields(name: str) -> None:
+@pytest.mark.parametrize(
+    ("release", "name"),
+    [("0.1.0", name) for name in DATACLASSES]
+    + [(release, name) for release, recording in RECORDINGS.items() for name in recording["dataclasses"]],
+)
+def test_released_dataclass_has_its_fields(release: str, name: str) -> None:
     fields = {field.name for field in dataclasses.fields(getattr(leasehold, name))}
-    assert {argument.arg for argument in released_calls()[name].args.args} <= fields
+    assert {argument.arg for argument in released_calls(release)[name].args.args} <= fields

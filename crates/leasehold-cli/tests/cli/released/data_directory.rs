@@ -1,7 +1,8 @@
-//! A data directory that the released program wrote before it was killed. `.ci/record_data.py` describes its content.
+//! The data directories that released programs wrote before they were killed. `.ci/record_data.py` describes their content.
 
 use std::{fs, path::Path};
 
+use leasehold::Client;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -11,18 +12,19 @@ use super::{
 };
 use crate::harness::{Process, command, json_lines, leasehold};
 
-const RECORDING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.1.0");
+const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
+const RELEASES: [&str; 2] = ["0.1.0", "0.1.1"];
 
 /// A folder with the data directory, and what the released program reported about it.
-fn unpack() -> (TempDir, Value) {
+fn unpack(release: &str) -> (TempDir, Value) {
     let dir = tempfile::tempdir().unwrap();
-    let archive = format!("{RECORDING}/data.tar.gz");
+    let archive = format!("{RECORDINGS}/{release}/data.tar.gz");
     let tar = Process::spawn(command("tar").args(["-xzf", &archive]).current_dir(dir.path())).wait();
     assert_eq!(tar.code, 0, "{tar:?}");
     // The unpacked files are copies.
     let accepted = disaster_recovery(dir.path(), &["accept-copy"]);
     assert!(accepted.starts_with("accepted"), "{accepted}");
-    (dir, fs::read_to_string(format!("{RECORDING}/data.json")).unwrap().parse().unwrap())
+    (dir, fs::read_to_string(format!("{RECORDINGS}/{release}/data.json")).unwrap().parse().unwrap())
 }
 
 #[track_caller]
@@ -59,7 +61,11 @@ fn token(lease: &Value) -> u64 {
 
 #[test]
 fn leases_queues_runs_and_history_survive() {
-    let (dir, recorded) = unpack();
+    RELEASES.into_iter().for_each(check_content);
+}
+
+fn check_content(release: &str) {
+    let (dir, recorded) = unpack(release);
     // The second start reads what the first one has added.
     for _ in 0..2 {
         let agent = HttpAgent::start(dir.path());
@@ -79,7 +85,11 @@ fn leases_queues_runs_and_history_survive() {
 
 #[test]
 fn holders_continue_and_waiters_get_larger_tokens() {
-    let (dir, recorded) = unpack();
+    RELEASES.into_iter().for_each(check_holders_and_waiters);
+}
+
+fn check_holders_and_waiters(release: &str) {
+    let (dir, recorded) = unpack(release);
     let agent = HttpAgent::start(dir.path());
     let names = recorded["names"].as_array().unwrap();
     let last_token =
@@ -99,8 +109,47 @@ fn holders_continue_and_waiters_get_larger_tokens() {
 }
 
 #[test]
+fn waiters_get_the_names_of_recorded_sets() {
+    let (dir, recorded) = unpack("0.1.1");
+    let agent = HttpAgent::start(dir.path());
+    for prefix in ["snapshot", "log"] {
+        let lease = |name_and_agent| json!({ "lease_id": recorded["lease_ids"][format!("{prefix}/{name_and_agent}")] });
+        for (holder, waiters) in
+            [("set-a anna", &["tree/file bert", "set-b cleo"][..]), ("any bert", &["any cleo"])]
+        {
+            let held = agent.post("/v1/renew", &lease(holder), 200);
+            waiters.iter().for_each(|waiter| drop(agent.post("/v1/renew", &lease(waiter), 202)));
+            agent.post("/v1/release", &lease(holder), 204);
+            for waiter in waiters {
+                assert!(token(&agent.post("/v1/renew", &lease(waiter), 200)) > token(&held));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn new_worker_joins_the_recorded_shard_group() {
+    let (dir, _) = unpack("0.1.1");
+    let agent = HttpAgent::start(dir.path());
+    let client = Client::builder("cleo").agents([&agent.address]).connect().await.unwrap();
+    for group in ["snapshot/group", "log/group"] {
+        assert!(client.shards(group, 3).join().await.is_err(), "the group has two shards");
+        let worker = client.shards(group, 2).join().await.unwrap();
+        let addresses = [0, 1].map(|shard| worker.owner(shard).unwrap().address.unwrap());
+        assert_eq!(addresses, ["anna:80", "bert:80"]);
+        // The shard of a key is a part of the format.
+        assert_eq!(["123456789", "a"].map(|key| worker.shard_of(key)), [0, 1]);
+    }
+    client.close().await;
+}
+
+#[test]
 fn directory_is_surveyed_and_recovered() {
-    let (dir, recorded) = unpack();
+    RELEASES.into_iter().for_each(check_recovery);
+}
+
+fn check_recovery(release: &str) {
+    let (dir, recorded) = unpack(release);
     let survey = &json_lines(&disaster_recovery(dir.path(), &["survey", "--json"]))[0];
     assert_keys(
         survey,

@@ -11,9 +11,16 @@ use crate::{
 fn each_outcome_has_its_exit_code() {
     let agent = SingleAgent::start("10s");
     let holder = agent.hold("held", "anna", &[]);
+    let token = agent.json(&["holder", "held"])["token"].take();
     for (args, code) in [
         (&["holder", "free"][..], 0),
         (&["run", "job", "--once-per", "366d", "--", "true"], 0),
+        (&["run", "a", "b", "--subtree", "c", "--", "true"], 0),
+        (&["run", "held", "free", "--any", "--no-wait", "--", "true"], 0),
+        (&["run", "held", "free", "--no-wait", "--", "true"], 75),
+        (&["is-current", "held", token.as_str().unwrap()], 0),
+        (&["is-current", "held", "1"], 76),
+        (&["is-current", "held"], 2),
         (&["remove", "nobody"], 1),
         (&["holder"], 2),
         (&["holder", ""], 2),
@@ -36,7 +43,8 @@ fn unreachable_cluster_has_its_exit_codes() {
     let [address] = free_addresses();
     let spawn = |args: &[&str]| Process::spawn(leasehold(args).env("LEASEHOLD_CONNECT", &address));
     let (query, run) = (spawn(&["leases"]), spawn(&["run", "orders", "--no-wait", "--", "true"]));
-    assert_eq!((query.wait().code, run.wait().code), (1, 69));
+    let is_current = spawn(&["is-current", "orders", "1"]);
+    assert_eq!((query.wait().code, run.wait().code, is_current.wait().code), (1, 69, 69));
 }
 
 #[test]

@@ -7,10 +7,10 @@ use crate::{
     single_agent::SingleAgent,
 };
 
-const TLS: &str = "tls-ca=ca.crt tls-cert=a.crt tls-key=a.key danger-plaintext";
+const TLS: &str = "tls-ca=ca.crt tls-cert=a.crt tls-key=a.key danger-plaintext secret-file=secret";
 const QUOTAS: &str = "connections connections_per_peer handshakes handshakes_per_host requests requests_per_peer \
                       request_bytes response_bytes response_bytes_per_peer leases leases_per_agent waiters_per_name \
-                      metadata_bytes";
+                      metadata_bytes large_request_bytes";
 
 /// The commands that connect to a cluster: each with its arguments, and its own flags with a valid value.
 const CLIENTS: &[(&str, &str)] = &[
@@ -22,10 +22,14 @@ const CLIENTS: &[(&str, &str)] = &[
     (
         "run orders",
         "json ttl=10s wait=500ms no-wait shared permits=2 lock-delay=2m once-per=1d retry-failed metadata=text \
-         grace=0 as=anna",
+         grace=0 as=anna subtree=src any leave-running",
     ),
     #[cfg(feature = "mcp")]
-    ("mcp", "prefix=project/ ttl=1h as=anna"),
+    ("mcp", "prefix=project/ ttl=1h as=anna root=. keep-place=1m"),
+    #[cfg(feature = "mcp")]
+    ("hook", "prefix=project/ root=. as=anna"),
+    ("init", "json"),
+    ("is-current orders 7", "json"),
     ("revoke orders", "json reason=text wait=10s as=anna"),
     ("transfer orders", "json to=bert reason=text wait=10s as=anna"),
     ("members", "json"),
@@ -39,12 +43,24 @@ const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 m
                      join=127.0.0.1:2 learner-only voters-max=3 dead-after=30s forget-after=5m \
                      danger-fixed-membership quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
                      allow-client=c allow-reader=d permissions=permissions.toml ttl=10s memory-ttl-max=10s \
-                     profile=default http=127.0.0.1:3 http-token-file=token log-format=text";
+                     profile=default http=127.0.0.1:3 http-token-file=token log-format=text \
+                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s";
 
 /// Commands without a configuration file, and further values of flags.
 const OTHERS: &[(&str, &str)] = &[
     ("agent", "profile=fast-lan log-format=json"),
     ("agent", "profile=wan"),
+    ("run orders stock -o", ""),
+    ("secret", "authority secret-file=secret"),
+    ("ticket anna", "role=client days=30 connect=127.0.0.1:1 secret-file=secret config=leasehold.toml"),
+    ("ticket anna", "role=reader"),
+    ("migrate", "data-dir=data"),
+    #[cfg(feature = "mcp")]
+    ("hook", "install"),
+    #[cfg(feature = "mcp")]
+    ("hook", "install=claude"),
+    #[cfg(feature = "mcp")]
+    ("hook", "install=gemini"),
     ("disaster-recovery survey", "data-dir=data json"),
     (
         "disaster-recovery recover",
@@ -73,9 +89,17 @@ const OTHERS: &[(&str, &str)] = &[
     ("chaos shrink 7", "agents=3 faults=swarm"),
 ];
 
+/// Without `LEASEHOLD_`.
+const VARIABLES: &str = "ADVERTISE AGENT_NAME ALLOW_CLIENT ALLOW_MEMBER ALLOW_READER CONFIG CONNECT DANGER_FIXED_MEMBERSHIP \
+                         DANGER_PLAINTEXT DATA_DIR DEAD_AFTER DISCOVER EXPECT FORGET_AFTER FOUNDER HTTP HTTP_TOKEN_FILE \
+                         JOIN LEARNER_ONLY LEAVE_ON_STOP LISTEN LOCAL LOCAL_DIR LOG_FORMAT MEMORY_TTL_MAX \
+                         MISSING_FOUNDER PERMISSIONS PROFILE QUOTA SECRET SECRET_FILE TICKET TICKET_FILE TLS_CA TLS_CERT \
+                         TLS_KEY TTL TTL_MAX VOTERS_MAX";
+
 fn commands_with_a_file() -> impl Iterator<Item = (&'static str, String)> {
-    let clients =
-        CLIENTS.iter().map(|(command, flags)| (*command, format!("{flags} connect=127.0.0.1:1 {TLS}")));
+    let clients = CLIENTS.iter().map(|(command, flags)| {
+        (*command, format!("{flags} connect=127.0.0.1:1 local ticket-file=ticket {TLS}"))
+    });
     clients.chain([("agent", format!("{AGENT} {TLS}"))])
 }
 
@@ -123,6 +147,17 @@ fn every_flag_is_a_key_of_the_configuration_file() {
 }
 
 #[test]
+fn no_variable_has_become_unknown() {
+    let mut command = leasehold(&["completions", "bash"]);
+    for name in VARIABLES.split_whitespace().chain(["NONSENSE"]) {
+        command.env(format!("LEASEHOLD_{name}"), "1");
+    }
+    let output = Process::spawn(&mut command).wait();
+    output.assert(0, &["LEASEHOLD_NONSENSE is unknown"]);
+    assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
+}
+
+#[test]
 fn variables_name_the_certificates() {
     let [address] = free_addresses();
     let dir = tempfile::tempdir().unwrap();
@@ -144,4 +179,8 @@ fn command_of_run_gets_its_lease_in_variables() {
     let words: Vec<&str> = output.stdout.split_whitespace().collect();
     let ["orders", token, lease_id] = words[..] else { panic!("{output:?}") };
     assert!(token.parse::<u64>().is_ok() && lease_id.parse::<leasehold::LeaseId>().is_ok(), "{output:?}");
+
+    let script = r#"echo "$LEASEHOLD_NAMES|$LEASEHOLD_SUBTREES|${LEASEHOLD_PROGRAM_ID:+program}""#;
+    let output = agent.output(&["run", "a", "b", "--subtree", "src", "--", "sh", "-c", script]);
+    assert_eq!(output.stdout, "a\nb|src|program\n");
 }

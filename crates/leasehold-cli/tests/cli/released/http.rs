@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{LEASE, MEMBER, NAME, PAST_EVENT, STATUS, WAITER, assert_keys};
+use super::{LEASE, MEMBER, NAME, PAST_EVENT, SET, STATUS, WAITER, assert_keys};
 use crate::harness::{NO_EARLIER_CLUSTER, Process, TIMEOUT, free_addresses, leasehold, wait_for};
 
 const TOKEN: &str = "a-token-that-is-long-enough-0123456789";
@@ -92,7 +92,7 @@ fn assert_problem(problem: &Value, kind: &str) {
 fn leases_are_acquired_renewed_and_released() {
     let dir = tempfile::tempdir().unwrap();
     let agent = HttpAgent::start(dir.path());
-    let held = "state=held name agent token ttl_ms# valid_for_ms# waited_ms#";
+    let held = "state=held name agent token ttl_ms# valid_for_ms# waited_ms# set-";
     let id = new_lease_id();
     let anna = json!({
         "name": "orders", "lease_id": id, "agent": "anna", "ttl_ms": 600_000, "metadata": "row 7",
@@ -115,13 +115,37 @@ fn leases_are_acquired_renewed_and_released() {
     agent.post("/v1/release", &json!({ "lease_id": id }), 204);
     assert_problem(&agent.post("/v1/renew", &json!({ "lease_id": id }), 410), "ended");
 
-    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "once_per_ms": 31_622_400_000_u64, "retry_failed": true });
+    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "once_per_ms": 31_622_400_000_u64, "retry_failed": true, "late_ms": 0 });
     for exit_code in [1, 0] {
         let id = new_lease_id();
         agent.post("/v1/acquire", &job(&id), 200);
         agent.post("/v1/release", &json!({ "lease_id": id, "exit_code": exit_code }), 204);
     }
     assert_problem(&agent.post("/v1/acquire", &job(&new_lease_id()), 409), "already-ran");
+}
+
+#[test]
+fn sets_are_acquired_and_waiters_are_listed() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = HttpAgent::start(dir.path());
+    let acquire = |mut request: Value, status| {
+        (request["lease_id"], request["agent"]) = (new_lease_id().into(), "anna".into());
+        (request["ttl_ms"], request["wait_ms"]) = (600_000.into(), 1.into());
+        agent.post("/v1/acquire", &request, status)
+    };
+    let set = acquire(json!({ "names": ["a", "b"], "subtrees": ["src"], "program": "build" }), 200);
+    assert_keys(&set["set"], SET);
+    assert_keys(&acquire(json!({ "any_of": ["a", "c"] }), 200), "name=c");
+    let token = set["token"].as_str().unwrap();
+    assert_eq!(agent.get(&format!("/v1/is-current?name=src/a&token={token}"))["current"], true);
+
+    for name in ["src/1", "src/2"] {
+        acquire(json!({ "name": name }), 202);
+    }
+    let page = agent.get("/v1/waiters?prefix=src/&limit=1");
+    assert_keys(&page["waiters"][0], &format!("{WAITER} name=src/1"));
+    let page = agent.get(&format!("/v1/waiters?after={}", page["next"].as_str().unwrap()));
+    assert_keys(&page["waiters"][0], "name=src/2");
 }
 
 #[test]

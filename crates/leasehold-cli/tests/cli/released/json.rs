@@ -3,9 +3,9 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{LEASE, MEMBER, NAME, PAST_EVENT, STATUS, WAITER, assert_keys};
+use super::{LEASE, MEMBER, NAME, PAST_EVENT, SET, STATUS, WAITER, assert_keys};
 use crate::{
-    harness::{Cluster, Process, json_lines, leasehold, wait_for},
+    harness::{Cluster, Process, free_addresses, json_lines, leasehold, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -27,6 +27,10 @@ fn queries_print_their_keys() {
     assert_keys(&name, &format!("{NAME} {LEASE}"));
     assert_keys(&name["held_by"][0], LEASE);
     assert_keys(&name["queue"][0], WAITER);
+    let token = name["token"].as_str().unwrap();
+    assert_keys(&agent.json(&["is-current", "orders", token]), "name token current?");
+    let _set = agent.hold("stock", "cleo", &["--subtree", "src"]);
+    assert_keys(&agent.json(&["holder", "src/a"])["set"], &format!("{SET} subtree=src"));
     assert_keys(&agent.json(&["memory-budget", "512"]), "memory_budget#");
 }
 
@@ -49,9 +53,9 @@ fn events_print_their_keys() {
     assert_keys(&transfer["revoked"][0], LEASE);
     assert_keys(&transfer["next"][0], LEASE);
     let anna = json_lines(&anna.wait().stderr);
-    assert_keys(event(&anna, "acquired"), "name agent token ttl_ms#");
+    assert_keys(event(&anna, "acquired"), "name agent token ttl_ms# names[] subtrees[]");
     assert_keys(event(&anna, "lost"), "name reason");
-    assert_keys(event(&json_lines(&bert.stderr()), "queued"), "name position# waiters#");
+    assert_keys(event(&json_lines(&bert.stderr()), "queued"), "name position# waiters# waiting_for");
 
     // Its lease expires, which starts the lock delay.
     bert.kill();
@@ -68,7 +72,7 @@ fn events_print_their_keys() {
         ("lock_delay_started", "agent token delay_ms#"),
         ("lock_delay_ended", ""),
     ] {
-        assert_keys(event(&changes, name), &format!("time index# name {keys}"));
+        assert_keys(event(&changes, name), &format!("time index# name set- {keys}"));
     }
 
     let history = json_lines(&agent.output(&["history", "orders", "--json"]).stdout);
@@ -106,6 +110,14 @@ fn changes_of_members_print_their_keys() {
         cluster.statuses().into_iter().find(|status| status["reachable"] == false)
     });
     assert_keys(&silent, "address detail");
+}
+
+#[test]
+fn init_prints_its_keys() {
+    let [address] = free_addresses();
+    let _agent = Process::spawn(&mut leasehold(&["agent", "--listen", &address, "--discover", &address]));
+    let init = Process::spawn(&mut leasehold(&["init", "--json", "--connect", &address])).wait();
+    assert_keys(&json_lines(&init.stdout)[0], "cluster");
 }
 
 #[test]

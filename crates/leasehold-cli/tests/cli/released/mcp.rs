@@ -20,6 +20,13 @@ const TOOLS: &[(&str, &[&str], &[&str])] = &[
     ("hand_over", &["name"], &["to"]),
     ("holder", &["name"], &[]),
     ("list", &[], &["start"]),
+    // As of release 0.1.1.
+    ("claim", &["purpose"], &["name", "names", "any_of", "shared", "caller"]),
+    ("wait", &["purpose"], &["name", "names", "any_of", "shared", "caller", "seconds"]),
+    ("release", &[], &["name", "names", "caller"]),
+    ("hand_over", &["name"], &["to", "caller"]),
+    ("holder", &["name"], &["caller"]),
+    ("list", &[], &["start", "caller"]),
 ];
 
 /// A server after its handshake. Killed when dropped.
@@ -128,4 +135,11 @@ fn tools_and_resources_work() {
     assert_keys(&anna.read("leasehold://claims/src/main.rs"), &format!("{NAME} agent=bert"));
     bert.call("release", json!({ "name": "src/main.rs" }));
     assert_eq!(agent.json(&["holder", "src/main.rs"])["held"], false);
+
+    anna.call("claim", json!({ "names": ["docs/", "a"], "purpose": "read", "shared": true }));
+    bert.call("claim", json!({ "any_of": ["a", "b"], "purpose": "test" }));
+    let holders = ["docs/a.md", "b"].map(|name| agent.json(&["holder", name])["agent"].take());
+    assert_eq!(holders, ["anna", "bert"]);
+    anna.call("release", json!({ "names": ["docs/", "a"] }));
+    assert_eq!(agent.json(&["holder", "a"])["held"], false);
 }

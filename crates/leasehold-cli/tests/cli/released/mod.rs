@@ -1,5 +1,5 @@
-//! What release 0.1.0 accepts, prints and stores. Every later release must pass these tests, so none of their lists may
-//! lose or change an entry.
+//! What releases 0.1.0 and 0.1.1 accept, print and store. Every later release must pass these tests, so none of their
+//! lists may lose or change an entry.
 
 pub(crate) mod data_directory;
 mod exit_codes;
@@ -11,15 +11,15 @@ mod mcp;
 
 use serde_json::Value;
 
-const LEASE: &str =
-    "name held? agent node token since ttl_ms# mode permits- holders# waiters# revoked? metadata";
+const LEASE: &str = "name held? agent node token since ttl_ms# mode permits- holders# waiters# revoked? metadata set- waiter_ahead-";
 const NAME: &str = "name held? holders# waiters# held_by[] queue[] lock_delay- last_run-";
-const WAITER: &str = "position# agent node mode permits- ttl_ms#";
+const WAITER: &str = "position# agent node mode permits- ttl_ms# name queued_at# metadata set-";
 const MEMBER: &str =
     "agent node address role may_vote? last_contact_ms- log_index# behind# stalled_ms- problem-";
 const STATUS: &str = "address agent node cluster version format_version# role term# leader has_quorum? applied# \
                       behind# leases# waiters# memory_used# memory_budget# durable? stopped- ttl_ms#";
-const PAST_EVENT: &str = "event time name agent index- seen_by-";
+const PAST_EVENT: &str = "event time name agent index- seen_by- set-";
+const SET: &str = "size# subtree- any?";
 
 /// Asserts that an object has at least these keys.
 ///

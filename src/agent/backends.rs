@@ -74,6 +74,8 @@ pub(crate) struct Backends {
     pub(crate) resolver: Option<Arc<dyn Resolver>>,
     /// For TCP.
     pub(crate) wrap_transport: Option<super::hooks::WrapTransport>,
+    /// For a data directory.
+    pub(crate) wrap_journal: Option<super::hooks::WrapJournal>,
 }
 
 /// The opened storage of a member, with its decoded bootstrap plan.
@@ -179,8 +181,9 @@ impl Backends {
             return Ok(storage);
         }
         let Some(path) = self.data_dir.clone() else { return Ok(MemberStorage::in_memory(new_node_id)) };
-        let name = name.clone();
-        let opened = runtime::spawn_blocking(move || MemberStorage::on_disk(&path, &name, new_node_id)).await;
+        let (name, wrap) = (name.clone(), self.wrap_journal.clone());
+        let opened =
+            runtime::spawn_blocking(move || MemberStorage::on_disk(&path, &name, new_node_id, wrap)).await;
         Ok(opened.map_err(|_| StartError::Stopped)??)
     }
 
@@ -218,11 +221,16 @@ impl MemberStorage {
     }
 
     /// Opens a data directory. Blocks.
-    fn on_disk(path: &Path, name: &AgentName, new_node_id: NodeId) -> Result<Self, StorageError> {
+    fn on_disk(
+        path: &Path,
+        name: &AgentName,
+        new_node_id: NodeId,
+        wrap: Option<super::hooks::WrapJournal>,
+    ) -> Result<Self, StorageError> {
         let directory = Arc::new(DataDir::open(path)?);
         let identity = directory.load_or_create_identity(new_node_id, name)?;
         let (journal, recovered) = DiskJournal::open(&directory)?;
-        let journal = Arc::new(journal);
+        let journal = wrap.iter().fold(Arc::new(journal) as Arc<dyn Journal>, |journal, wrap| wrap(journal));
         #[cfg(feature = "metrics")]
         let journal = Arc::new(super::measured_journal::MeasuredJournal(journal));
         Self::new(path, Storage { identity, identity_store: directory, journal, recovered })

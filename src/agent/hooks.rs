@@ -3,15 +3,23 @@
 use std::sync::Arc;
 
 use super::{Agent, AgentBuilder};
-use crate::{expiry::holder::LossReason, transport::Transport};
+use crate::{expiry::holder::LossReason, storage::Journal, transport::Transport};
 
 /// Puts another transport around an agent's TCP transport.
 pub(crate) type WrapTransport = Arc<dyn Fn(Arc<dyn Transport>) -> Arc<dyn Transport> + Send + Sync>;
+/// Puts another journal around that of an agent's data directory.
+pub(crate) type WrapJournal = Arc<dyn Fn(Arc<dyn Journal>) -> Arc<dyn Journal> + Send + Sync>;
 
 impl AgentBuilder {
     /// Calls this function for each TCP transport that the agent listens with, and uses its result instead.
     pub(crate) fn wrap_transport(mut self, wrap: WrapTransport) -> Self {
         self.backends.wrap_transport = Some(wrap);
+        self
+    }
+
+    /// Calls this function for each journal that the agent opens in its data directory, and uses its result instead.
+    pub(crate) fn wrap_journal(mut self, wrap: WrapJournal) -> Self {
+        self.backends.wrap_journal = Some(wrap);
         self
     }
 }

@@ -26,6 +26,13 @@ pub enum TestClusterError {
         /// The number of agents.
         size: usize,
     },
+    /// Both ends of a link are the same agent.
+    #[error("agent {index} has no link to itself; name two different agents")]
+    #[non_exhaustive]
+    NoSuchLink {
+        /// The index.
+        index: usize,
+    },
     /// The system has no free port, or no temporary directory.
     #[error("can't prepare a test cluster: {detail}")]
     #[non_exhaustive]
@@ -59,7 +66,11 @@ impl TestClusterError {
             Self::Start(error) => error.is_retryable(),
             Self::Connect(error) => error.is_retryable(),
             Self::NoLeader { .. } => true,
-            Self::Size { .. } | Self::NoSuchAgent { .. } | Self::Setup { .. } | Self::ShutDown => false,
+            Self::Size { .. }
+            | Self::NoSuchAgent { .. }
+            | Self::NoSuchLink { .. }
+            | Self::Setup { .. }
+            | Self::ShutDown => false,
         }
     }
 }

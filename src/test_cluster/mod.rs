@@ -9,6 +9,7 @@
 
 mod error;
 mod faults;
+mod faulty_journal;
 mod resources;
 
 use std::{
@@ -21,7 +22,8 @@ use futures_util::future::{join_all, try_join_all};
 
 pub use self::error::TestClusterError;
 use self::{
-    faults::{Faults, Process},
+    faults::{Faults, Process, agent_name},
+    faulty_journal::FaultyJournal,
     resources::Resources,
 };
 use crate::{
@@ -114,14 +116,15 @@ impl TestCluster {
     async fn start_agent(&self, index: usize) -> Result<Started, StartError> {
         let addresses = self.resources.addresses();
         let process = Process::new(self.faults.clone(), index);
-        let wrapping = process.clone();
-        let builder = Agent::builder(format!("agent-{index}"))
+        let (with_network, with_disk) = (process.clone(), process.clone());
+        let builder = Agent::builder(agent_name(index))
             .listen(&addresses[index])
             .founders(addresses)
             .voters_max(addresses.len())
             .data_dir(self.resources.data_dir(index))
             .memory_ttl_max(Duration::ZERO)
-            .wrap_transport(Arc::new(move |transport| wrapping.wrap(transport)));
+            .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
+            .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));
         Ok(Started { agent: builder.start_in_background().await?, process })
     }
 
@@ -157,7 +160,7 @@ impl TestCluster {
     /// is cut off from the majority. Cancel-safe.
     ///
     /// # Errors
-    /// [`TestClusterError::NoLeader`], at once if kills and partitions have left no majority.
+    /// [`TestClusterError::NoLeader`], at once if kills, partitions and cut links have left no majority.
     pub async fn leader(&self) -> Result<usize, TestClusterError> {
         let search = async {
             loop {
@@ -209,7 +212,82 @@ impl TestCluster {
         self.faults.partition_client(name);
     }
 
-    /// Ends all partitions. Killed agents stay dead.
+    /// Cuts the link between two agents, until [`heal_link`](Self::heal_link). Both still reach all other agents.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`], or [`TestClusterError::NoSuchLink`] if both are the same.
+    pub fn cut_link(&self, one: usize, other: usize) -> Result<(), TestClusterError> {
+        self.cut_link_one_way(one, other)?;
+        self.cut_link_one_way(other, one)
+    }
+
+    /// Holds back the messages from one agent to another, until [`heal_link`](Self::heal_link). Requests in the other
+    /// direction arrive, but their answers don't.
+    ///
+    /// # Errors
+    /// As [`cut_link`](Self::cut_link).
+    pub fn cut_link_one_way(&self, from: usize, to: usize) -> Result<(), TestClusterError> {
+        self.check_link(from, to)?;
+        self.faults.cut_link(from, to);
+        Ok(())
+    }
+
+    /// Delays each message between two agents, until [`heal_link`](Self::heal_link). A round trip takes twice this delay.
+    /// It replaces an earlier delay.
+    ///
+    /// # Errors
+    /// As [`cut_link`](Self::cut_link).
+    pub fn delay_link(&self, one: usize, other: usize, delay: Duration) -> Result<(), TestClusterError> {
+        self.check_link(one, other)?;
+        self.faults.delay_link(one, other, delay);
+        self.faults.delay_link(other, one, delay);
+        Ok(())
+    }
+
+    /// Ends the cuts and the delay of the link between two agents. A [`partition`](Self::partition) stays.
+    ///
+    /// # Errors
+    /// As [`cut_link`](Self::cut_link).
+    pub fn heal_link(&self, one: usize, other: usize) -> Result<(), TestClusterError> {
+        self.check_link(one, other)?;
+        self.faults.heal_link(one, other);
+        self.faults.heal_link(other, one);
+        Ok(())
+    }
+
+    fn check_link(&self, one: usize, other: usize) -> Result<(), TestClusterError> {
+        self.started(one)?;
+        self.started(other)?;
+        if one == other { Err(TestClusterError::NoSuchLink { index: one }) } else { Ok(()) }
+    }
+
+    /// Makes each write to an agent's disk take this much longer, until [`heal_disk`](Self::heal_disk). Concurrent writes
+    /// wait side by side, as they do for one sync. It replaces an earlier delay or stall, and stays after a restart.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`].
+    pub fn slow_disk(&self, index: usize, delay: Duration) -> Result<(), TestClusterError> {
+        self.started(index).map(|_| self.faults.slow_disk(index, delay))
+    }
+
+    /// Lets no write to an agent's disk finish, until [`heal_disk`](Self::heal_disk). The stall stays after a restart.
+    /// [`kill`](Self::kill) and [`shutdown`](Self::shutdown) don't wait for the disk, but [`Agent::shutdown`] may.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`].
+    pub fn stall_disk(&self, index: usize) -> Result<(), TestClusterError> {
+        self.started(index).map(|_| self.faults.stall_disk(index))
+    }
+
+    /// Ends the delay or the stall of an agent's disk. The writes that have waited finish at once.
+    ///
+    /// # Errors
+    /// [`TestClusterError::NoSuchAgent`].
+    pub fn heal_disk(&self, index: usize) -> Result<(), TestClusterError> {
+        self.slow_disk(index, Duration::ZERO)
+    }
+
+    /// Ends all partitions, and all faults of links and disks. Killed agents stay dead.
     pub fn heal(&self) {
         self.faults.heal();
     }
@@ -229,8 +307,8 @@ impl TestCluster {
     /// Starts an agent again with its data, and returns the new one. If it still runs, it is killed first. The leases of the
     /// killed agent end as soon as the new one is ready.
     ///
-    /// Waits until the agent is ready, if it reaches a majority. Otherwise it returns the agent while that is starting, so
-    /// you can restart all agents one after the other.
+    /// Waits until the agent is ready, if it reaches a majority and no disk is stalled. Otherwise it returns the agent while
+    /// that is starting, so you can restart all agents one after the other.
     ///
     /// # Errors
     /// [`TestClusterError`] if there is no such agent, it doesn't start, or the cluster was shut down.
@@ -249,7 +327,7 @@ impl TestCluster {
             let started = self.start_agent(index).await?;
             lock(&self.agents)[index] = started.clone();
             drop(is_shut_down);
-            if self.majority().iter().any(|(member, _)| *member == index) {
+            if self.majority().iter().any(|(member, _)| *member == index) && !self.faults.has_stalled_disk() {
                 wait_until_ready(&started).await?;
             }
             Ok(started.agent)

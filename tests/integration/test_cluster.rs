@@ -1,6 +1,9 @@
 //! The cluster for the tests of users: its faults have the effects of real ones.
 
-use std::time::{Duration, Instant};
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
 
 use leasehold::{
     Client, LossReason,
@@ -108,11 +111,128 @@ async fn wrong_sizes_and_indexes_are_errors() {
     let errors = [
         cluster.agent(1).unwrap_err(),
         cluster.partition(&[0, 1]).unwrap_err(),
+        cluster.cut_link(0, 1).unwrap_err(),
+        cluster.cut_link_one_way(1, 0).unwrap_err(),
+        cluster.delay_link(0, 1, SHORT).unwrap_err(),
+        cluster.heal_link(1, 0).unwrap_err(),
+        cluster.slow_disk(1, SHORT).unwrap_err(),
+        cluster.stall_disk(1).unwrap_err(),
+        cluster.heal_disk(1).unwrap_err(),
         cluster.kill(1).await.unwrap_err(),
         cluster.restart(1).await.unwrap_err(),
     ];
     assert!(errors.iter().all(|error| matches!(error, TestClusterError::NoSuchAgent { index: 1, .. })));
+    assert!(matches!(cluster.cut_link(0, 0), Err(TestClusterError::NoSuchLink { index: 0, .. })));
     cluster.shutdown().await;
     cluster.shutdown().await;
     assert!(matches!(cluster.restart(0).await, Err(TestClusterError::ShutDown)));
+}
+
+/// A cluster of two needs both agents for each grant, so it can't avoid a fault.
+async fn pair() -> (TestCluster, usize, usize) {
+    let cluster = TestCluster::start(2).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    (cluster, leader, 1 - leader)
+}
+
+async fn time_of_an_acquire(cluster: &TestCluster, index: usize, name: &str) -> Duration {
+    let begin = Instant::now();
+    timeout(PATIENCE, cluster.agent(index).unwrap().acquire(name)).await.unwrap().unwrap();
+    begin.elapsed()
+}
+
+/// Asserts that an acquire at this agent waits, and that it succeeds after the heal.
+async fn assert_acquire_waits_for(cluster: &TestCluster, index: usize, heal: impl FnOnce()) {
+    let agent = cluster.agent(index).unwrap();
+    let mut acquire = pin!(agent.lease("waiting").ttl(LONG).acquire());
+    assert!(timeout(SHORT, &mut acquire).await.is_err());
+    heal();
+    timeout(PATIENCE, acquire).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn delayed_link_delays_requests_and_answers() {
+    const DELAY: Duration = Duration::from_millis(25);
+    let (cluster, leader, follower) = pair().await;
+    cluster.delay_link(leader, follower, DELAY).unwrap();
+    for (index, name) in [(leader, "a"), (follower, "b")] {
+        assert!(time_of_an_acquire(&cluster, index, name).await >= 2 * DELAY);
+    }
+    cluster.delay_link(leader, follower, LONG).unwrap();
+    assert_acquire_waits_for(&cluster, leader, || cluster.heal_link(follower, leader).unwrap()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn cut_link_holds_its_messages_until_it_is_healed() {
+    let (cluster, leader, follower) = pair().await;
+    cluster.cut_link(leader, follower).unwrap();
+    assert!(matches!(cluster.leader().await, Err(TestClusterError::NoLeader { .. })));
+    assert_acquire_waits_for(&cluster, follower, || cluster.heal_link(leader, follower).unwrap()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn cut_link_leaves_the_other_links_alone() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    cluster.cut_link(0, 1).unwrap();
+    time_of_an_acquire(&cluster, 2, "a").await;
+    cluster.kill(2).await.unwrap();
+    assert!(matches!(cluster.leader().await, Err(TestClusterError::NoLeader { .. })));
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn link_that_is_cut_one_way_passes_requests_in_the_other_direction() {
+    for is_leader_heard in [true, false] {
+        let cluster = TestCluster::start(3).await.unwrap();
+        let leader = cluster.leader().await.unwrap();
+        let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.cut_link(follower, third).unwrap();
+        let (from, to) = if is_leader_heard { (follower, leader) } else { (leader, follower) };
+        cluster.cut_link_one_way(from, to).unwrap();
+
+        let agent = cluster.agent(follower).unwrap();
+        let _acquire = tokio::spawn(async move { agent.lease("a").ttl(LONG).acquire().await });
+        let leader = cluster.agent(leader).unwrap();
+        let arrival = async {
+            while leader.holder("a").await.unwrap().is_none() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let has_arrived = timeout(if is_leader_heard { SHORT } else { PATIENCE }, arrival).await.is_ok();
+        assert_eq!(has_arrived, !is_leader_heard);
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn slow_disk_delays_each_write() {
+    const DELAY: Duration = Duration::from_millis(200);
+    let (cluster, leader, follower) = pair().await;
+    cluster.slow_disk(follower, DELAY).unwrap();
+    assert!(time_of_an_acquire(&cluster, leader, "b").await >= DELAY);
+    cluster.slow_disk(follower, LONG).unwrap();
+    assert_acquire_waits_for(&cluster, leader, || cluster.heal()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn stalled_disk_finishes_its_writes_when_it_is_healed() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    cluster.stall_disk(0).unwrap();
+    assert_acquire_waits_for(&cluster, 0, || cluster.heal_disk(0).unwrap()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn restart_and_shutdown_do_not_wait_for_a_stalled_disk() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    (0..3).for_each(|index| cluster.stall_disk(index).unwrap());
+    assert!(timeout(SHORT, cluster.agent(leader).unwrap().acquire("a")).await.is_err());
+    // The election that follows waits for the votes to be saved.
+    let restarted = timeout(PATIENCE, cluster.restart(leader)).await.unwrap().unwrap();
+    assert!(timeout(SHORT, restarted.acquire("b")).await.is_err());
+    timeout(PATIENCE, cluster.shutdown()).await.unwrap();
 }

@@ -9,11 +9,11 @@ use crate::{
     call::Call,
     connection::AgentOrClient,
     errors::{inherited, rejected},
-    handle::Handle,
+    handle::{Handle, duration},
     process::{Process, ProcessBound},
 };
 
-/// Agents in this process, which a test can cut off and kill.
+/// Agents in this process, which a test can cut off, slow down and kill.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct TestCluster {
     cluster: ProcessBound<Arc<test_cluster::TestCluster>>,
@@ -64,6 +64,30 @@ impl TestCluster {
     fn partition_client(&self, name: &str) -> PyResult<()> {
         self.cluster()?.partition_client(name);
         Ok(())
+    }
+
+    fn cut_link_one_way(&self, from: usize, to: usize) -> PyResult<()> {
+        self.cluster()?.cut_link_one_way(from, to).map_err(rejected)
+    }
+
+    fn delay_link(&self, one: usize, other: usize, seconds: f64) -> PyResult<()> {
+        self.cluster()?.delay_link(one, other, duration(seconds)?).map_err(rejected)
+    }
+
+    fn heal_link(&self, one: usize, other: usize) -> PyResult<()> {
+        self.cluster()?.heal_link(one, other).map_err(rejected)
+    }
+
+    fn slow_disk(&self, index: usize, seconds: f64) -> PyResult<()> {
+        self.cluster()?.slow_disk(index, duration(seconds)?).map_err(rejected)
+    }
+
+    fn stall_disk(&self, index: usize) -> PyResult<()> {
+        self.cluster()?.stall_disk(index).map_err(rejected)
+    }
+
+    fn heal_disk(&self, index: usize) -> PyResult<()> {
+        self.cluster()?.heal_disk(index).map_err(rejected)
     }
 
     fn heal(&self) -> PyResult<()> {

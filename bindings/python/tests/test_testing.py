@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from datetime import timedelta
 from pathlib import Path
 
 import leasehold
@@ -51,14 +55,56 @@ def test_killed_agent_releases_nothing_and_can_restart(leasehold_cluster: TestCl
         assert again.token > lease.token
 
 
+Change = Callable[[TestCluster], None]
+
+
+@pytest.mark.parametrize("leasehold_cluster", [2], indirect=True)
+@pytest.mark.parametrize(
+    ("fault", "heal"),
+    [
+        (lambda cluster: cluster.cut_link(0, 1), lambda cluster: cluster.heal_link(1, 0)),
+        (lambda cluster: cluster.cut_link_one_way(1, 0), TestCluster.heal),
+        (lambda cluster: cluster.stall_disk(1), lambda cluster: cluster.heal_disk(1)),
+    ],
+)
+def test_fault_stops_two_agents_until_it_is_healed(
+    leasehold_cluster: TestCluster, fault: Change, heal: Change
+) -> None:
+    fault(leasehold_cluster)
+    with ThreadPoolExecutor() as pool:
+        lease = pool.submit(leasehold_cluster.agent(0).lock("x", ttl=LONG, blocking_timeout=PATIENCE).acquire)
+        assert not wait([lease], timeout=1).done
+        heal(leasehold_cluster)
+        assert lease.result().owned()
+
+
+@pytest.mark.parametrize("leasehold_cluster", [2], indirect=True)
+@pytest.mark.parametrize(
+    "fault",
+    [
+        lambda cluster: cluster.delay_link(0, 1, timedelta(milliseconds=25)),
+        lambda cluster: cluster.slow_disk(1, 0.05),
+    ],
+)
+def test_slow_link_or_disk_delays_a_grant(leasehold_cluster: TestCluster, fault: Change) -> None:
+    fault(leasehold_cluster)
+    begin = time.monotonic()
+    with leasehold_cluster.agent(0).lock("x", ttl=LONG, blocking_timeout=PATIENCE):
+        assert time.monotonic() - begin >= 0.05
+
+
 def test_mistakes_are_errors() -> None:
     with pytest.raises(ValueError, match="0 agents"):
         TestCluster(0)
     with TestCluster(1) as cluster:
-        for call in (cluster.agent, cluster.kill, cluster.restart, cluster.partition):
+        for call in (cluster.agent, cluster.kill, cluster.restart, cluster.partition, cluster.stall_disk):
             for index in (-1, 1):
                 with pytest.raises(IndexError, match="the indexes are 0 to 0"):
                     call(index)
+        with pytest.raises(leasehold.Rejected, match="no link to itself"):
+            cluster.cut_link(0, 0)
+        with pytest.raises(ValueError, match="not a duration"):
+            cluster.slow_disk(0, -1)
         cluster.kill(0)
         with pytest.raises(leasehold.Unavailable, match="no majority"):
             cluster.leader()

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Iterable
 from datetime import timedelta
+from typing import overload
 
 from ._errors import Rejected
 
@@ -26,6 +27,10 @@ def refuse_secret(text: str, what: str) -> str:
     return text
 
 
+@overload
+def seconds(duration: Duration) -> float: ...
+@overload
+def seconds(duration: None) -> None: ...
 def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from . import _native
 from ._agent import Agent
+from ._arguments import Duration, seconds
 from ._client import Client
 from ._events import wait
 from ._greenlets import refuse_eventlet
@@ -63,7 +64,7 @@ class TestCluster:
     def leader(self) -> int:
         """The index of the agent that leads a majority. Waits for an election.
 
-        Raises `Unavailable` if kills and partitions have left no majority.
+        Raises `Unavailable` if kills, partitions and cut links have left no majority.
         """
         return wait(self._native.leader())
 
@@ -75,8 +76,37 @@ class TestCluster:
         """Cuts the clients with this name off from all agents, until `heal`. They may be in other processes."""
         self._native.partition_client(name)
 
+    def cut_link(self, one: int, other: int) -> None:
+        """Cuts the link between two agents, until `heal_link`. Both still reach all other agents."""
+        self.cut_link_one_way(one, other)
+        self.cut_link_one_way(other, one)
+
+    def cut_link_one_way(self, sender: int, receiver: int) -> None:
+        """Holds back the messages from one agent to another, until `heal_link`. That includes its answers."""
+        self._native.cut_link_one_way(self._checked(sender), self._checked(receiver))
+
+    def delay_link(self, one: int, other: int, delay: Duration) -> None:
+        """Delays each message between two agents, until `heal_link`. A round trip takes twice this delay."""
+        self._native.delay_link(self._checked(one), self._checked(other), seconds(delay))
+
+    def heal_link(self, one: int, other: int) -> None:
+        """Ends the cuts and the delay of the link between two agents. A partition stays."""
+        self._native.heal_link(self._checked(one), self._checked(other))
+
+    def slow_disk(self, index: int, delay: Duration) -> None:
+        """Makes each write to the agent's disk take this much longer, until `heal_disk`."""
+        self._native.slow_disk(self._checked(index), seconds(delay))
+
+    def stall_disk(self, index: int) -> None:
+        """Lets no write to the agent's disk finish, until `heal_disk`."""
+        self._native.stall_disk(self._checked(index))
+
+    def heal_disk(self, index: int) -> None:
+        """Ends the delay or the stall of the agent's disk. The writes that have waited finish at once."""
+        self._native.heal_disk(self._checked(index))
+
     def heal(self) -> None:
-        """Ends all partitions. Killed agents stay dead."""
+        """Ends all partitions, and all faults of links and disks. Killed agents stay dead."""
         self._native.heal()
 
     def kill(self, index: int) -> None:
@@ -86,7 +116,7 @@ class TestCluster:
     def restart(self, index: int) -> Agent:
         """Starts the agent again with its data, and returns the new one. If it still runs, it is killed first.
 
-        Waits until the agent is ready, if it reaches a majority.
+        Waits until the agent is ready, if it reaches a majority and no disk is stalled.
         """
         self._agents[index] = Agent._of(wait(self._native.restart(self._checked(index))))
         self._close_ports_after_fork()

@@ -79,6 +79,7 @@ const RULES: &[Rule] = &[
         exceptions: &[
             ("src/storage/disk_journal.rs", "the writer thread"),
             ("src/runtime/tokio_runtime.rs", "the runtime for programs that don't always drive theirs"),
+            ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
         ],
     },
 ];

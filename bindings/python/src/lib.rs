@@ -44,6 +44,7 @@ mod _native {
         fence::{Admission, Fence},
         handle::Handle,
         lease::Lease,
+        log::{flush_messages, next_messages},
         process::{after_fork, begin_exit, next_events},
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},

@@ -1,13 +1,18 @@
 //! Passes the library's log messages to Python's `logging`.
 //!
 //! Only the runtime's threads have messages for users. They must not wait for the GIL, so a thread of Python's
-//! fetches the messages, with the ended calls.
+//! fetches the messages. A handler may block that thread, so the oldest messages are dropped and counted if many wait.
 
 use std::{
     cell::Cell,
+    collections::VecDeque,
     fmt::{self, Write as _},
+    mem,
+    sync::{Condvar, Mutex, PoisonError},
+    time::Duration,
 };
 
+use pyo3::prelude::*;
 use tracing::{
     Event, Level, Metadata, Subscriber,
     field::{Field, Visit},
@@ -15,16 +20,75 @@ use tracing::{
     span::{Attributes, Id, Record},
 };
 
-use crate::process::Events;
+use crate::process::{Process, lock};
+
+/// The number of messages that wait for Python.
+const MESSAGES_MAX: usize = 1_000;
+/// How long a process that ends waits for the handlers.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The level and the text of a log message.
+type Message = (&'static str, String);
+
+/// The messages of one process.
+#[derive(Default)]
+pub(crate) struct Messages {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    messages: VecDeque<Message>,
+    /// The number of messages that were dropped before these.
+    dropped: u64,
+    /// Python has fetched messages, and has not asked for more yet.
+    is_in_handler: bool,
+}
+
+impl Messages {
+    fn add(&self, message: Message) {
+        let mut queue = lock(&self.queue);
+        if queue.messages.len() == MESSAGES_MAX {
+            queue.messages.pop_front();
+            queue.dropped += 1;
+        }
+        queue.messages.push_back(message);
+        self.changed.notify_all();
+    }
+}
+
+/// Waits for messages. Returns the number of those that were dropped, and the later ones.
+#[pyfunction]
+pub(crate) fn next_messages(py: Python<'_>) -> PyResult<(u64, Vec<Message>)> {
+    let Messages { queue, changed } = Process::current(py)?.messages;
+    Ok(py.detach(|| {
+        lock(queue).is_in_handler = false;
+        changed.notify_all();
+        let waited = changed.wait_while(lock(queue), |queue| queue.messages.is_empty());
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        queue.is_in_handler = true;
+        (mem::take(&mut queue.dropped), mem::take(&mut queue.messages).into())
+    }))
+}
+
+/// Waits until Python has handled all messages, at most for [`FLUSH_TIMEOUT`].
+#[pyfunction]
+pub(crate) fn flush_messages(py: Python<'_>) -> PyResult<()> {
+    let Messages { queue, changed } = Process::current(py)?.messages;
+    let is_busy = |queue: &mut Queue| queue.is_in_handler || !queue.messages.is_empty();
+    py.detach(|| drop(changed.wait_timeout_while(lock(queue), FLUSH_TIMEOUT, is_busy)));
+    Ok(())
+}
 
 thread_local! {
     /// Where this thread's messages go. `None` for threads of Python, and for those of the storage.
-    static EVENTS: Cell<Option<&'static Events>> = const { Cell::new(None) };
+    static MESSAGES: Cell<Option<&'static Messages>> = const { Cell::new(None) };
 }
 
 /// Call it in each thread of a runtime.
-pub(crate) fn log_to(events: &'static Events) {
-    EVENTS.set(Some(events));
+pub(crate) fn log_to(messages: &'static Messages) {
+    MESSAGES.set(Some(messages));
 }
 
 /// Turns logging on.
@@ -48,7 +112,7 @@ impl Subscriber for Logger {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let Some(events) = EVENTS.get() else { return };
+        let Some(messages) = MESSAGES.get() else { return };
         let level = match *event.metadata().level() {
             Level::ERROR => "ERROR",
             Level::WARN => "WARNING",
@@ -56,7 +120,7 @@ impl Subscriber for Logger {
         };
         let mut text = Text::default();
         event.record(&mut text);
-        events.add_message(level, text.message + &text.fields);
+        messages.add((level, text.message + &text.fields));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -25,12 +25,13 @@ use std::{
 use pyo3::{exceptions::PyOSError, prelude::*};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{connection::OpenConnections, log::log_to};
+use crate::{
+    connection::OpenConnections,
+    log::{Messages, log_to},
+};
 
 /// The library needs little CPU time. The second thread continues while the first one is busy.
 const WORKER_THREADS: usize = 2;
-/// The number of log messages that wait for Python. More are dropped.
-const MESSAGES_MAX: usize = 1_000;
 /// How often Python looks for event loops that were closed while a task waited.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,6 +78,7 @@ pub(crate) struct Process {
     id: ProcessId,
     pub(crate) runtime: Runtime,
     pub(crate) events: &'static Events,
+    pub(crate) messages: &'static Messages,
     pub(crate) connections: OpenConnections,
 }
 
@@ -90,70 +92,52 @@ impl Process {
             Some(process) if process.id == ProcessId::current() => Ok(process),
             _ => {
                 let events: &'static Events = Box::leak(Box::default());
+                let messages: &'static Messages = Box::leak(Box::default());
                 let runtime = Builder::new_multi_thread()
                     .worker_threads(WORKER_THREADS)
                     .thread_name("leasehold")
-                    .on_thread_start(move || log_to(events))
+                    .on_thread_start(move || log_to(messages))
                     .enable_all()
                     .build()
                     .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
                 let connections = OpenConnections::default();
-                let process = Self { id: ProcessId::current(), runtime, events, connections };
+                let process = Self { id: ProcessId::current(), runtime, events, messages, connections };
                 Ok(current.insert(Box::leak(Box::new(process))))
             }
         }
     }
 }
 
-/// The level and the text of a log message.
-type Message = (&'static str, String);
-
-/// The messages of the runtime for Python.
+/// The keys of ended calls that asyncio or gevent waits for.
 #[derive(Default)]
 pub(crate) struct Events {
-    waiting: Mutex<WaitingEvents>,
+    ended: Mutex<Vec<u64>>,
     has_some: Condvar,
-}
-
-#[derive(Default)]
-struct WaitingEvents {
-    /// The keys of ended calls that asyncio or gevent waits for.
-    ended: Vec<u64>,
-    messages: Vec<Message>,
 }
 
 impl Events {
     pub(crate) fn add_ended(&self, key: u64) {
-        lock(&self.waiting).ended.push(key);
-        self.has_some.notify_all();
-    }
-
-    pub(crate) fn add_message(&self, level: &'static str, text: String) {
-        let mut waiting = lock(&self.waiting);
-        if waiting.messages.len() < MESSAGES_MAX {
-            waiting.messages.push((level, text));
-        }
-        drop(waiting);
+        lock(&self.ended).push(key);
         self.has_some.notify_all();
     }
 }
 
-/// Waits for events, at most for [`IDLE_INTERVAL`]. Returns the keys of ended calls, and log messages with their levels.
+/// Waits for events, at most for [`IDLE_INTERVAL`]. Returns the keys of ended calls.
 #[pyfunction]
-pub(crate) fn next_events(py: Python<'_>) -> PyResult<(Vec<u64>, Vec<Message>)> {
+pub(crate) fn next_events(py: Python<'_>) -> PyResult<Vec<u64>> {
     let events = Process::current(py)?.events;
-    let waiting = py.detach(|| {
-        let is_empty = |waiting: &mut WaitingEvents| waiting.ended.is_empty() && waiting.messages.is_empty();
+    Ok(py.detach(|| {
         loop {
-            let waited = events.has_some.wait_timeout_while(lock(&events.waiting), IDLE_INTERVAL, is_empty);
-            let (mut waiting, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            let waited = events
+                .has_some
+                .wait_timeout_while(lock(&events.ended), IDLE_INTERVAL, |ended| ended.is_empty());
+            let (mut ended, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             // An interpreter that ends gets no needless visit.
             if !timeout.timed_out() || ENDING.get().is_none() {
-                return mem::take(&mut *waiting);
+                return mem::take(&mut *ended);
             }
         }
-    });
-    Ok((waiting.ended, waiting.messages))
+    }))
 }
 
 /// A value that only the process that made it can use. A forked child can't reach it, and never drops it.

@@ -1,17 +1,14 @@
 //! Exit codes, and the error that every command returns.
 
-use std::{
-    fmt,
-    io::{self, Write as _},
-    net::ToSocketAddrs as _,
-    process::ExitCode,
-};
+use std::{fmt, io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
     AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
     StartError, StorageError, errors::InitError, http::HttpError,
 };
 use rustix::io::Errno;
+
+use crate::standard_error::{self, Kind};
 
 /// The command failed.
 pub(crate) const FAILURE: u8 = 1;
@@ -85,9 +82,10 @@ impl CliError {
     }
 }
 
-/// Prints a message on standard error. A failure to write (a full disk, a closed pipe) is ignored.
+/// Prints a message on standard error. Waits a moment for that, so that it comes before later lines on standard output.
 pub(crate) fn print_error(message: &str) {
-    let _ = writeln!(io::stderr(), "leasehold: {message}");
+    standard_error::write(Kind::Message, format!("leasehold: {message}\n"));
+    standard_error::flush();
 }
 
 /// The library names settings. This adds their flags.

@@ -12,6 +12,7 @@ use crate::{
     args::AgentArgs,
     error::CliError,
     runtime::{self, select2},
+    standard_error,
 };
 
 /// The exporter keeps the values of histograms until its next upkeep.
@@ -45,7 +46,10 @@ impl HttpSettings {
     pub(crate) async fn listen(self, agent: &Agent) -> Result<Http, CliError> {
         let Some(Settings { address, plaintext, metrics }) = self.0 else { return Ok(Http(None)) };
         let render = metrics.clone();
-        let mut api = HttpApi::new(agent).metrics(move || render.render());
+        let mut api = HttpApi::new(agent).metrics(move || {
+            metrics::counter!("leasehold_log_lines_dropped_total").absolute(standard_error::dropped_lines());
+            render.render()
+        });
         if plaintext {
             api = api.danger_plaintext();
         }

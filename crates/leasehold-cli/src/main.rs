@@ -13,6 +13,7 @@
 //! | `service_manager.rs` | tells systemd when an agent has started |
 //! | `outages.rs` | reports when the cluster can't serve |
 //! | `output.rs`, `error.rs` | what is printed, and with which exit code the program ends |
+//! | `standard_error.rs`, `log.rs` | messages that never wait for their reader; the log of an agent |
 //! | `runtime.rs`, `signals.rs` | timers and signals |
 
 mod aliases;
@@ -25,6 +26,7 @@ mod error;
 mod help;
 mod http;
 mod input;
+mod log;
 mod open_files;
 mod outages;
 mod output;
@@ -32,6 +34,7 @@ mod permissions;
 mod runtime;
 mod service_manager;
 mod signals;
+mod standard_error;
 mod variables;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -40,13 +43,14 @@ use clap::Parser as _;
 use tokio::runtime::Builder;
 
 use crate::{
-    args::GuardArgs,
+    args::{Command, GuardArgs},
     commands::{local_server, run::guard},
     error::CliError,
 };
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
+    let mut is_long_running = true;
     let result = if args.get(1).is_some_and(|arg| arg == guard::COMMAND) {
         let args = GuardArgs::parse_from(args.into_iter().skip(1));
         block_on(&mut Builder::new_current_thread(), guard::guard(args)).map(|()| ExitCode::SUCCESS)
@@ -55,11 +59,18 @@ fn main() -> ExitCode {
         let server = local_server::local_server(&args[2..]);
         block_on(Builder::new_multi_thread().worker_threads(2), server).map(|()| ExitCode::SUCCESS)
     } else {
-        let execute =
-            |cli: args::Cli| block_on(&mut Builder::new_multi_thread(), commands::execute(cli.command));
-        config_file::parse(args).and_then(execute)
+        let command = config_file::parse(args).map(|cli| cli.command);
+        is_long_running = command.as_ref().is_ok_and(Command::is_long_running);
+        command.and_then(|command| block_on(&mut Builder::new_multi_thread(), commands::execute(command)))
     };
-    result.unwrap_or_else(CliError::print)
+    let exit_code = result.unwrap_or_else(CliError::print);
+    // The message of a query is a part of its answer, and a pager may read it much later.
+    if is_long_running {
+        standard_error::flush();
+    } else {
+        standard_error::flush_without_limit();
+    }
+    exit_code
 }
 
 fn block_on<T>(

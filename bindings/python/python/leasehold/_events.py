@@ -1,4 +1,4 @@
-"""Events of the native half: ended calls that asyncio or gevent waits for, and log messages.
+"""Events of the native half: ended calls that asyncio or gevent waits for.
 
 The threads of the native half must never wait for the GIL, because they renew the leases. So a thread of Python's
 fetches their events.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import logging
 import os
 import time
 import traceback
@@ -16,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from . import _greenlets, _native
+from . import _greenlets, _log, _native
 
 _T = TypeVar("_T")
 
@@ -32,7 +31,6 @@ class _LoopWait(NamedTuple):
     """Cleans up if the loop is closed first."""
 
 
-_log = logging.getLogger("leasehold")
 _keys = itertools.count()
 _callbacks: dict[int, Callable[[], object]] = {}
 _loop_waits: dict[int, _LoopWait] = {}
@@ -40,23 +38,21 @@ _is_started = False
 
 
 def start() -> None:
-    """Starts the thread, unless it runs."""
+    """Starts this thread and the one for log messages, unless they run."""
     global _is_started
     if not _is_started:
         _greenlets.start_real_thread(_handle_events, "leasehold-events")
+        _greenlets.start_real_thread(_log.forward_messages, "leasehold-log")
         _is_started = True
 
 
 def _handle_events() -> None:
     swept = time.monotonic()
     while True:
-        ended, messages = _native.next_events()
-        for key in ended:
+        for key in _native.next_events():
             callback = _callbacks.pop(key, None)
             if callback is not None:
                 _call(callback)
-        if messages:
-            _call(partial(_greenlets.run_beside_program, partial(_log_all, messages)))
         if time.monotonic() - swept >= _SWEEP_SECONDS:
             _call(_abandon_closed_loops)
             swept = time.monotonic()
@@ -64,16 +60,11 @@ def _handle_events() -> None:
 
 
 def _call(function: Callable[[], object]) -> None:
-    """Every waiting task and greenlet needs this thread, so it survives an error, such as one of a log handler."""
+    """Every waiting task and greenlet needs this thread, so it survives an error."""
     try:
         function()
     except Exception:
         traceback.print_exc()
-
-
-def _log_all(messages: list[tuple[str, str]]) -> None:
-    for level, text in messages:
-        _log.log(getattr(logging, level), "%s", text)
 
 
 def _abandon_closed_loops() -> None:

@@ -83,10 +83,22 @@ def wait(hub: Any, timeout: float | None, subscribe: Callable[[Callable[[], None
             keeps_hub_running.stop()
 
 
+def has_main_hub() -> bool:
+    """Whether `run_beside_program` needs the main thread."""
+    return _main_hub is not None
+
+
 def run_beside_program(function: Callable[[], None]) -> None:
-    """Calls the function here, or in a greenlet of the main thread: patched sockets work only in their own thread."""
+    """Calls the function here, or in a greenlet of the main thread: patched sockets work only in their own thread.
+
+    Waits for its end, so that no greenlets pile up behind one that blocks.
+    """
     loop = None if _main_hub is None else _main_hub.loop
     if loop is None:
         function()
-    else:
-        loop.run_callback_threadsafe(sys.modules["gevent"].spawn, function)
+        return
+    running = sys.modules["gevent.monkey"].get_original("_thread", "allocate_lock")()
+    running.acquire()
+    spawn = sys.modules["gevent"].spawn
+    loop.run_callback_threadsafe(lambda: spawn(function).rawlink(lambda _: running.release()))
+    running.acquire()

@@ -8,7 +8,7 @@ import socket
 import sys
 from contextlib import suppress
 
-from . import _native
+from . import _log, _native
 
 _CLOSE_SECONDS = 15.0
 """How long a process that ends may take to release its leases and to hand its votes over. The library gives up
@@ -43,6 +43,7 @@ def _close_all() -> None:
     if _closes_at_exit:
         with suppress(TimeoutError):
             _native.close_all().wait(_CLOSE_SECONDS)
+        _log.flush()
 
 
 def close_after_fork(path: str | os.PathLike[str]) -> None:

@@ -1,31 +1,23 @@
 //! `agent`: an agent in a process of its own.
 
-use std::{io, str::FromStr as _};
-
 use leasehold::{Agent, AgentBuilder, Quotas, Secret, Timing, Tls, environment::unknown_variables};
 use rustix::process::Signal;
-use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use crate::{
-    args::{AgentArgs, LogFormat, Profile},
+    args::{AgentArgs, Profile},
     credentials,
     error::{CliError, STORAGE_FAILED},
     http::HttpSettings,
-    output, permissions,
-    runtime::{Either, select2},
+    log, output, permissions,
+    runtime::{self, Either, select2},
     service_manager,
     signals::Signals,
+    standard_error,
 };
-
-/// The log level if RUST_LOG is not set.
-const DEFAULT_LOG_LEVEL: &str = "info";
-/// openraft warns about each heartbeat that a dead member doesn't answer. The agent itself reports a dead member once.
-/// RUST_LOG can still set a level for `openraft`.
-const OPENRAFT_LOG_LEVEL: &str = "openraft=error";
 
 /// Runs the agent until a signal ends it, or until it stops by itself.
 pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
-    log_to_stderr(args.log_format);
+    log::init(args.log_format);
     for warning in unknown_variables() {
         tracing::warn!("{warning}");
     }
@@ -95,18 +87,22 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
     }
     service_manager::notify_serving();
     let status = agent.status();
-    let ready = output::print_line(&format!(
+    let ready = format!(
         "ready agent={} address={} node={} cluster={} storage={}",
         status.agent,
         status.address,
         status.node,
         status.cluster,
         if status.durable { "disk" } else { "memory" },
-    ));
-    if let Err(error) = ready {
-        // The agent serves even if this line can't be written.
-        error.print();
-    }
+    );
+    // The agent serves even if this line can't be written, or has to wait for a reader.
+    runtime::spawn_blocking(move || {
+        // A script that has read this line finds the earlier ones in the log, such as the address for HTTP.
+        standard_error::flush();
+        if let Err(error) = output::print_line(&ready) {
+            error.print();
+        }
+    });
     let stopped = select2(signals.next(), agent.stopped()).await;
     stop(agent, if let Either::First(signal) = stopped { Some(signal) } else { None }).await;
     match stopped {
@@ -191,24 +187,4 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
         builder = builder.danger_fixed_membership();
     }
     builder
-}
-
-fn log_to_stderr(format: LogFormat) {
-    let filter = |levels: &str| Targets::from_str(&format!("{OPENRAFT_LOG_LEVEL},{levels}"));
-    let levels = std::env::var("RUST_LOG").unwrap_or_default();
-    let levels: Vec<&str> = levels.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
-    let requested = (!levels.is_empty()).then(|| filter(&levels.join(",")));
-    let mistake = requested.as_ref().and_then(|requested| requested.as_ref().err()).map(ToString::to_string);
-    let filter =
-        requested.and_then(Result::ok).or_else(|| filter(DEFAULT_LOG_LEVEL).ok()).unwrap_or_default();
-    // A log line that can't be written to standard error would cause an error message there, which fails, too.
-    let lines = fmt::layer().with_writer(io::stderr).log_internal_errors(false);
-    let log = tracing_subscriber::registry().with(filter);
-    match format {
-        LogFormat::Text => log.with(lines.with_ansi(output::use_colour(&io::stderr()))).init(),
-        LogFormat::Json => log.with(lines.json()).init(),
-    }
-    if let Some(error) = mistake {
-        tracing::warn!(error, "RUST_LOG is ignored; write levels such as debug, or info,leasehold=debug");
-    }
 }

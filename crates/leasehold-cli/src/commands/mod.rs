@@ -36,6 +36,18 @@ use crate::{
     input::names,
 };
 
+impl Command {
+    /// Whether it runs until something ends it. It must be able to end even if its messages have no reader.
+    pub(crate) fn is_long_running(&self) -> bool {
+        match self {
+            Self::Agent(_) | Self::Run(_) | Self::Watch(_) => true,
+            #[cfg(feature = "mcp")]
+            Self::Mcp(_) => true,
+            _ => false,
+        }
+    }
+}
+
 pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
     let mut warnings = names::warnings(&command);
     // An agent logs them.

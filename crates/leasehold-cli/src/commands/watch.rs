@@ -43,10 +43,7 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
     }
     let stop = select2(signals.next(), runtime::reader_closed(io::stdout()));
     // The watch itself retries silently.
-    let outages = report_outages(&client, |message| {
-        let message = message.to_owned();
-        runtime::spawn_blocking(move || print_error(&message));
-    });
+    let outages = report_outages(&client, print_error);
     let print = select2(print_changes(&mut watch, args.query.json), outages);
     let result = match select2(print, stop).await {
         Either::First(Either::First(result)) => result,

@@ -4,17 +4,22 @@
 #[cfg(target_os = "linux")]
 use std::fs::OpenOptions;
 use std::{
-    io::{ErrorKind, Write as _},
+    io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
+    net::TcpStream,
     os::{fd::OwnedFd, unix::net::UnixStream},
     process::Stdio,
+    time::Duration,
 };
 
 use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
 
-#[cfg(target_os = "linux")]
-use crate::harness::{free_addresses, leasehold};
 use crate::{
-    harness::{Process, signal_bit, signal_mask, wait_for},
+    harness::{
+        NO_EARLIER_CLUSTER, Process, TIMEOUT, free_addresses, leasehold, pause, signal_bit, signal_mask,
+        wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -70,6 +75,107 @@ fn a_blocked_standard_output_does_not_keep_watch_from_ending() {
         watch.signal(signal);
         assert_eq!(watch.wait().code, 0);
     }
+}
+
+/// An agent that logs as much as it can, with its addresses for clients and for HTTP.
+fn talkative_agent(dir: &TempDir, stdout: Option<Stdio>, stderr: Stdio) -> (Process, [String; 2]) {
+    let [address, http] = free_addresses();
+    let mut command = leasehold(&["agent", "--listen", &address, "--founder", &address, "--http", &http]);
+    command
+        .args(NO_EARLIER_CLUSTER)
+        .args(["--log-format", "json", "--data-dir"])
+        .arg(dir.path().join("data"));
+    (
+        Process::spawn_with(command.env("RUST_LOG", "trace,openraft=trace"), stdout, Some(stderr)),
+        [address, http],
+    )
+}
+
+fn is_granted(address: &str) -> bool {
+    let args = ["run", "x", "--connect", address, "--", "true"];
+    Process::spawn(&mut leasehold(&args)).wait().code == 0
+}
+
+fn dropped_lines(http: &str) -> u64 {
+    let (mut stream, mut answer) = (TcpStream::connect(http).unwrap(), String::new());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {http}\r\n\r\n").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    let count = answer.lines().find_map(|line| line.strip_prefix("leasehold_log_lines_dropped_total "));
+    count.unwrap_or_else(|| panic!("{answer}")).parse().unwrap()
+}
+
+#[test]
+fn agent_grants_and_ends_while_nobody_reads_its_output() {
+    let ((_stdout_reader, stdout), (_stderr_reader, stderr)) = (blocked_stream(), blocked_stream());
+    let dir = tempfile::tempdir().unwrap();
+    let (agent, [address, _]) = talkative_agent(&dir, Some(stdout), stderr);
+    wait_for("a grant", || is_granted(&address).then_some(()));
+    agent.signal(Signal::TERM);
+    assert_eq!(agent.wait().code, 0);
+}
+
+#[test]
+fn agent_counts_dropped_lines_and_writes_its_last_ones() {
+    let (reader, stderr) = blocked_stream();
+    let dir = tempfile::tempdir().unwrap();
+    let (agent, [address, http]) = talkative_agent(&dir, None, stderr);
+    wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
+    let counted = wait_for("a dropped line", || {
+        assert!(is_granted(&address));
+        Some(dropped_lines(&http)).filter(|count| *count > 0)
+    });
+
+    reader.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
+    let notice = lines.find(|line| line.contains("lines were dropped")).unwrap();
+    let notice: Value = notice.parse().unwrap();
+    assert!(notice["fields"]["lines"].as_u64().unwrap() >= counted, "{notice}, after {counted}");
+    // The reader catches up, so that the end has little to write.
+    agent.signal(Signal::HUP);
+    lines.find(|line| line.contains("read the permissions again")).unwrap();
+    agent.signal(Signal::TERM);
+    assert!(lines.filter(|line| line.contains(r#""message":"stopping""#)).count() > 0);
+    assert_eq!(agent.wait().code, 0);
+}
+
+#[test]
+fn long_running_commands_fail_with_their_exit_code_while_nobody_reads_the_error() {
+    let commands: &[&[&str]] = &[
+        &["agent", "--listen", "127.0.0.1:0"],
+        &["run", "", "--connect", "127.0.0.1:1", "--", "true"],
+        &["watch", "", "--connect", "127.0.0.1:1"],
+        &["local-server"],
+        &["__guard", "--grace-ms=1", "--margin-ms=1", "--", "true"],
+        #[cfg(feature = "mcp")]
+        &["mcp", "--connect", "no address"],
+    ];
+    for args in commands {
+        let mut command = leasehold(args);
+        // This causes a warning at the start.
+        command.env("LEASEHOLD_UNKNOWN", "1");
+        let expected = Process::spawn(&mut command).wait();
+        assert!(expected.stderr.contains("leasehold: ") && expected.code != 0, "{args:?}: {expected:?}");
+        let (_reader, stream) = blocked_stream();
+        assert_eq!(
+            Process::spawn_with(&mut command, None, Some(stream)).wait().code,
+            expected.code,
+            "{args:?}"
+        );
+    }
+}
+
+#[test]
+fn error_of_a_query_waits_for_a_slow_reader() {
+    let (mut reader, stream) = blocked_stream();
+    let query =
+        Process::spawn_with(&mut leasehold(&["holder", "", "--connect", "127.0.0.1:1"]), None, Some(stream));
+    // Longer than a long-running command would wait.
+    pause(Duration::from_secs(3));
+    let mut text = String::new();
+    reader.read_to_string(&mut text).unwrap();
+    assert!(text.contains("leasehold: "));
+    assert_eq!(query.wait().code, 2);
 }
 
 #[cfg(target_os = "linux")]

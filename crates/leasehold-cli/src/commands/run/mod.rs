@@ -66,6 +66,7 @@ use crate::{
     error::{CliError, LEASE_LOST},
     runtime::{self, Either, select2},
     signals::Signals,
+    standard_error,
 };
 
 /// How long to try to release a lease that is lost. It expires anyway.
@@ -95,7 +96,8 @@ pub(crate) async fn run(args: RunArgs, warnings: &[String]) -> Result<u8, CliErr
         reporter.failed(&error);
         Exit::Code(error.exit_code())
     });
-    reporter.flush().await;
+    // A signal may end the process in the next step.
+    standard_error::flush();
     Ok(exit.finish())
 }
 

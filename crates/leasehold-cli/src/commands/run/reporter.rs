@@ -2,16 +2,10 @@
 //!
 //! The command uses standard error, too. So `run` reports only problems and long waits, unless `--json` requests all
 //! events.
-//!
-//! If standard error is a full pipe without a reader, a write blocks for ever. So another thread writes, and the task
-//! that watches the lease never waits for it.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
-    collections::VecDeque,
-    io::{self, IsTerminal as _, Write as _},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    io::{self, IsTerminal as _},
 };
 
 use leasehold::{Client, HolderInfo, Lease, Name, RunInfo, http};
@@ -20,14 +14,9 @@ use serde_json::{Value, json};
 use super::request::RequestedNames;
 use crate::{
     error::{CliError, NOT_ACQUIRED, UNAVAILABLE},
-    output, runtime,
+    output,
+    standard_error::{self, Kind},
 };
-
-/// At most this many texts wait to be written. Only the latest report on the queue waits, and `run` reports little
-/// else.
-const PENDING_MAX: usize = 64;
-/// How long the end of `run` waits for the last report to be written.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Reporter {
     json: bool,
@@ -38,7 +27,6 @@ pub(super) struct Reporter {
     is_terminal: bool,
     /// The terminal shows the position in the queue, on a line that will be overwritten.
     shows_queue_line: Cell<bool>,
-    writer: Arc<BackgroundWriter>,
 }
 
 /// The state of the queue, as `run` reports it while it waits.
@@ -60,7 +48,6 @@ impl Reporter {
             set: OnceCell::new(),
             is_terminal: io::stderr().is_terminal(),
             shows_queue_line: Cell::new(false),
-            writer: Arc::default(),
         }
     }
 
@@ -81,24 +68,10 @@ impl Reporter {
         self.json || self.is_terminal
     }
 
-    /// Waits for a moment until everything is written.
-    pub(super) async fn flush(&self) {
-        let writer = self.writer.clone();
-        let written = runtime::run_blocking(move || writer.wait_until_idle());
-        let _ = runtime::timeout(FLUSH_TIMEOUT, written).await;
-    }
-
-    fn write(&self, kind: Kind, text: String) {
-        if self.writer.push(kind, text) {
-            let writer = self.writer.clone();
-            runtime::spawn_blocking(move || writer.write_all());
-        }
-    }
-
     fn write_event(&self, kind: Kind, event: &str, mut fields: Value) {
         fields["event"] = event.into();
         fields["name"] = self.name.borrow().as_str().into();
-        self.write(kind, format!("{fields}\n"));
+        standard_error::write(kind, format!("{fields}\n"));
     }
 
     /// Reports an event in both forms.
@@ -106,7 +79,7 @@ impl Reporter {
         if self.json {
             self.write_event(Kind::Message, event, json!({ field: message }));
         } else {
-            self.write(Kind::Message, format!("leasehold: {message}\n"));
+            standard_error::write(Kind::Message, format!("leasehold: {message}\n"));
         }
     }
 
@@ -173,7 +146,7 @@ impl Reporter {
             {
                 let fields =
                     json!({ "position": position, "waiters": waiters, "waiting_for": name.as_str() });
-                self.write_event(Kind::QueueReport, "queued", fields);
+                self.write_event(Kind::Progress, "queued", fields);
             }
             return;
         }
@@ -186,91 +159,16 @@ impl Reporter {
             format!("leasehold: waiting for {requested}{queue}{holder}: position {position} of {waiters}");
         if self.is_terminal {
             self.shows_queue_line.set(true);
-            self.write(Kind::QueueReport, format!("\r\x1b[K{text}"));
+            standard_error::write(Kind::Progress, format!("\r\x1b[K{text}"));
         } else {
-            self.write(Kind::QueueReport, format!("{text}\n"));
+            standard_error::write(Kind::Progress, format!("{text}\n"));
         }
     }
 
     /// Removes the position in the queue from the terminal.
     pub(super) fn clear_queue_line(&self) {
         if self.shows_queue_line.take() {
-            self.write(Kind::Message, "\r\x1b[K".to_owned());
+            standard_error::write(Kind::Message, "\r\x1b[K");
         }
-    }
-}
-
-#[derive(PartialEq, Eq)]
-enum Kind {
-    /// The state of the queue. A later report replaces it.
-    QueueReport,
-    Message,
-}
-
-/// Texts for standard error, written by one background thread at a time.
-#[derive(Default)]
-struct BackgroundWriter {
-    state: Mutex<WriterState>,
-    idle: Condvar,
-}
-
-#[derive(Default)]
-struct WriterState {
-    pending: VecDeque<(Kind, String)>,
-    is_writing: bool,
-}
-
-impl BackgroundWriter {
-    fn lock(&self) -> MutexGuard<'_, WriterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds a text. Returns whether the caller has to start a thread that writes it.
-    fn push(&self, kind: Kind, text: String) -> bool {
-        let mut state = self.lock();
-        if kind == Kind::QueueReport {
-            state.pending.retain(|(kind, _)| *kind != Kind::QueueReport);
-        }
-        if state.pending.len() < PENDING_MAX {
-            state.pending.push_back((kind, text));
-        }
-        !std::mem::replace(&mut state.is_writing, true)
-    }
-
-    /// Writes until nothing is pending. Errors are ignored: a missing reader is no reason to end the command.
-    fn write_all(&self) {
-        let mut stderr = io::stderr();
-        let mut state = self.lock();
-        while let Some((_, text)) = state.pending.pop_front() {
-            drop(state);
-            let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush());
-            state = self.lock();
-        }
-        state.is_writing = false;
-        self.idle.notify_all();
-    }
-
-    fn wait_until_idle(&self) {
-        let mut state = self.lock();
-        while state.is_writing {
-            state = self.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keeps_all_messages_and_the_latest_queue_report_for_a_slow_reader() {
-        let writer = BackgroundWriter::default();
-        assert!(writer.push(Kind::Message, "first".to_owned()), "a thread is needed");
-        for position in 0..PENDING_MAX * 2 {
-            assert!(!writer.push(Kind::QueueReport, position.to_string()), "one thread is enough");
-        }
-        assert!(!writer.push(Kind::Message, "last".to_owned()));
-        let pending: Vec<String> = writer.lock().pending.iter().map(|(_, text)| text.clone()).collect();
-        assert_eq!(pending, ["first".to_owned(), (PENDING_MAX * 2 - 1).to_string(), "last".to_owned()]);
     }
 }

@@ -95,10 +95,10 @@ class Cluster:
         """Waits for the lease, prints its token, and holds it until the input is closed."""
         return self.client(host, "run", name, *flags, *HOLD, program=program)
 
-    def acquire(self, index: int, name: str | None = None, within: float = 60) -> float:
+    def acquire(self, index: int, within: float = 60) -> float:
         """Acquires a free name at this agent. Returns the seconds that this took. The lease expires by itself."""
         lease_id, begin = secrets.token_hex(16), time.monotonic()
-        request = {"name": name or f"free/{lease_id}", "agent": "test", "lease_id": lease_id, "wait_ms": 1000}
+        request = {"name": f"free/{lease_id}", "agent": "test", "lease_id": lease_id, "wait_ms": 1000}
         while True:
             status, answer = self.http[index].request("/v1/acquire", request)
             seconds = time.monotonic() - begin

@@ -109,7 +109,7 @@ def test_observer_leaves_an_agent_that_is_cut_off(cluster: Cluster) -> None:
     # The observer can choose only this agent.
     cluster.network.set(CUT, [OUTSIDE], others)
     observer = cluster.spawn(
-        OUTSIDE, "observer", os.environ["OBSERVER_PROGRAM"], LEASEHOLD_CONNECT=cluster.discover
+        OUTSIDE, "observer", os.environ["LIBRARY_CLIENT"], "observe", LEASEHOLD_CONNECT=cluster.discover
     )
     observer.wait_for_output("old")
     cluster.network.set(HEALTHY)

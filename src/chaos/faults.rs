@@ -56,7 +56,7 @@ use std::{fmt, time::Duration};
 
 use super::{
     environment::{CopyMethod, DiskFault, FailpointEffect, FailpointRule, LinkConditions},
-    swarm,
+    lasting, swarm,
 };
 
 /// The agent that a fault affects. It is chosen when the fault starts.
@@ -137,6 +137,16 @@ pub enum Fault {
     RestoreDisk(Target, CopyMethod),
     /// As [`Join`](Self::Join), with a copy of the files on another agent's disk.
     JoinWithCopy(usize, Target),
+    /// The link between the agent and the founder with this number is cut. If that is the agent itself, the next founder counts.
+    CutLink(Target, usize),
+    /// The same, but only for messages from the agent.
+    CutOneWay(Target, usize),
+    /// All disks have a fault.
+    AllDisks(DiskFault),
+    /// Each DNS lookup takes this long.
+    SlowDns(Duration),
+    /// The agent's process gets a tenth of a processor: it runs for a ninth of this time, and then pauses for this time.
+    Throttle(Target, Duration),
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -164,6 +174,9 @@ impl Fault {
             | Self::WallClock(target, _)
             | Self::Disk(target, _)
             | Self::Leave(target)
+            | Self::CutLink(target, _)
+            | Self::CutOneWay(target, _)
+            | Self::Throttle(target, _)
             | Self::SwapAddresses(target)
             | Self::LoseDisk(target, _)
             | Self::RestoreDisk(target, _) => Some(*target),
@@ -173,6 +186,8 @@ impl Fault {
             | Self::Bridge(_)
             | Self::MajoritiesRing
             | Self::BadLinks(_)
+            | Self::AllDisks(_)
+            | Self::SlowDns(_)
             | Self::Failpoints(_) => None,
         }
     }
@@ -202,8 +217,12 @@ impl Fault {
             Self::ClockBack(_, by) if *by < NOTICED_CLOCK_JUMP => "clock back a little",
             Self::ClockBack(..) => "clock back",
             Self::WallClock(..) => "wall clock",
-            Self::Disk(_, fault) => match fault {
-                DiskFault::Slow(_) => "slow disk",
+            Self::CutLink(..) => "cut link",
+            Self::CutOneWay(..) => "link that works one way",
+            Self::SlowDns(_) => "slow DNS",
+            Self::Throttle(..) => "throttled processor",
+            Self::Disk(_, fault) | Self::AllDisks(fault) => match fault {
+                DiskFault::Slow(_) | DiskFault::SyncTime(_) => "slow disk",
                 DiskFault::Stall(_) => "stalled disk",
                 DiskFault::Full(_) => "full disk",
                 DiskFault::FailSome(_) => "failing disk",
@@ -239,6 +258,9 @@ impl fmt::Display for Fault {
             Self::ClockForward(_, by) | Self::ClockBack(_, by) => write!(f, " by {by:?}"),
             Self::WallClock(_, ms) => write!(f, " {ms:+} ms"),
             Self::Disk(_, fault) => write!(f, " {fault:?}"),
+            Self::AllDisks(fault) => write!(f, " {fault:?}, all agents"),
+            Self::CutLink(_, other) | Self::CutOneWay(_, other) => write!(f, " to agent {other}"),
+            Self::SlowDns(time) => write!(f, ", {time:?}"),
             Self::Failpoints(rule) => write!(f, ": {rule}"),
             Self::Join(_, true) => f.write_str(" as a learner"),
             Self::LoseDisk(_, true) => f.write_str(" and join"),
@@ -291,6 +313,7 @@ pub struct FaultPlan {
 #[derive(Debug, Clone, PartialEq)]
 enum Source {
     Swarm { beyond_drift_bound: bool, changes_members: bool },
+    Lasting,
     Scheduled(Vec<ScheduledFault>),
 }
 
@@ -320,6 +343,25 @@ impl FaultPlan {
     pub fn swarm_beyond_drift_bound() -> Self {
         let source = Source::Swarm { beyond_drift_bound: true, changes_members: true };
         Self { source, only: None }
+    }
+
+    /// Random faults for each seed that stay for the whole [fault time](super::SimBuilder::fault_time), and leave a majority
+    /// that works: slow, lossy and cut links, slow and hung disks, slow DNS, a throttled processor, and a minority that is gone.
+    ///
+    /// [Rule L11](super::check::l11) then takes a needless loss of a lease for a violation.
+    ///
+    /// ```no_run
+    /// use leasehold::chaos::{FaultPlan, Sim, workload};
+    ///
+    /// Sim::builder().seed(7).faults(FaultPlan::lasting()).workload(workload::lasting).run().unwrap();
+    /// ```
+    #[must_use]
+    pub fn lasting() -> Self {
+        Self { source: Source::Lasting, only: None }
+    }
+
+    pub(super) fn is_lasting(&self) -> bool {
+        self.source == Source::Lasting
     }
 
     /// These faults, with every seed.
@@ -363,6 +405,7 @@ impl FaultPlan {
     pub fn keeps_drift_bound(&self) -> bool {
         match &self.source {
             Source::Swarm { beyond_drift_bound, .. } => !beyond_drift_bound,
+            Source::Lasting => true,
             Source::Scheduled(faults) => !faults.iter().any(|scheduled| {
                 matches!(scheduled.fault, Fault::ClockForward(..))
                     || matches!(scheduled.fault, Fault::ClockRate(_, ppm) if ppm.abs() > DRIFT_BOUND_PPM)
@@ -380,6 +423,7 @@ impl FaultPlan {
                 swarm::limit_bandwidth(seed, &mut faults);
                 faults
             }
+            Source::Lasting => lasting::random_faults(seed, founders, span),
             Source::Scheduled(faults) => faults.clone(),
         };
         faults.sort_by_key(|scheduled| scheduled.start);

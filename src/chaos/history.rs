@@ -17,7 +17,7 @@ pub use self::{
     sets::RecordedSet,
     watches::{WatchRecord, WatchSession, WatchedNames},
 };
-use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP};
+use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP, lasting::LastingFaults};
 #[doc(hidden)]
 pub use crate::interface::aliases::chaos_history::*;
 use crate::{
@@ -83,6 +83,10 @@ pub struct History {
     pub killed_at_end: Vec<usize>,
     /// The names that had to be granted at the end.
     pub probes: Vec<Probe>,
+    /// The conditions, if the faults [last](super::FaultPlan::lasting).
+    pub lasting: Option<LastingFaults>,
+    /// The names that had to be granted while they lasted. [`within`](Probe::within) is the time until the name was free.
+    pub progress: Vec<Probe>,
 }
 
 /// An entry of the log.
@@ -417,7 +421,7 @@ pub struct LeaderRecord {
     pub until: Duration,
 }
 
-/// A name or a set that had to be granted within a bound, after all faults were undone.
+/// A name or a set that had to be granted within a bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Probe {

@@ -26,7 +26,7 @@
 //! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers |
 //! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
 //! | `builder.rs`, `sim.rs` | the settings of a run, the interface for its script, its report |
-//! | `faults.rs`, `swarm.rs` | the kinds of faults; a random plan of faults for each seed |
+//! | `faults.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
 //! | `workload.rs`, `workload/`, `convergence.rs` | clients that use every feature; the cluster must recover after the faults |
 //! | `history.rs`, `recorder.rs`, `check/` | the history of a run, its recorder, and a checker for each rule |
@@ -48,6 +48,7 @@ pub(crate) mod environment;
 pub(crate) mod executor;
 mod faults;
 pub mod history;
+mod lasting;
 mod nemesis;
 mod proxy;
 mod recorder;
@@ -69,6 +70,7 @@ pub use self::{
     },
     faults::{Fault, FaultPlan, SPARE_AGENTS, ScheduledFault, Target},
     history::History,
+    lasting::LastingFaults,
     proxy::{FaultProxy, ProxyRule},
     shrink::shrink,
     sim::{ClientTask, ClientTaskEnded, Report, Sim, SimError, SimErrorKind},

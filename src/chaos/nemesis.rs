@@ -204,7 +204,12 @@ async fn inject(
         until: from + *duration,
     };
     sim.note(format!("fault starts: {record}"));
-    sim.recorder().write(|history| history.faults.push(record));
+    sim.recorder().write(|history| {
+        history.faults.push(record);
+        if let Some(lasting) = &mut history.lasting {
+            lasting.add(fault, agent, from);
+        }
+    });
     let cuts = cuts((sim.founders(), sim.agents()), fault, agent);
     let stops_agents = matches!(
         fault,
@@ -226,13 +231,22 @@ async fn inject(
     }
     start(sim, fault, agent, &cuts);
     let leaving = matches!(fault, Fault::Leave(_)).then(|| leave(sim, agent, churn));
-    if let Fault::Flap(_, period) = fault {
+    let cycle = match *fault {
+        Fault::Flap(_, period) => {
+            Some([(period, NemesisOp::Rejoin(agent)), (period, NemesisOp::Isolate(agent))])
+        }
+        Fault::Throttle(_, pause) => {
+            Some([(pause, NemesisOp::Resume(agent)), (pause / 9, NemesisOp::Pause(agent))])
+        }
+        _ => None,
+    };
+    if let Some(cycle) = cycle {
         let end = sim.now() + *duration;
-        while sim.now() + 2 * *period < end {
-            sim.sleep(*period).await;
-            sim.nemesis(NemesisOp::Rejoin(agent));
-            sim.sleep(*period).await;
-            sim.nemesis(NemesisOp::Isolate(agent));
+        while sim.now() + cycle[0].0 + cycle[1].0 < end {
+            for (after, op) in cycle.clone() {
+                sim.sleep(after).await;
+                sim.nemesis(op);
+            }
         }
         sim.sleep(end.saturating_sub(sim.now())).await;
     } else {
@@ -305,6 +319,11 @@ fn cuts((founders, agents): (usize, usize), fault: &Fault, agent: usize) -> Vec<
         all.filter(|(from, to)| from != to && is_cut(*from, *to)).collect()
     };
     match fault {
+        Fault::CutLink(_, other) | Fault::CutOneWay(_, other) => {
+            let other = if other % founders == agent { other + 1 } else { *other } % founders;
+            let back = matches!(fault, Fault::CutLink(..)).then_some((other, agent));
+            back.into_iter().chain([(agent, other)]).collect()
+        }
         Fault::DropIncoming(_) => others.map(|other| (other, agent)).collect(),
         Fault::DropOutgoing(_) => others.map(|other| (agent, other)).collect(),
         Fault::Partition(side) => {
@@ -340,7 +359,7 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
                 drop(sim.spawn_on(agent, async move { handle.shutdown().await }));
             }
         }
-        Fault::Pause(_) => sim.nemesis(NemesisOp::Pause(agent)),
+        Fault::Pause(_) | Fault::Throttle(..) => sim.nemesis(NemesisOp::Pause(agent)),
         Fault::Suspend(_) => sim.nemesis(NemesisOp::Suspend(agent)),
         Fault::Isolate(_) | Fault::Flap(..) => sim.nemesis(NemesisOp::Isolate(agent)),
         // These are cuts only.
@@ -348,7 +367,11 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         | Fault::DropOutgoing(_)
         | Fault::Partition(_)
         | Fault::Bridge(_)
+        | Fault::CutLink(..)
+        | Fault::CutOneWay(..)
         | Fault::MajoritiesRing => {}
+        Fault::AllDisks(fault) => set_all_disks(sim, *fault),
+        Fault::SlowDns(time) => sim.nemesis(NemesisOp::DnsDelay(*time)),
         Fault::BadLinks(conditions) => sim.nemesis(NemesisOp::LinkConditions(conditions.clone())),
         Fault::BadLinksOf(_, conditions) => set_links_of(sim, agent, conditions),
         Fault::ClockRate(_, ppm) => sim.nemesis(NemesisOp::ClockRate { agent, ppm: *ppm }),
@@ -385,7 +408,9 @@ fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         sim.nemesis(NemesisOp::Heal { from: *from, to: *to });
     }
     match fault {
-        Fault::Pause(_) | Fault::Suspend(_) => sim.nemesis(NemesisOp::Resume(agent)),
+        Fault::Pause(_) | Fault::Suspend(_) | Fault::Throttle(..) => sim.nemesis(NemesisOp::Resume(agent)),
+        Fault::AllDisks(_) => set_all_disks(sim, DiskFault::Repair),
+        Fault::SlowDns(_) => sim.nemesis(NemesisOp::DnsDelay(Duration::ZERO)),
         Fault::Isolate(_) | Fault::Flap(..) => sim.nemesis(NemesisOp::Rejoin(agent)),
         Fault::BadLinks(_) => sim.nemesis(NemesisOp::LinkConditions(LinkConditions::default())),
         Fault::BadLinksOf(..) => set_links_of(sim, agent, &LinkConditions::default()),
@@ -395,6 +420,10 @@ fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         Fault::Failpoints(_) => sim.nemesis(NemesisOp::DisarmFailpoints),
         _ => {}
     }
+}
+
+fn set_all_disks(sim: &Sim, fault: DiskFault) {
+    (0..sim.agents()).for_each(|agent| sim.nemesis(NemesisOp::Disk { agent, fault }));
 }
 
 fn set_links_of(sim: &Sim, agent: usize, conditions: &LinkConditions) {

@@ -173,7 +173,10 @@ impl SimBuilder {
                 sim.bootstrap_cluster()?;
             }
             if let Some(plan) = faults {
-                recorder.write(|history| history.keeps_drift_bound = plan.keeps_drift_bound());
+                recorder.write(|history| {
+                    history.keeps_drift_bound = plan.keeps_drift_bound();
+                    history.lasting = plan.is_lasting().then(Default::default);
+                });
                 let schedule = plan.whole().schedule(seed, sim.founders(), fault_time);
                 let nemesis_sim = sim.clone();
                 sim.spawn(async move {

@@ -1,14 +1,15 @@
 //! Workloads that use every operation on leases, and record the calls in the [history](super::history): [`leases`] with one
-//! name at a time, and [`sets`] with sets, subtrees and any one of several names.
+//! name at a time, and [`sets`] with sets, subtrees and any one of several names. [`lasting()`] expects progress while faults last.
 
 mod bursts;
+mod lasting;
 mod overlapping;
 mod watchers;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
-pub use self::overlapping::sets;
 use self::watchers::{watch_agents_in_turn, watch_while_running};
+pub use self::{lasting::lasting, overlapping::sets};
 use super::{
     builder::SimBuilder,
     convergence::converge,

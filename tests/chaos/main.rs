@@ -19,6 +19,7 @@
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
+//! | `lasting.rs` | leases stay and grants go on while faults last |
 //! | `sets.rs` | they also hold for sets, subtrees and any one of several names |
 //! | `linearizability.rs` | calls are linearizable, checked by porcupine |
 //! | `failpoints.rs` | agents can crash at every failpoint |
@@ -44,6 +45,7 @@ mod deployment;
 mod failpoints;
 mod fleet;
 mod injected_bugs;
+mod lasting;
 #[cfg(extended_tests)]
 mod linearizability;
 mod loss_before_grant;

@@ -12,6 +12,7 @@
 //! | [`l8`] | all agents compute the same changes and the same table from the same entry |
 //! | [`l9`] | everything acknowledged is in the log, and every running agent has it in the end |
 //! | [`l10`] | holders get one reason for a loss, and it is true; watchers get every change in order |
+//! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
 //! | [`once_per_period`] | after a successful run of a job, no other one starts in the same period |
 //! | [`fence`] | the tokens of admitted writes never decrease |
 //! | [`members`] | the membership changes one step at a time and recovers, and no empty disk gets an old id |
@@ -27,6 +28,7 @@ mod membership;
 mod mutual_exclusion;
 mod notifications;
 mod periods;
+mod progress;
 mod queues;
 mod replicas;
 mod set_coverage;
@@ -47,6 +49,7 @@ pub use self::{
     mutual_exclusion::{l1, l4, l5},
     notifications::l10,
     periods::once_per_period,
+    progress::l11,
     replicas::{l8, l9},
     set_coverage::SET_COVERAGE_GOALS,
     tokens::{fence, l2},
@@ -59,7 +62,7 @@ pub use crate::interface::aliases::chaos_check::*;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
-    /// The [rule](crate::chaos::check): `L1` to `L10`, `fence`, `members`, `period`, or a check that was added to the run.
+    /// The [rule](crate::chaos::check): `L1` to `L11`, `fence`, `members`, `period`, or a check that was added to the run.
     pub rule: &'static str,
     /// The time.
     pub at: Duration,
@@ -82,13 +85,14 @@ impl fmt::Display for Violation {
 /// A checker.
 pub type Checker = fn(&History) -> Vec<Violation>;
 
-/// All checkers.
+/// The checkers of release 0.1.0. The length is a part of the type, so [`l11`] is only in [`all`].
 pub const ALL: [Checker; 13] = [l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, once_per_period, fence, members];
 
 /// The violations that all checkers find, sorted by time.
 #[must_use]
 pub fn all(history: &History) -> Vec<Violation> {
-    let mut found: Vec<Violation> = ALL.iter().flat_map(|check| check(history)).collect();
+    let mut found: Vec<Violation> =
+        ALL.into_iter().chain([l11 as Checker]).flat_map(|check| check(history)).collect();
     found.sort_by_key(|violation| violation.at);
     found
 }

@@ -339,6 +339,7 @@ impl SimCluster {
             NemesisOp::Restart(agent) => self.start(*agent),
             NemesisOp::Stop(agent) => self.stop(*agent),
             NemesisOp::Dns(conditions) => network.dns().set_conditions(conditions.clone()),
+            NemesisOp::DnsDelay(delay) => network.dns().delay = *delay,
             NemesisOp::Pause(agent) => executor.pause(machine(*agent)),
             NemesisOp::Suspend(agent) => executor.suspend(machine(*agent)),
             NemesisOp::Resume(agent) => executor.resume(machine(*agent)),

@@ -93,6 +93,8 @@ pub enum DiskFault {
     Corrupt(bool),
     /// Ends all faults.
     Repair,
+    /// Each sync takes this much longer.
+    SyncTime(Duration),
 }
 
 /// A call of the journal that changes its content.
@@ -125,6 +127,7 @@ impl JournalCall {
 struct ActiveFaults {
     slow: u32,
     stall: Duration,
+    sync_time: Duration,
     full: bool,
     fail_some: Probability,
     ignores_syncs: bool,
@@ -228,6 +231,7 @@ impl SimDisk {
         match fault {
             DiskFault::Slow(times) => faults.slow = times,
             DiskFault::Stall(span) => faults.stall = span,
+            DiskFault::SyncTime(span) => faults.sync_time = span,
             DiskFault::Full(full) => faults.full = full,
             DiskFault::FailSome(share) => faults.fail_some = Probability::of(share),
             DiskFault::IgnoreSyncs(ignores) => faults.ignores_syncs = ignores,
@@ -404,7 +408,7 @@ impl SimDisk {
         let mut state = self.state();
         let slow = Probability::of(state.latency.slow);
         let latency = if state.rng.happens(slow) { state.latency.slow_sync } else { state.latency.sync };
-        state.span(latency)
+        state.span(latency) + state.faults.sync_time
     }
 
     /// Waits while the disk stalls.

@@ -47,13 +47,20 @@ struct Record {
 pub(super) struct Dns {
     rng: Rng,
     conditions: DnsConditions,
+    /// Each query takes this much longer.
+    pub(super) delay: Duration,
     /// In the order of their starts.
     records: Vec<Record>,
 }
 
 impl Dns {
     pub(super) fn new(seed: u64) -> Self {
-        Self { rng: Rng::of(seed, RngStream::Dns), conditions: DnsConditions::default(), records: Vec::new() }
+        Self {
+            rng: Rng::of(seed, RngStream::Dns),
+            conditions: DnsConditions::default(),
+            delay: Duration::ZERO,
+            records: Vec::new(),
+        }
     }
 
     pub(super) fn set_conditions(&mut self, conditions: DnsConditions) {
@@ -76,7 +83,7 @@ impl Dns {
     pub(super) fn fate_of_query(&mut self) -> (Duration, bool) {
         let fails = self.rng.happens(Probability::of(self.conditions.failure));
         let is_slow = fails && self.rng.below(2) == 0;
-        (self.span(ANSWER_TIME.0, if is_slow { TIMEOUT } else { ANSWER_TIME.1 }), fails)
+        (self.delay + self.span(ANSWER_TIME.0, if is_slow { TIMEOUT } else { ANSWER_TIME.1 }), fails)
     }
 
     fn span(&mut self, least: Duration, most: Duration) -> Duration {
@@ -87,7 +94,7 @@ impl Dns {
     /// The answer for a process on the machine of this agent, in a random order.
     pub(super) fn answer(&mut self, asker: usize, now: Duration) -> io::Result<Vec<String>> {
         let at = now.saturating_sub(self.span(Duration::ZERO, self.conditions.age_max));
-        let Self { rng, conditions, records } = self;
+        let Self { rng, conditions, records, .. } = self;
         let omission = Probability::of(conditions.omission);
         let mut listed: BTreeSet<&String> = records
             .iter()

@@ -136,6 +136,8 @@ pub enum NemesisOp {
     Stop(usize),
     /// Changes the answers of the DNS name by which agents [discover](crate::chaos::SimBuilder::discover) each other.
     Dns(DnsConditions),
+    /// Makes each lookup of that name take this much longer.
+    DnsDelay(Duration),
 }
 
 impl NemesisOp {
@@ -169,6 +171,7 @@ impl NemesisOp {
             }
             Self::HealAll
             | Self::Dns(_)
+            | Self::DnsDelay(_)
             | Self::LinkConditions(_)
             | Self::ArmFailpoints(_)
             | Self::DisarmFailpoints => Vec::new(),

@@ -38,6 +38,8 @@ pub(crate) enum RngStream {
     SwarmCopies,
     /// The answers of DNS.
     Dns,
+    /// The faults that never heal.
+    LastingFaults,
 }
 
 impl RngStream {
@@ -58,6 +60,7 @@ impl RngStream {
             Self::SwarmBandwidth => (13, 0, 0),
             Self::SwarmCopies => (12, 0, 0),
             Self::Dns => (14, 0, 0),
+            Self::LastingFaults => (15, 0, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

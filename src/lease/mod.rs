@@ -91,6 +91,8 @@ pub struct Lease {
     state: Arc<LeaseState>,
     /// False after the lease was released or transferred.
     needs_release: AtomicBool,
+    /// Whether it was released with an exit code other than 0.
+    has_failed: AtomicBool,
     policy: RenewalPolicy,
 }
 
@@ -150,7 +152,8 @@ impl Lease {
             state.end(LossReason::ClusterLost);
         }
         crate::metrics::add_held_leases(1.0);
-        let lease = Self { context, grant, state, needs_release: AtomicBool::new(true), policy };
+        let (needs_release, has_failed) = (AtomicBool::new(true), AtomicBool::new(false));
+        let lease = Self { context, grant, state, needs_release, has_failed, policy };
         if !is_accepted {
             // The agent or client stops, and has already released its other leases.
             lease.release_in_background();
@@ -160,6 +163,10 @@ impl Lease {
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {
         &self.state
+    }
+
+    fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Acquire)
     }
 
     fn loss(&self, reason: LossReason) -> LeaseLost {
@@ -298,7 +305,8 @@ impl Lease {
     }
 
     /// The same as [`release`](Self::release), with the result of a job that runs once per period
-    /// ([`LeaseRequest::once_per`]). 0 means success, as for `release`. For other leases, the exit code has no effect.
+    /// ([`LeaseRequest::once_per`]). 0 means success, as for `release`. A [shard](crate::shards::Shard) has failed with any other
+    /// code. For other leases, the exit code has no effect.
     ///
     /// # Errors
     /// See [`release`](Self::release).
@@ -376,6 +384,7 @@ impl Lease {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return None;
         }
+        self.has_failed.store(exit_code.is_some_and(|code| code != 0), Ordering::Release);
         // Before the request is sent. After that, another agent may hold the name (rule L1).
         let was_valid = self.state.end(LossReason::Released);
         let was_in_renewer = self.context.renewer.remove(&self.grant.id);

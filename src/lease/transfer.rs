@@ -115,6 +115,7 @@ impl Lease {
             grant: self.grant.clone(),
             state: self.state.clone(),
             needs_release: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
             policy: self.policy,
         }
     }

@@ -1,8 +1,9 @@
 //! Workers divide the shards of a group while they come, go, crash and are cut off.
 //!
-//! `workers.rs` has their programs, and checks at each start that the shard has no other owner. `situations.rs` has single
-//! situations.
+//! `workers.rs` has their programs, and checks at each start that the shard has no other owner. `bad_workers.rs` has programs
+//! that crash or fail, and `situations.rs` single situations.
 
+mod bad_workers;
 mod situations;
 mod workers;
 
@@ -124,13 +125,19 @@ async fn assert_nothing_is_written(sim: &Sim, workers: &Workers) {
     assert_eq!((agent.status().applied, workers.owners()), before);
 }
 
-async fn script(sim: Sim) {
+async fn start_machines(sim: &Sim) {
     for agent in MACHINES {
         sim.nemesis(NemesisOp::Join { agent, learner_only: true });
         sim.ready(agent).await;
     }
+}
+
+async fn script(sim: Sim) {
+    start_machines(&sim).await;
     // Some groups have more workers than shards.
     let workers = Workers::new(&sim, pick(&sim, &[13, 2, 24, 7]));
+    // With every fifth seed, half of the workers are of release 0.1.1.
+    workers.set_mixed(sim.seed() % 5 == 1);
     MACHINES.into_iter().for_each(|machine| workers.start(machine));
     workers.settle(EVEN_WITHIN).await;
     join(&sim, &workers).await;

@@ -191,6 +191,30 @@ def test_page_has_one_entry_for_a_set_and_shows_who_waits_for_it(page: Page, age
     expect(column(page, "contended", "Waiting")).to_have_text(["dan"])
 
 
+def test_page_shows_failing_shards_and_workers(page: Page, agent: HttpAgent) -> None:
+    # The bitmap has the shards 2 and 7. Only the last worker has joined after the presences of the others.
+    for number, (name, status) in enumerate([
+        ("ada", '"joined":1,"failed":"2"'),
+        ("bob", '"joined":2,"failed":"#EC"'),
+        ("eve", '"joined":3,"failed":"4-6","failing":true'),
+        ("new", '"failed":"4000000000"'),
+    ]):
+        metadata = f'{{"shards":8,"worker":"{number}","rules":2,{status}}}'
+        agent.acquire(name, name="orders/shards/workers", mode="shared", metadata=metadata)
+    page.goto(agent.url)
+
+    expect(column(page, "groups", "Workers")).to_have_text(["4, 1 waiting"])
+    failures = ["every shard at eve", "1 shard at every worker: 2", "1 shard at some workers: 7"]
+    expect(column(page, "groups", "Failing").locator("div div")).to_have_text(failures)
+    page.locator("#groups").get_by_role("button", name="orders").click()
+    expect(page.locator(".details li")).to_have_text([
+        "ada: 0 shards; fails at 1 shard: 2",
+        "bob: 0 shards; fails at 2 shards: 2, 7",
+        "eve: 0 shards; fails at every shard",
+        "new: 0 shards; waits for an older worker that doesn't answer",
+    ])
+
+
 def test_page_sums_up_a_shard_group(page: Page, agent: HttpAgent) -> None:
     # Two workers have the same agent name, and one has no shards.
     for number, (name, shards) in enumerate([("pod", range(20)), ("pod", range(20, 37)), ("spare", [])]):
@@ -201,7 +225,8 @@ def test_page_sums_up_a_shard_group(page: Page, agent: HttpAgent) -> None:
     agent.acquire("ada", name="no-group/shards/workers", mode="shared", metadata="null")
     page.goto(agent.url)
 
-    expect(page.locator("#groups td")).to_have_text(["orders", "40", "3", "0 to 20", "3 shards: 37\u201339"])
+    cells = ["orders", "40", "3", "0 to 20", "3 shards: 37\u201339", "none"]
+    expect(page.locator("#groups td")).to_have_text(cells)
     expect(column(page, "leases", "Name")).to_have_text(["no-group/shards/workers"])
     expect(page.get_by_text("pod got 20 shards of orders")).to_be_visible()
     expect(page.locator("#timeline .lane", has_text="orders")).to_have_count(0)

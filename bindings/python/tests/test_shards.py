@@ -8,6 +8,7 @@ import itertools
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import leasehold
 import pytest
@@ -66,6 +67,31 @@ def test_shard_moves_only_after_its_owner_has_released_it(client: Client, other:
     wait_until(lambda: first.owner_of(key) == workers[1] and second.workers() == workers)
     with pytest.raises(IndexError, match="0 to 3"):
         first.owner(4)
+
+
+def fail_in_block(shard: Shard) -> None:
+    with shard:
+        raise OSError("no database")
+
+
+def fail_before_finally(shard: Shard) -> None:
+    try:
+        raise OSError("no database")
+    finally:
+        shard.release()
+
+
+@pytest.mark.parametrize("fail", [fail_in_block, fail_before_finally])
+def test_shard_that_keeps_failing_goes_to_another_worker_with_a_warning(
+    client: Client, other: Client, name: str, fail: Callable[[Shard], None], caplog: pytest.LogCaptureFixture
+) -> None:
+    with client.shards(name, 1, ttl=LONG, grace_period=0) as broken, other.shards(name, 1, ttl=LONG) as spare:
+        for shard in itertools.islice(broken, 3):
+            with suppress(OSError):
+                fail(shard)
+        with next(spare) as moved:
+            assert moved.token > shard.token
+        wait_until(lambda: "shards keep failing in this program" in caplog.text)
 
 
 def test_close_ends_the_iteration_and_waits_for_the_shards(client: Client, name: str) -> None:

@@ -2,6 +2,7 @@
 
 // The shard group G has the leases G/shards/0, G/shards/1 and so on, and each worker shares G/shards/workers.
 const SHARDS = "/shards/", SHARD_NAME = /^(.+)\/shards\/(0|[1-9]\d*|workers)$/s;
+const SHARDS_MAX = 16384, BITMAP_DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 function isSubtree(row) {
   return Boolean(row.set?.subtree);
@@ -120,13 +121,62 @@ function shardGroups(leases, cuts) {
     const shards = rows.filter(lease => numberOf(lease) < count);
     const workerOf = lease => JSON.stringify([lease.agent, workerMetadata(lease)?.worker]), owned = grouped(shards, workerOf);
     // An owner that has left the group is listed until its shards are released.
+    const states = workerStates(grouped(present, workerOf), count);
     const workers = [...grouped([...present, ...shards], workerOf)]
-      .map(([key, [{ agent }]]) => ({ agent, shards: owned.get(key)?.length ?? 0 }))
+      .map(([key, [{ agent }]]) => ({ agent, shards: owned.get(key)?.length ?? 0, failed: [], ...states.get(key) }))
+      .map(worker => ({ ...worker, isWaiting: worker.isWaiting && !worker.shards }))
       .sort((a, b) => a.agent.localeCompare(b.agent, "en", { numeric: true }));
     const unowned = missingNumbers(shards.map(numberOf), count);
-    groups.set(name, { name, counts, workers, unowned, leases: new Set([...present, ...shards]) });
+    groups.set(name, { name, counts, workers, unowned, failures: groupFailures(workers), leases: new Set([...present, ...shards]) });
   }
   return groups;
+}
+
+// What each worker says in its presences: the shards that have `failed` there, and whether it `isFailing` at all of them. It
+// `isWaiting` for its share until every older worker has replaced its presence. `src/lease/shards/` has the rules.
+function workerStates(presences, count) {
+  const workers = [...presences].map(([key, rows]) => {
+    const newest = rows.at(-1), { rules, failed, failing } = workerMetadata(newest);
+    // As a number, the token would lose digits.
+    const joined = BigInt(/,"joined":(\d+)/.exec(newest.metadata)?.[1] ?? rows[0].token);
+    return { key, rules, joined, answered: BigInt(newest.token), failed: shardSet(failed, count), isFailing: failing === true };
+  });
+  const isWaiting = worker => workers.every(other => other.rules)
+    && workers.some(other => other.joined < worker.joined && other.answered < worker.joined);
+  return new Map(workers.map(worker => [worker.key, { failed: worker.failed, isFailing: worker.isFailing, isWaiting: isWaiting(worker) }]));
+}
+
+// The sorted shards below `count` in ranges such as "3,7-9", or in a bitmap with six shards in each digit.
+function shardSet(text, count) {
+  if (typeof text !== "string") return [];
+  const shards = [], end = Math.min(count, SHARDS_MAX);
+  if (text.startsWith("#")) {
+    const bits = [...text.slice(1)].map(digit => Math.max(0, BITMAP_DIGITS.indexOf(digit)));
+    for (let shard = 0; shard < end; shard++) if (bits[Math.floor(shard / 6)] >> shard % 6 & 1) shards.push(shard);
+    return shards;
+  }
+  for (const [, first, last = first] of text.matchAll(/(\d+)(?:-(\d+))?/g)) {
+    for (let shard = Math.max(first, (shards.at(-1) ?? -1) + 1); shard <= last && shard < end; shard++) shards.push(shard);
+  }
+  return shards;
+}
+
+// The `failing` workers, and the shards that fail at `all` of the others, or only at `some`.
+function groupFailures(workers) {
+  const others = workers.filter(worker => !worker.isFailing && !worker.isWaiting), reports = new Map();
+  for (const shard of others.flatMap(worker => worker.failed)) reports.set(shard, (reports.get(shard) ?? 0) + 1);
+  const shards = isAtAll => [...reports.keys()].filter(shard => (reports.get(shard) === others.length) === isAtAll).sort((a, b) => a - b);
+  return { failing: workers.filter(worker => worker.isFailing), all: shards(true), some: shards(false) };
+}
+
+// Sorted numbers as ranges.
+function rangesOf(numbers) {
+  const ranges = [];
+  for (const number of numbers) {
+    if (ranges.at(-1)?.[1] === number - 1) ranges.at(-1)[1] = number;
+    else ranges.push([number, number]);
+  }
+  return { count: numbers.length, ranges };
 }
 
 // The numbers below `count` that are missing, as ranges.

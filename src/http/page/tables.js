@@ -138,22 +138,47 @@ function contendedRows({ key, rows, isHeld, requests, waiters }) {
   return isOpened("contended", key) ? [row, detailsRow(4, ...nameDetails(rows, requests, total))] : [row];
 }
 
-function groupRows({ name, counts, workers, unowned }) {
-  const row = make("tr"), loads = workers.map(worker => worker.shards);
+// As in "3 shards: 0, 4–5", with these words before the colon.
+function shardsText({ count, ranges }, words = "") {
+  const texts = ranges.slice(0, 5).map(([from, to]) => from === to ? from : `${from}–${to}`);
+  return `${counted(count, "shard")}${words}: ${texts.join(", ")}${ranges.length > 5 ? ", …" : ""}`;
+}
+
+function failuresCell({ failing, all, some }) {
+  const lines = [
+    failing.length && `every shard at ${listed(failing.map(worker => shown(worker.agent)), 3)}`,
+    all.length && shardsText(rangesOf(all), " at every worker"),
+    some.length && shardsText(rangesOf(some), " at some workers"),
+  ].filter(Boolean);
+  if (!lines.length) return cell("Failing", "none", "good");
+  const list = make("div");
+  list.append(...lines.map(line => make("div", line)));
+  return cell("Failing", list, "bad");
+}
+
+function workerText({ agent, shards, failed, isFailing, isWaiting }) {
+  const state = isFailing ? "; fails at every shard" : failed.length ? `; fails at ${shardsText(rangesOf(failed))}`
+    : isWaiting ? "; waits for an older worker that doesn't answer" : "";
+  return `${shown(agent)}: ${counted(shards, "shard")}${state}`;
+}
+
+function groupRows({ name, counts, workers, unowned, failures }) {
+  const row = make("tr"), sharing = workers.filter(worker => !worker.isFailing && !worker.isWaiting);
+  const loads = (sharing.length ? sharing : workers).map(worker => worker.shards);
   const [least, most] = [Math.min(...loads), Math.max(...loads)];
-  const gaps = unowned.ranges.map(([from, to]) => from === to ? from : `${from}–${to}`);
-  const missing = `${counted(unowned.count, "shard")}: ${gaps.slice(0, 5).join(", ")}${gaps.length > 5 ? ", …" : ""}`;
+  const waiting = workers.filter(worker => worker.isWaiting).length;
   row.append(cell("Group", detailsButton("groups", name, shown(name))),
     counts.length > 1 ? cell("Shards", `the workers disagree: ${listed(counts, 3)}`, "bad") : cell("Shards", counts[0]),
-    cell("Workers", workers.length),
+    waiting ? cell("Workers", `${workers.length}, ${waiting} waiting`, "warn") : cell("Workers", workers.length),
     cell("Per worker", least === most ? most : `${least} to ${most}`, most - least > 1 ? "warn" : ""),
-    unowned.count ? cell("No owner", missing, "bad") : cell("No owner", "none", "good"));
+    unowned.count ? cell("No owner", shardsText(unowned), "bad") : cell("No owner", "none", "good"),
+    failuresCell(failures));
   if (!isOpened("groups", name)) return [row];
   const list = make("ul", undefined, "columns"), all = make("button", "List its leases");
-  list.append(...workers.map(worker => make("li", `${shown(worker.agent)}: ${counted(worker.shards, "shard")}`)));
+  list.append(...workers.map(worker => make("li", workerText(worker))));
   all.value = `\n${name}`;
   all.onclick = () => { $("filter").value = name + SHARDS; applyFilter(); };
-  return [row, detailsRow(5, list, all)];
+  return [row, detailsRow(6, list, all)];
 }
 
 function isSilentMember(member) {

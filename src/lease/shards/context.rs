@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     ShardError,
     group::{Group, GroupName},
     inbox::Inbox,
+    status::{FailureReport, Status},
     view::GroupView,
 };
 use crate::{
@@ -20,18 +20,24 @@ use crate::{
 
 /// The pause after an acquire has failed for a reason that may pass.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a lease is asked for again after a refusal. A quota may be used up only while a presence is replaced.
+const REFUSALS_MAX: usize = 5;
 
 /// See the module's documentation.
 pub(super) struct WorkerContext {
     pub(super) cluster: ClusterHandle,
     pub(super) group: Group,
     pub(super) id: u64,
-    /// The same for all leases of the worker.
-    pub(super) metadata: Bytes,
+    /// That of its shards. A presence has a status, too.
+    pub(super) metadata: String,
+    /// False only in the simulation, for a worker that acts as one of release 0.1.1.
+    pub(super) has_status: bool,
     pub(super) ttl: Duration,
     pub(super) program: Option<AgentName>,
     pub(super) grace_period: Duration,
     pub(super) state: watch::Sender<WorkerState>,
+    /// What its presence should say.
+    pub(super) report: watch::Sender<FailureReport>,
     pub(super) inbox: Inbox,
     /// Cancelled when the task has ended.
     pub(super) ended: CancellationToken,
@@ -47,13 +53,39 @@ pub(super) struct WorkerState {
 }
 
 impl WorkerContext {
+    /// The metadata of a presence.
+    pub(super) fn metadata_with(&self, status: &Status) -> String {
+        if self.has_status { status.encode(&self.metadata) } else { self.metadata.clone() }
+    }
+
+    /// As [`acquire`](Self::acquire), but only a refusal that lasts counts.
+    pub(super) async fn acquire_patiently(
+        &self,
+        name: GroupName,
+        metadata: &str,
+    ) -> Result<Lease, ShardError> {
+        for _ in 0..REFUSALS_MAX {
+            match self.acquire(name, metadata).await {
+                Err(ShardError::Refused { .. }) => runtime::sleep(RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+        self.acquire(name, metadata).await
+    }
+
+    /// Whether the worker has a valid presence with which it was admitted.
+    pub(super) fn is_admitted(&self) -> bool {
+        let state = self.state.borrow();
+        state.is_admitted && state.presence.as_ref().is_some_and(|presence| presence.check().is_ok())
+    }
+
     /// Acquires a lease of the group, however long that takes. Cancel-safe.
-    pub(super) async fn acquire(&self, name: GroupName) -> Result<Lease, ShardError> {
+    pub(super) async fn acquire(&self, name: GroupName, metadata: &str) -> Result<Lease, ShardError> {
         let mode = if name == GroupName::Presence { Mode::Shared } else { Mode::Exclusive };
         let name = self.group.lease_name(name);
         loop {
             let mut request =
-                self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(self.metadata.clone());
+                self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(metadata.to_owned());
             if let Some(program) = &self.program {
                 request = request.program(program.as_str());
             }

@@ -8,8 +8,10 @@
 //! | --- | --- |
 //! | What does a program call? | `request.rs`, then `worker.rs` and `shard.rs` |
 //! | Which names does a group have, and which shard has a key? | `group.rs` |
-//! | Which worker should own a shard? | `assignment.rs` |
-//! | What does a worker know of the others? | `metadata.rs`, `view.rs`, `group_watch.rs` |
+//! | Which worker should own a shard? | `assignment.rs`; if shards fail, `substitutes.rs` |
+//! | Which workers get a share? | `roster.rs` |
+//! | When does a worker give up a shard that fails, and try it again? | `failures.rs`; `failure_log.rs` says so |
+//! | What does a worker know of the others? | `metadata.rs`, `status.rs`, `view.rs`, `group_watch.rs` |
 //! | What runs in the background? | `task.rs`, which runs `presence.rs` and `shard_leases.rs`; `context.rs` is their state |
 //! | How does a shard reach the program? | `inbox.rs` |
 //!
@@ -24,7 +26,7 @@
 //!
 //! - A worker acquires shards only after it is *admitted*. For that, it needs a view of one log index that contains its presence,
 //!   but no older presence and no shard with another count.
-//! - A worker uses a shard only if the presence with which it was admitted is still valid after the grant.
+//! - A worker uses a shard only if, after the grant, it has a valid presence with which it was admitted.
 //!
 //! Take two workers with different counts. When the one with the younger presence is admitted, the older presence has ended. So
 //! each shard that the other one uses was granted before, and is in the view, or has ended.
@@ -35,18 +37,26 @@
 //! - *Rendezvous or consistent hashing.* It needs no knowledge of the present owners, but it isn't even.
 //! - *Waiting in the queue of a shard until its owner gives it back.* That saves a round trip. But a worker that dies in the
 //!   queue would get the shard, and block it for another ttl.
+//! - *One share for each agent name,* against workers that crash in a loop. Living workers can have one name, and a restarted one
+//!   can have another.
 
 mod assignment;
 mod context;
 mod error;
+mod failure_log;
+mod failures;
 mod group;
 mod group_watch;
 mod inbox;
 mod metadata;
 mod presence;
 mod request;
+mod roster;
 mod shard;
 mod shard_leases;
+mod shard_set;
+mod status;
+mod substitutes;
 mod task;
 mod view;
 mod worker;

@@ -10,6 +10,7 @@ use super::{
     group::Group,
     inbox::Inbox,
     metadata::WorkerMetadata,
+    status::FailureReport,
 };
 use crate::{
     lease::ClusterHandle,
@@ -38,6 +39,7 @@ impl ClusterHandle {
             grace_period: GRACE_PERIOD,
             address: None,
             program: None,
+            has_status: true,
         }
     }
 }
@@ -59,6 +61,7 @@ pub struct ShardRequest {
     grace_period: Duration,
     address: Option<String>,
     program: Option<String>,
+    has_status: bool,
 }
 
 impl ShardRequest {
@@ -91,6 +94,14 @@ impl ShardRequest {
         self
     }
 
+    /// Acts as a worker of release 0.1.1, which answers no other worker and reports no failure. Only for the simulation.
+    #[cfg(feature = "chaos")]
+    #[doc(hidden)]
+    pub fn with_old_rules(mut self) -> Self {
+        self.has_status = false;
+        self
+    }
+
     /// Joins the group. Waits without a limit for the cluster, and for leases and waiters on a subtree above the group's names. It
     /// doesn't wait for any shard.
     ///
@@ -103,7 +114,7 @@ impl ShardRequest {
     }
 
     fn validate(self) -> Result<WorkerContext, ShardError> {
-        let Self { cluster, group, ttl, grace_period, address, program } = self;
+        let Self { cluster, group, ttl, grace_period, address, program, has_status } = self;
         let (group, timing) = (group?, cluster.timing());
         let ttl = ttl.unwrap_or(timing.ttl);
         timing.check_ttl(ttl)?;
@@ -118,7 +129,8 @@ impl ShardRequest {
         let id = runtime::random_u64();
         let info = WorkerInfo { id, agent: cluster.name().clone(), address };
         Ok(WorkerContext {
-            metadata: WorkerMetadata { count: group.count(), info }.encode().into(),
+            metadata: WorkerMetadata { count: group.count(), info }.encode(),
+            has_status,
             cluster,
             group,
             id,
@@ -126,6 +138,7 @@ impl ShardRequest {
             program: program.map(AgentName::new).transpose()?,
             grace_period,
             state: watch::Sender::new(WorkerState::default()),
+            report: watch::Sender::new(FailureReport::default()),
             inbox: Inbox::new(),
             ended: CancellationToken::new(),
         })

@@ -16,8 +16,9 @@ use crate::{
 /// Work on it until it is [`recalled`](Self::recalled). Then finish within the
 /// [grace period](crate::shards::ShardRequest::grace_period), and release it. The next owner starts only after that.
 ///
-/// *Dropping* a shard releases it in the background, also for clones of its [`lease`](Self::lease). If it was not recalled, the group
-/// assigns it again after a second, usually to the same worker.
+/// *Dropping* a shard releases it in the background, also for clones of its [`lease`](Self::lease). If it was not recalled, it has
+/// *failed*, as after `?` or a panic. The worker gets it again after a second, but a shard that keeps failing goes to another worker,
+/// with [growing pauses](crate::guide::shards#when-a-shard-fails). To give a shard back early without a failure, release it.
 pub struct Shard {
     index: u32,
     lease: Arc<Lease>,
@@ -66,7 +67,7 @@ impl Shard {
 impl Drop for Shard {
     fn drop(&mut self) {
         // The first poll ends the lease, and begins the release in the background.
-        drop(self.lease.release_boxed().now_or_never());
+        drop(self.lease.release_with((!self.is_recalled()).into()).now_or_never());
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`ShardLeases`]: acquires the shards that are assigned to a worker, and recalls the others.
 //!
 //! The program gets a shard only when the view contains its lease, and the assignment lets it stay. From then on, only a change of
-//! the workers can move it. So a grant that has raced with such a change is released without starting any work.
+//! the workers or of their reports can move it. So a grant that has raced with such a change is released without starting any work.
 
 use std::{collections::BTreeMap, convert::Infallible, future::pending, sync::Arc, time::Duration};
 
@@ -11,28 +11,32 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Shard, ShardError,
     context::{WorkerContext, WorkerState},
+    failure_log::log_change,
+    failures::{Failures, Outcome, Surroundings as _, substitute_pause},
     group::GroupName,
+    view::OwnView,
 };
 use crate::{
     expiry::holder::LossReason,
     lease::Lease,
     runtime::{self, BoxFuture, Either, injected_bug::injected},
-    types::{Token, limits::ACQUIRES_IN_FLIGHT_MAX},
+    types::{Moment, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
 /// The most shards that a worker acquires at the same time. The rest is for the other leases of its agent or client.
 const ACQUIRES_MAX: usize = ACQUIRES_IN_FLIGHT_MAX / 2;
 /// How long grants and releases are collected before the assignment is computed again.
 const BATCH_TIME: Duration = Duration::from_millis(5);
-/// The pause before a shard is acquired again that ended without a recall. A program that fails at once would fill the log.
-const REACQUIRE_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
 pub(super) struct ShardLeases<'a> {
     context: &'a WorkerContext,
     slots: BTreeMap<u32, Slot>,
-    /// One for each slot: first it acquires the shard, then another one waits for the end of the lease.
+    /// One for each slot: the first acquires the shard, the second waits for the end of the lease, and the third for a pause.
     futures: FuturesUnordered<BoxFuture<'a, (u32, Progress)>>,
+    failures: Failures,
+    /// The shards whose leases have ended since the last look at the view, and for how long the program had them.
+    ended: Vec<(u32, Outcome, Duration)>,
 }
 
 /// A shard that the worker acquires, holds or releases.
@@ -43,26 +47,35 @@ struct Slot {
     token: Option<Token>,
     /// The shard, from the grant until the view contains it.
     unconfirmed: Option<Shard>,
+    /// When it went to the program.
+    started: Option<Moment>,
 }
 
 /// The result of a slot's future.
 enum Progress {
     Granted(Lease),
+    /// The lease has ended at this time, and is released.
+    Released(Outcome, Moment),
     Ended,
     Failed(ShardError),
 }
 
 impl<'a> ShardLeases<'a> {
     pub(super) fn new(context: &'a WorkerContext) -> Self {
-        Self { context, slots: BTreeMap::new(), futures: FuturesUnordered::new() }
+        let (slots, futures, failures, ended) = Default::default();
+        Self { context, slots, futures, failures, ended }
     }
 
     /// Runs until the worker fails. Cancel-safe.
     pub(super) async fn follow_assignment(&mut self) -> Result<Infallible, ShardError> {
         let mut state = self.context.state.subscribe();
         loop {
-            self.reconcile(&state.borrow_and_update());
-            if let Either::Second(result) = runtime::select2(state.changed(), self.advance()).await {
+            let retry_in = self.reconcile(&state.borrow_and_update());
+            let event = runtime::select2(state.changed(), self.advance());
+            let retry = async {
+                if let Some(span) = retry_in { runtime::sleep(span).await } else { pending().await }
+            };
+            if let Either::First(Either::Second(result)) = runtime::select2(event, retry).await {
                 result?;
             }
             if let Ok(failure) = runtime::timeout(BATCH_TIME, self.keep_advancing()).await {
@@ -74,18 +87,24 @@ impl<'a> ShardLeases<'a> {
     /// Recalls all shards, and waits until their leases have ended.
     pub(super) async fn give_back_all(&mut self) {
         self.slots.iter_mut().for_each(|(index, slot)| slot.recall(self.context, *index));
-        while !self.slots.is_empty() {
+        while !self.futures.is_empty() {
             // Every acquire is cancelled, so none fails.
             let _ = self.advance().await;
         }
     }
 
-    fn reconcile(&mut self, state: &WorkerState) {
-        let (context, view) = (self.context, &state.view);
-        let Some(presence) = state.presence.as_ref().filter(|_| state.is_admitted) else {
-            let acquiring = self.slots.values().filter(|slot| slot.token.is_none());
-            return acquiring.for_each(|slot| slot.recall.cancel());
-        };
+    /// Returns when to call it again, unless something changes before.
+    fn reconcile(&mut self, state: &WorkerState) -> Option<Duration> {
+        let (context, view, now) = (self.context, &state.view, now(self.context));
+        if !state.is_admitted {
+            self.slots.values().filter(|slot| slot.token.is_none()).for_each(|slot| slot.recall.cancel());
+            return None;
+        }
+        let others = OwnView::new(view, &context.group, context.id);
+        for (index, outcome, lasted) in std::mem::take(&mut self.ended) {
+            let pause = self.failures.handle_end(index, outcome, lasted, &others, now);
+            self.pause(index, pause);
+        }
         let assigned = view.shards_for(&context.group, context.id);
         for (index, slot) in &mut self.slots {
             if slot.token.is_some_and(|token| !view.has_lease(*index, token)) {
@@ -93,18 +112,42 @@ impl<'a> ShardLeases<'a> {
             } else if !assigned.contains(index) {
                 slot.recall(context, *index);
             } else if let Some(shard) = slot.unconfirmed.take() {
+                slot.started = Some(now);
+                self.failures.handle_start(*index, now);
                 context.inbox.put(shard);
             }
         }
+        let retry_in = self.failures.poll(assigned.is_empty(), &others, now);
+        context.report.send_if_modified(|report| {
+            let has_changed = report != self.failures.report();
+            if has_changed {
+                log_change(&context.group, report, self.failures.report(), &others);
+                report.clone_from(self.failures.report());
+            }
+            has_changed
+        });
+
         let acquiring = self.slots.values().filter(|slot| slot.token.is_none()).count();
-        let wanted =
-            assigned.into_iter().filter(|index| !self.slots.contains_key(index) && view.is_free(*index));
+        let wanted = assigned.into_iter().filter(|index| {
+            !self.slots.contains_key(index) && view.is_free(*index) && self.failures.accepts(*index)
+        });
         let wanted: Vec<u32> = wanted.take(ACQUIRES_MAX.saturating_sub(acquiring)).collect();
         for index in wanted {
-            let recall = CancellationToken::new();
-            self.push(index, acquire(context, index, presence.clone(), recall.clone()));
-            self.slots.insert(index, Slot { recall, token: None, unconfirmed: None });
+            let (recall, pause) =
+                (CancellationToken::new(), substitute_pause(others.failures_of_others(index)));
+            self.push(index, acquire(context, index, pause, recall.clone()));
+            self.slots.insert(index, Slot { recall, token: None, unconfirmed: None, started: None });
         }
+        retry_in
+    }
+
+    /// Keeps the slot of a shard that has ended for this long, unless it is recalled.
+    fn pause(&mut self, index: u32, pause: Duration) {
+        let Some(recall) = self.slots.get(&index).map(|slot| slot.recall.clone()) else { return };
+        self.push(index, async move {
+            let _ = runtime::timeout(pause, recall.cancelled()).await;
+            Progress::Ended
+        });
     }
 
     fn push(&mut self, index: u32, future: impl Future<Output = Progress> + Send + 'a) {
@@ -114,13 +157,19 @@ impl<'a> ShardLeases<'a> {
     /// Waits for the next future, and updates its slot. Cancel-safe.
     async fn advance(&mut self) -> Result<(), ShardError> {
         let Some((index, progress)) = self.futures.next().await else { return pending().await };
-        let Some(Slot { recall, .. }) = self.slots.remove(&index) else { return Ok(()) };
+        let Some(slot) = self.slots.remove(&index) else { return Ok(()) };
         match progress {
             Progress::Granted(lease) => {
                 let (token, lease) = (Some(lease.token()), Arc::new(lease));
-                let unconfirmed = Some(Shard::new(index, lease.clone(), recall.clone()));
-                self.push(index, hold(self.context, lease, recall.clone()));
-                self.slots.insert(index, Slot { recall, token, unconfirmed });
+                let unconfirmed = Some(Shard::new(index, lease.clone(), slot.recall.clone()));
+                self.push(index, hold(self.context, lease, slot.recall.clone()));
+                self.slots.insert(index, Slot { token, unconfirmed, ..slot });
+            }
+            Progress::Released(outcome, at) => {
+                let lasted = slot.started.map_or(Duration::ZERO, |started| at.since(started));
+                self.context.inbox.withdraw(index);
+                self.ended.push((index, outcome, lasted));
+                self.slots.insert(index, Slot { unconfirmed: None, ..slot });
             }
             Progress::Ended => self.context.inbox.withdraw(index),
             Progress::Failed(error) => return Err(error),
@@ -151,15 +200,25 @@ impl Slot {
     }
 }
 
+fn now(context: &WorkerContext) -> Moment {
+    context.cluster.requester().clock().now()
+}
+
 async fn acquire(
     context: &WorkerContext,
     index: u32,
-    presence: Arc<Lease>,
+    pause: Duration,
     recall: CancellationToken,
 ) -> Progress {
-    match runtime::select2(recall.cancelled(), context.acquire(GroupName::Shard(index))).await {
+    let acquire = async {
+        if !pause.is_zero() {
+            runtime::sleep(pause).await;
+        }
+        context.acquire_patiently(GroupName::Shard(index), &context.metadata).await
+    };
+    match runtime::select2(recall.cancelled(), acquire).await {
         // Without the presence, a worker with another count may have been admitted before the grant.
-        Either::Second(Ok(lease)) if presence.check().is_ok() => Progress::Granted(lease),
+        Either::Second(Ok(lease)) if context.is_admitted() => Progress::Granted(lease),
         Either::First(()) | Either::Second(Ok(_)) => Progress::Ended,
         Either::Second(Err(error)) => Progress::Failed(error),
     }
@@ -178,11 +237,17 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
         tracing::warn!(name = %lease.name(), "{reason}; taking it away");
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
     }
+    let is_released = lease.check().is_err_and(|lost| lost.reason == LossReason::Released);
+    let outcome = match (is_released && !recall.is_cancelled() && context.has_status, lease.has_failed()) {
+        (false, _) => Outcome::Interrupted,
+        (true, false) => Outcome::Released(lease.token()),
+        (true, true) => Outcome::Failed,
+    };
+    let ended = now(context);
     if let Err(error) = lease.release_shared().await {
         tracing::debug!(%error, "a shard was not released; it expires within its ttl");
     }
     // The program may have begun the release.
     cluster.context.pending_releases.wait(Some(lease.name())).await;
-    let _ = runtime::timeout(REACQUIRE_PAUSE, recall.cancelled()).await;
-    Progress::Ended
+    Progress::Released(outcome, ended)
 }

@@ -51,11 +51,12 @@ async fn run(context: &WorkerContext) {
 async fn step_out(context: &WorkerContext, leases: &mut ShardLeases<'_>) {
     let presence = context.state.send_replace(WorkerState::default()).presence;
     let mut release = pin!(maybe_done(async {
-        if let Some(presence) = presence
-            && let Err(error) = presence.release_shared().await
-        {
+        let Some(presence) = presence else { return };
+        if let Err(error) = presence.release_shared().await {
             tracing::debug!(%error, "a presence was not released; it expires within its ttl");
         }
+        // The worker has two while it replaces one.
+        context.cluster.context.pending_releases.wait(Some(presence.name())).await;
     }));
     let _ = runtime::timeout(PRESENCE_HEAD_START, release.as_mut()).await;
     join(release, leases.give_back_all()).await;

@@ -1,12 +1,19 @@
 //! [`GroupView`]: the leases of a group at one log index, and what follows from them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     ShardError, WorkerInfo,
-    assignment::{Ownership, assign},
+    assignment::Ownership,
+    failures::Surroundings,
     group::{Group, GroupName},
     metadata::WorkerMetadata,
+    roster::{self, Presence, Roster},
+    status::Status,
+    substitutes::assign_with_failures,
 };
 use crate::{
     rpc::{Change, ChangeKind},
@@ -16,8 +23,8 @@ use crate::{
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct GroupView {
-    /// A worker that has lost its presence has two until the old one has expired.
-    presences: BTreeMap<Token, WorkerMetadata>,
+    /// A worker that has lost its presence has two until the old one has expired. So has one that replaces it.
+    presences: BTreeMap<Token, Presence>,
     /// `None`: the holder is no worker. Such a shard isn't free, and has no owner.
     shards: BTreeMap<(u32, Token), Option<WorkerMetadata>>,
 }
@@ -35,7 +42,10 @@ impl GroupView {
         let Some(name) = group.parse(name.as_str()) else { return false };
         match (name, WorkerMetadata::decode(agent, metadata)) {
             (GroupName::Shard(index), worker) => drop(self.shards.insert((index, token), worker)),
-            (GroupName::Presence, Some(worker)) => drop(self.presences.insert(token, worker)),
+            (GroupName::Presence, Some(worker)) => {
+                let status = Status::decode(metadata, worker.count);
+                self.presences.insert(token, Presence { worker, status });
+            }
             (GroupName::Presence, None) => {}
         }
         true
@@ -81,22 +91,33 @@ impl GroupView {
 
     /// The workers with the count of the group, the oldest first.
     pub(super) fn workers(&self, group: &Group) -> Vec<&WorkerInfo> {
-        let mut ids = BTreeSet::new();
-        let workers = self.presences.values().filter(|worker| worker.count == group.count());
-        workers.map(|worker| &worker.info).filter(|info| ids.insert(info.id)).collect()
+        Roster::new(&self.presences, group.count()).entries.iter().map(|entry| entry.info).collect()
+    }
+
+    /// Whether a worker waits for the answer of the one with this presence.
+    pub(super) fn needs_answer(&self, group: &Group, presence: Token) -> bool {
+        roster::needs_answer(&self.presences, group.count(), presence)
+    }
+
+    /// The shard, the token and the id of the worker.
+    fn leases_of_workers(&self) -> impl Iterator<Item = (u32, Token, u64)> {
+        self.shards
+            .iter()
+            .filter_map(|((shard, token), worker)| Some((*shard, *token, worker.as_ref()?.info.id)))
     }
 
     /// The shards that the worker with this id should own.
     pub(super) fn shards_for(&self, group: &Group, id: u64) -> BTreeSet<u32> {
-        let positions: BTreeMap<u64, usize> =
-            self.workers(group).iter().map(|info| info.id).zip(0..).collect();
-        let leases = self.shards.iter().filter_map(|((shard, token), worker)| {
-            let worker = *positions.get(&worker.as_ref()?.info.id)?;
-            Some(Ownership { token: *token, shard: *shard as usize, worker })
+        let roster = Roster::new(&self.presences, group.count());
+        let workers = roster.confirmed(&self.leases_of_workers().map(|(.., id)| id).collect());
+        let positions: BTreeMap<u64, usize> = workers.iter().map(|worker| worker.info.id).zip(0..).collect();
+        let Some(own) = positions.get(&id) else { return BTreeSet::new() };
+        let leases = self.leases_of_workers().filter_map(|(shard, token, id)| {
+            Some(Ownership { token, shard: shard as usize, worker: *positions.get(&id)? })
         });
-        let assignment = assign(group.count() as usize, positions.len(), leases.collect());
-        let own = positions.get(&id);
-        (0..).zip(assignment).filter(|(_, worker)| Some(worker) == own).map(|(shard, _)| shard).collect()
+        let reports = Vec::from_iter(workers.iter().map(|worker| worker.failures));
+        let assignment = assign_with_failures(group.count() as usize, &reports, &Vec::from_iter(leases));
+        (0..).zip(assignment).filter(|(_, worker)| *worker == Some(*own)).map(|(shard, _)| shard).collect()
     }
 
     /// Whether the worker with this presence may acquire shards: `mod.rs` has the rule. If not, it must wait for another view.
@@ -108,7 +129,8 @@ impl GroupView {
             return Ok(false);
         }
         let shards = self.shards.iter().filter_map(|((_, token), worker)| Some((token, worker.as_ref()?)));
-        let mut leases = self.presences.range(..=presence).chain(shards);
+        let presences = self.presences.range(..=presence).map(|(token, presence)| (token, &presence.worker));
+        let mut leases = presences.chain(shards);
         match leases.clone().min_by_key(|(token, _)| **token) {
             Some((_, oldest)) if oldest.count != group.count() => Err(ShardError::CountMismatch {
                 group: group.name().clone(),
@@ -118,6 +140,50 @@ impl GroupView {
             }),
             _ => Ok(leases.all(|(_, worker)| worker.count == group.count())),
         }
+    }
+}
+
+/// The group as one of its workers sees it.
+pub(super) struct OwnView<'a> {
+    view: &'a GroupView,
+    roster: Roster<'a>,
+    id: u64,
+    /// The smallest tokens of the shards of this worker, and of those of the others.
+    oldest: OnceCell<[Option<Token>; 2]>,
+}
+
+impl<'a> OwnView<'a> {
+    pub(super) fn new(view: &'a GroupView, group: &Group, id: u64) -> Self {
+        Self { view, roster: Roster::new(&view.presences, group.count()), id, oldest: OnceCell::new() }
+    }
+
+    /// Whether the shard has failed at all other workers that aren't failing.
+    pub(super) fn fails_at_all_others(&self, shard: u32) -> bool {
+        !self.roster.has_old_rules
+            && self.roster.reports_of_others(self.id).all(|report| report.failed.contains(&shard))
+    }
+}
+
+impl Surroundings for OwnView<'_> {
+    fn is_served(&self, shard: u32) -> bool {
+        self.view.leases_on(shard).flatten().any(|worker| worker.info.id != self.id)
+    }
+
+    fn failures_of_others(&self, shard: u32) -> usize {
+        self.roster.failures_of_others(self.id, shard)
+    }
+
+    fn has_substitute(&self) -> bool {
+        !self.roster.has_old_rules && self.roster.reports_of_others(self.id).next().is_some()
+    }
+
+    fn only_others_keep_shards_since(&self, token: Token) -> bool {
+        let oldest = |is_own| {
+            let leases = self.view.leases_of_workers().filter(|(.., id)| (*id == self.id) == is_own);
+            leases.map(|(_, token, _)| token).min()
+        };
+        let oldest = self.oldest.get_or_init(|| [true, false].map(oldest));
+        oldest.map(|oldest| oldest.is_some_and(|oldest| oldest < token)) == [false, true]
     }
 }
 
@@ -153,6 +219,39 @@ mod tests {
         assert_eq!((admits(&leaving, 4, 2), admits(&leaving, 8, 3)), (None, Some(false)));
         let late_grant = view(&[("workers", 2, 4), ("7", 1, 8)]);
         assert_eq!(admits(&late_grant, 4, 1), Some(false));
+    }
+
+    /// Presences of a group with 12 shards: the id of each worker, and its further keys. Tokens count from 1.
+    fn shares(presences: &[(u64, &str)]) -> Vec<usize> {
+        let (mut view, agent) = (GroupView::default(), AgentName::new("a").unwrap());
+        let name = Name::new("g/shards/workers").unwrap();
+        for (token, (id, keys)) in (1..).zip(presences) {
+            let metadata = format!(r#"{{"shards":12,"worker":"{id:x}"{keys}}}"#);
+            view.insert(&group(12), &name, Token::new(token), &agent, metadata.as_bytes());
+        }
+        (1..=3).map(|id| view.shards_for(&group(12), id).len()).collect()
+    }
+
+    #[test]
+    fn worker_has_a_share_when_all_older_ones_have_answered_it() {
+        let [first, answer_of_1, answer_of_2] =
+            [r#","rules":2"#, r#","rules":2,"joined":1"#, r#","rules":2,"joined":2"#];
+        let mut presences = vec![(1, first), (2, first)];
+        for (presence, expected) in [
+            ((1, answer_of_1), [6, 6, 0]),
+            ((3, first), [6, 6, 0]),
+            ((1, answer_of_1), [6, 6, 0]),
+            ((2, answer_of_2), [4, 4, 4]),
+        ] {
+            presences.push(presence);
+            assert_eq!(shares(&presences), expected, "{presences:?}");
+        }
+    }
+
+    #[test]
+    fn old_rules_apply_while_an_old_worker_is_present() {
+        let failing = r#","rules":2,"failed":"0-11","failing":true"#;
+        assert_eq!(shares(&[(1, failing), (2, r#","rules":2"#), (3, "")]), [4, 4, 4]);
     }
 
     #[test]

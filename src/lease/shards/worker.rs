@@ -10,7 +10,7 @@ use crate::{
 
 /// A member of a group that divides shards among its workers. Made by [`ClusterHandle::shards`](crate::ClusterHandle::shards).
 ///
-/// The numbers of shards of any two workers differ by at most one, and a change of the workers moves as few shards as possible. A
+/// The numbers of shards of any two healthy workers differ by at most one, and a change of the workers moves as few shards as possible. A
 /// shard never has two owners. After a lost connection or a lost lease, the worker joins again by itself.
 ///
 /// *Dropping* a worker makes it [`leave`](Self::leave) in the background. Use an `Arc` to share it between tasks and threads. It

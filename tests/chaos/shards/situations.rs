@@ -48,6 +48,8 @@ fn only_workers_with_one_count_join_at_the_same_moment() {
                     Err(error) => panic!("{error}"),
                 }
             }
+            // A worker has two presences while it answers a younger one.
+            sim.sleep(S).await;
             assert_eq!(sim.ready(0).await.inspect("orders/shards/workers").await.unwrap().holder_count, 3);
         });
     }

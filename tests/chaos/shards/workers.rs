@@ -27,15 +27,31 @@ pub(super) struct Workers {
     sim: Sim,
     count: u32,
     workers: RefCell<Vec<Worker>>,
-    /// Every shard that a program has got.
+    /// Every shard that a program has worked on.
     tenures: RefCell<Vec<(Owner, Arc<Lease>)>>,
     /// Whether connected workers must keep their leases.
     is_calm: Cell<bool>,
     cut_off: Cell<Option<usize>>,
+    /// Whether some of the workers that start are of release 0.1.1.
+    is_mixed: Cell<bool>,
+    fault: RefCell<Option<Fault>>,
+    /// When which program has failed.
+    failures: RefCell<Vec<(Duration, Owner)>>,
+}
+
+/// Whether a program fails at a shard that it gets.
+type Fault = Box<dyn Fn(Owner) -> bool>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Kind {
+    pub(super) is_client: bool,
+    /// Whether it has the rules of release 0.1.1.
+    pub(super) is_old: bool,
 }
 
 struct Worker {
     machine: usize,
+    is_old: bool,
     /// False after it was stopped, or its process has ended.
     is_running: bool,
     stop: Rc<Notify>,
@@ -58,20 +74,28 @@ pub(super) struct BeforeChange {
 
 impl Workers {
     pub(super) fn new(sim: &Sim, count: u32) -> Rc<Self> {
-        let (workers, tenures, cut_off) = Default::default();
-        Rc::new(Self { sim: sim.clone(), count, workers, tenures, is_calm: Cell::new(true), cut_off })
+        let (workers, tenures, cut_off, is_mixed, fault, failures) = Default::default();
+        let (sim, is_calm) = (sim.clone(), Cell::new(true));
+        Rc::new(Self { sim, count, workers, tenures, is_calm, cut_off, is_mixed, fault, failures })
     }
 
     /// Starts a worker with the machine's agent, or with a client. All clients have the same name.
     pub(super) fn start(self: &Rc<Self>, machine: usize) {
+        let is_old = self.is_mixed.get() && self.sim.random_below(2) == 0;
+        self.start_as(machine, Kind { is_client: self.sim.random_below(2) == 0, is_old });
+    }
+
+    /// Returns the number of the worker.
+    pub(super) fn start_as(self: &Rc<Self>, machine: usize, Kind { is_client, is_old }: Kind) -> usize {
         let (number, stop) = (self.workers.borrow().len(), Rc::new(Notify::new()));
         self.workers.borrow_mut().push(Worker {
             machine,
+            is_old,
             is_running: true,
             stop: stop.clone(),
             handle: None,
         });
-        let (all, is_client) = (self.clone(), self.sim.random_below(2) == 0);
+        let all = self.clone();
         drop(self.sim.spawn_on(machine, async move {
             if !is_client {
                 let agent = all.sim.ready(machine).await;
@@ -84,6 +108,7 @@ impl Workers {
                 }
             }
         }));
+        number
     }
 
     pub(super) fn stop(&self, worker: usize) {
@@ -106,6 +131,20 @@ impl Workers {
         self.is_calm.set(is_calm);
     }
 
+    pub(super) fn set_mixed(&self, is_mixed: bool) {
+        self.is_mixed.set(is_mixed);
+    }
+
+    /// From now on, programs fail at these shards when they get them. Forgets the earlier failures.
+    pub(super) fn fail_at(&self, fault: impl Fn(Owner) -> bool + 'static) {
+        *self.fault.borrow_mut() = Some(Box::new(fault));
+        self.failures.take();
+    }
+
+    pub(super) fn failures(&self) -> Vec<(Duration, Owner)> {
+        self.failures.borrow().clone()
+    }
+
     /// The running workers on this machine.
     pub(super) fn on(&self, machine: usize) -> Vec<usize> {
         self.running(|other| other == machine)
@@ -122,12 +161,19 @@ impl Workers {
 
     async fn program(self: &Rc<Self>, cluster: &ClusterHandle, number: usize, stop: &Notify) {
         let request = cluster.shards(GROUP, self.count).ttl(TTL).grace_period(GRACE_PERIOD);
+        let request = if self.workers.borrow()[number].is_old { request.with_old_rules() } else { request };
         let worker = Rc::new(request.join().await.unwrap());
         self.workers.borrow_mut()[number].handle = Some(worker.clone());
         let machine = self.workers.borrow()[number].machine;
         let take_shards = async {
             while let Some(shard) = worker.next().await.unwrap() {
-                self.record_start(number, &shard);
+                let owner = Owner { shard: shard.index(), worker: number, token: shard.lease().token() };
+                self.assert_is_only_owner(owner);
+                if self.fault.borrow().as_ref().is_some_and(|fails| fails(owner)) {
+                    self.failures.borrow_mut().push((self.sim.now(), owner));
+                    continue;
+                }
+                self.tenures.borrow_mut().push((owner, shard.lease().clone()));
                 drop(self.sim.spawn_on(machine, self.clone().work(number, shard)));
             }
         };
@@ -135,15 +181,13 @@ impl Workers {
         worker.leave().await;
     }
 
-    fn record_start(&self, worker: usize, shard: &Shard) {
-        let owner = Owner { shard: shard.index(), worker, token: shard.lease().token() };
+    fn assert_is_only_owner(&self, owner: Owner) {
         self.sim.note(format!("{owner:?} starts"));
-        let mut tenures = self.tenures.borrow_mut();
+        let tenures = self.tenures.borrow();
         for (earlier, lease) in tenures.iter().filter(|(earlier, _)| earlier.shard == owner.shard) {
             assert!(lease.check().is_err(), "{owner:?} starts while {earlier:?} works");
             assert!(earlier.token < owner.token, "{owner:?} starts after {earlier:?}");
         }
-        tenures.push((owner, shard.lease().clone()));
     }
 
     /// Works until the recall, and a little longer. Sometimes it never stops.
@@ -176,6 +220,15 @@ impl Workers {
     fn loads(&self, owners: &[Owner]) -> Vec<usize> {
         let load = |worker| owners.iter().filter(|owner| owner.worker == worker).count();
         self.connected().into_iter().map(load).collect()
+    }
+
+    /// Whether these workers own all shards evenly.
+    pub(super) fn are_served_by(&self, healthy: &[usize]) -> bool {
+        let owners = self.owners();
+        let loads =
+            healthy.iter().map(|worker| owners.iter().filter(|owner| owner.worker == *worker).count());
+        loads.clone().sum::<usize>() == self.count as usize
+            && loads.clone().max().unwrap() - loads.min().unwrap() <= 1
     }
 
     /// Whether the connected workers own all shards evenly, and each of them knows all workers and owners.

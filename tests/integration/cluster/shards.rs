@@ -159,6 +159,21 @@ async fn worker_at_its_quota_joins_again_after_it_has_lost_its_presence() {
 }
 
 #[tokio::test]
+async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
+    let mut quotas = Quotas::default();
+    quotas.leases_per_agent = 3;
+    let (mut cluster, agent) = start(|builder| builder.quotas(quotas)).await;
+    let first = agent.shards("orders", 2).grace_period(Duration::ZERO).join().await.unwrap();
+    let shards = [first.next().await.unwrap().unwrap(), first.next().await.unwrap().unwrap()];
+    let client = Client::builder("client").agents(&cluster.addresses).connect().await.unwrap();
+    let second = client.shards("orders", 2).join().await.unwrap();
+    let moved = with_timeout("a shard", second.next()).await.unwrap().unwrap();
+    assert!(shards.iter().all(|shard| shard.is_recalled() == (shard.index() == moved.index())));
+    client.close().await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn request_of_a_workers_program_passes_a_subtree_that_waits_for_the_worker() {
     let (mut cluster, agent) = start(|builder| builder).await;
     let _worker = agent.shards("orders", 1).program("job").join().await.unwrap();

@@ -101,7 +101,8 @@ class Lease:
     def release(self, exit_code: int = 0) -> None:
         """Releases the lease, and waits until the name is free or the next waiter has it.
 
-        `exit_code` is the result of a job that runs once per period: 0 means success.
+        `exit_code` is the result of a job that runs once per period: 0 means success. A shard has failed with any
+        other code.
 
         Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. Then the
         name is free after the ttl at the latest. Releasing a lease again does nothing.

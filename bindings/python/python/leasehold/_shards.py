@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import sys
 from collections.abc import Generator
 from contextlib import suppress
 from types import TracebackType
@@ -37,7 +38,9 @@ def checked_count(count: int) -> int:
 class Shard(Lease):
     """The lease on one shard. Work until `recalled` is set, save the progress, and then release it, as `with` does.
 
-    A shard that is released without a recall comes again from the worker, with a new token.
+    A shard that is released without a recall comes again from the worker, with a new token. It has *failed* if its
+    block ends with an exception, or if it is released with another exit code than 0 or while an exception is handled.
+    A shard that keeps failing goes to another worker, with growing pauses.
     """
 
     def __init__(self, worker: ShardWorker, native: _native.Lease) -> None:
@@ -55,6 +58,10 @@ class Shard(Lease):
     def recalled(self) -> Recalled:
         """An event that is set when the worker is asked to give the shard back, or when its lease has ended."""
         return Recalled(self._native)
+
+    def _begin_release(self, exit_code: int) -> _native.Call[None]:
+        # As in `try: … finally: shard.release()`.
+        return super()._begin_release(exit_code or int(sys.exc_info()[1] is not None))
 
     def __repr__(self) -> str:
         return f"<leasehold.Shard {self.name!r} token={self.token} owned={self.owned()}>"

@@ -46,6 +46,16 @@ pub enum LocalError {
         /// The directory.
         path: PathBuf,
     },
+    /// The agent runs in another network, such as that of a sandbox, and is in use there.
+    #[error(
+        "the agent of the local cluster in {} runs in another network, such as that of a sandbox, and can't be reached from here; try again when the programs there have ended, or let all of them share one network",
+        path.display()
+    )]
+    #[non_exhaustive]
+    OtherNetwork {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The client's name is invalid.
     #[error(transparent)]
     Connect(#[from] ConnectError),
@@ -59,7 +69,7 @@ impl LocalError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Deleted { .. } | Self::NoAnswer { .. } => true,
+            Self::Deleted { .. } | Self::NoAnswer { .. } | Self::OtherNetwork { .. } => true,
             Self::Connect(error) => error.is_retryable(),
             Self::Directory { .. } | Self::Agent { .. } | Self::Unsupported => false,
         }

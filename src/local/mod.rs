@@ -11,7 +11,7 @@ mod system;
 #[path = "unsupported.rs"]
 mod system;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 pub use self::error::LocalError;
 use crate::{
@@ -21,6 +21,9 @@ use crate::{
 
 /// The variable that replaces the user's directory.
 const DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
+
+/// How long a client waits for the end of an agent in another network. That takes 10 s if the agent has clients without leases.
+const UNREACHABLE_WAIT: Duration = Duration::from_secs(15);
 
 /// The subcommand of the `leasehold` program that calls [`serve`].
 #[doc(hidden)]
@@ -43,6 +46,7 @@ pub const SERVER_COMMAND: &str = "local-server";
 pub struct Local {
     directory: Option<PathBuf>,
     program: Option<PathBuf>,
+    unreachable_wait: Duration,
 }
 
 impl Default for Local {
@@ -55,7 +59,7 @@ impl Local {
     /// The cluster in the user's directory, or in that of the variable `LEASEHOLD_LOCAL_DIR`.
     pub fn new() -> Self {
         let directory = std::env::var_os(DIRECTORY_VARIABLE).filter(|value| !value.is_empty());
-        Self { directory: directory.map(PathBuf::from), program: None }
+        Self { directory: directory.map(PathBuf::from), program: None, unreachable_wait: UNREACHABLE_WAIT }
     }
 
     /// The `leasehold` program. If no agent runs, the client starts it as a process of its own, which ends when it has been
@@ -75,6 +79,13 @@ impl Local {
         self
     }
 
+    /// How long to wait for the end of an agent in another network. Only for the `leasehold` program, which tries again.
+    #[doc(hidden)]
+    pub fn wait_for_unreachable_agent(mut self, span: Duration) -> Self {
+        self.unreachable_wait = span;
+        self
+    }
+
     /// Connects a client with this name. The client starts the agent now and whenever it has ended.
     ///
     /// Needs a tokio runtime, as [`ClientBuilder::connect`](crate::ClientBuilder::connect) does. Cancel-safe.
@@ -86,7 +97,7 @@ impl Local {
     }
 
     fn connect_boxed(self, name: String) -> BoxFuture<'static, Result<Client, LocalError>> {
-        Box::pin(runtime::run_start(system::connect(self.directory, self.program, name)))
+        Box::pin(runtime::run_start(system::connect(self, name)))
     }
 }
 

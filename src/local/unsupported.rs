@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use super::LocalError;
+use super::{Local, LocalError};
 use crate::client::Client;
 
-pub(super) async fn connect(_: Option<PathBuf>, _: Option<PathBuf>, _: String) -> Result<Client, LocalError> {
+pub(super) async fn connect(local: Local, _: String) -> Result<Client, LocalError> {
+    let Local { directory: _directory, program: _program, unreachable_wait: _wait } = local;
     Err(LocalError::Unsupported)
 }
 

@@ -37,6 +37,7 @@ pub(crate) struct Connector {
     name: String,
     /// `None` with `--local`.
     cluster: Option<Cluster>,
+    local: Local,
 }
 
 struct Cluster {
@@ -83,7 +84,7 @@ impl Connector {
                 "the ticket is for {own:?}, so this client can't be {name:?}; leave out --as, or make a ticket for that name"
             )));
         }
-        Ok(Self { name, cluster })
+        Ok(Self { name, cluster, local: Local::new() })
     }
 
     /// The number of addresses that were given, at least 1.
@@ -109,6 +110,11 @@ impl Connector {
         Some(builder.agents(addresses))
     }
 
+    /// Limits how long each attempt waits for an agent of `--local` in another network.
+    pub(crate) fn limit_local_wait(&mut self, span: Duration) {
+        self.local = self.local.clone().wait_for_unreachable_agent(span);
+    }
+
     /// Connects once. The cluster of `--local` has its own timeouts, so `adjust` doesn't apply to it.
     pub(crate) async fn connect(
         &self,
@@ -121,7 +127,7 @@ impl Connector {
             error: CliError::new(format!("can't find this program to start the cluster of --local: {error}")),
             is_retryable: false,
         })?;
-        Ok(Local::new().program(program).connect(self.name.as_str()).await?)
+        Ok(self.local.clone().program(program).connect(self.name.as_str()).await?)
     }
 }
 

@@ -4,7 +4,9 @@
 //! | --- | --- |
 //! | the directory itself | each client has a shared lock on it |
 //! | `server.lock` | the server has an exclusive lock on it |
-//! | `endpoint` | one line: the port, or 0 while the server starts; the cluster id; the secret |
+//! | `endpoint` | one line: the port, or 0 while the server starts; the cluster id; the secret; the server's network, if it is known |
+//! | `waiting.lock` | each client that can't reach the server's network has a shared lock on it |
+//! | `reserve-0` … | space for a start on a full disk |
 //! | `commands` | exists while a lease may belong to a command, which can outlive its client |
 //! | `data/` | the agent's data directory |
 //! | `server.log` | the error with which the last server process has ended |
@@ -23,15 +25,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use fs2::FileExt;
 use nix::unistd::{Uid, User, geteuid};
 
-use super::claims::Claims;
+use super::{claims::Claims, reserve};
 use crate::{Secret, local::LocalError, runtime, types::ClusterId};
 
 /// The directories of a user's machines, below the home directory. Several machines may share that.
 const IN_HOME: &str = ".local/state/leasehold";
 /// The place of the directory if the user has no home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
+const COMMANDS_MARK: &str = "commands";
+const WAITING_LOCK: &str = "waiting.lock";
 /// No more than this is read of a file.
 const READ_BYTES_MAX: u64 = 4_096;
 
@@ -48,6 +53,7 @@ pub(super) struct Endpoint {
     pub(super) port: u16,
     pub(super) cluster: ClusterId,
     pub(super) secret: Secret,
+    pub(super) network: Option<u64>,
 }
 
 /// The home directory, if it exists and belongs to the user. One that can't be read now is an error: in another place, the user would
@@ -126,16 +132,31 @@ impl Directory {
     }
 
     pub(super) fn server_lock(&self) -> io::Result<File> {
-        File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(self.path.join("server.lock"))
+        self.open_to_write("server.lock", false)
+    }
+
+    /// Whether a process has locked `server.lock`.
+    pub(super) fn has_server(&self) -> io::Result<bool> {
+        Ok(!is_granted(FileExt::try_lock_shared(&self.server_lock()?))?)
+    }
+
+    pub(super) fn waiting_lock(&self) -> io::Result<File> {
+        self.open_to_write(WAITING_LOCK, false)
+    }
+
+    /// Whether a client has locked `waiting.lock`.
+    pub(super) fn has_waiting_client(&self) -> bool {
+        let is_free = File::open(self.path.join(WAITING_LOCK))
+            .and_then(|lock| is_granted(FileExt::try_lock_exclusive(&lock)));
+        is_free.is_ok_and(|is_free| !is_free)
     }
 
     pub(super) fn commands_mark(&self) -> PathBuf {
-        self.path.join("commands")
+        self.path.join(COMMANDS_MARK)
+    }
+
+    pub(super) fn create_commands_mark(&self) -> io::Result<()> {
+        self.open_to_write(COMMANDS_MARK, false).map(drop)
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
@@ -159,21 +180,34 @@ impl Directory {
             port: port.parse().ok()?,
             cluster: cluster.parse().ok()?,
             secret: secret.parse().ok()?,
+            network: words.next().and_then(|network| network.parse().ok()),
         })
     }
 
     /// Only for the process that has locked `server.lock`.
-    pub(super) fn publish(&self, Endpoint { port, cluster, secret }: &Endpoint) -> io::Result<()> {
+    pub(super) fn publish(&self, Endpoint { port, cluster, secret, network }: &Endpoint) -> io::Result<()> {
+        let network = network.map_or_else(String::new, |network| format!(" {network}"));
         self.create("endpoint.new")?
-            .write_all(format!("{port} {cluster} {}\n", secret.reveal()).as_bytes())?;
+            .write_all(format!("{port} {cluster} {}{network}\n", secret.reveal()).as_bytes())?;
         fs::rename(self.path.join("endpoint.new"), self.path.join("endpoint"))
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
-        let mut options = File::options();
-        let file = options.create(true).truncate(true).write(true).mode(0o600).open(self.path.join(name))?;
+        let file = self.open_to_write(name, true)?;
         check_owner(&file.metadata()?)?;
         Ok(file)
+    }
+
+    /// Creates the file if it is missing, also on a full disk.
+    fn open_to_write(&self, name: &str, truncate: bool) -> io::Result<File> {
+        let mut options = File::options();
+        options.create(true).truncate(truncate).write(true).mode(0o600);
+        match options.open(self.path.join(name)) {
+            Err(error) if reserve::is_lack_of_space(&error) && reserve::free_one_part(&self.path) => {
+                options.open(self.path.join(name))
+            }
+            result => result,
+        }
     }
 
     fn read(&self, name: &str) -> Option<String> {

@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use fs2::FileExt;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
-    directory::{Directory, Endpoint, is_granted},
+    directory::{Directory, Endpoint},
+    reserve::is_disk_full,
     server::Server,
 };
 use crate::{
@@ -60,7 +60,7 @@ impl Launcher {
         Ok(())
     }
 
-    fn host(&mut self, server: Server) -> Result<(), LocalError> {
+    fn host(&mut self, mut server: Server) -> Result<(), LocalError> {
         server.publish(&self.directory)?;
         self.hosted = Some(server);
         Ok(())
@@ -74,9 +74,7 @@ impl Launcher {
         let directory = self.directory.clone();
         let fault = |error| directory.fault(error);
         loop {
-            let is_free =
-                directory.server_lock().and_then(|lock| is_granted(FileExt::try_lock_shared(&lock)));
-            if !is_free.map_err(fault)? {
+            if directory.has_server().map_err(fault)? {
                 if let Some(endpoint) = directory.endpoint().filter(|endpoint| endpoint.port != 0) {
                     self.exit = None;
                     return Ok(endpoint);
@@ -111,7 +109,14 @@ impl Launcher {
             // Another server was faster, or this one was killed.
             Some(0) | None => Ok(false),
             Some(code) => {
-                let log = self.directory.read_log();
+                let mut log = self.directory.read_log();
+                // Then there may be no room for the error either.
+                if is_disk_full(self.directory.path()) {
+                    log.insert_str(
+                        0,
+                        "the disk is full, and no reserved space is left; free some megabytes\n",
+                    );
+                }
                 Err(self.directory.agent_error(format!("its process has exited with {code}: {}", log.trim())))
             }
         }

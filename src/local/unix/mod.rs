@@ -6,6 +6,8 @@
 //! | `claims.rs` | locks that survive the deletion of the directory |
 //! | `server.rs` | runs the agent |
 //! | `launcher.rs` | finds the server, or starts one |
+//! | `network.rs` | a server that a sandbox has started in a network of its own |
+//! | `reserve.rs` | space for a start on a full disk |
 //! | `session.rs` | a client that follows the server, and starts it again |
 //!
 //! # Why it needs no wait
@@ -23,6 +25,8 @@
 mod claims;
 mod directory;
 mod launcher;
+mod network;
+mod reserve;
 mod server;
 mod session;
 

@@ -7,6 +7,8 @@ use fs2::FileExt;
 use super::{
     claims::Claim,
     directory::{Directory, Endpoint, is_granted},
+    network::own_network,
+    reserve::Reserve,
 };
 use crate::{
     Secret,
@@ -29,6 +31,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Server {
     agent: Agent,
     endpoint: Endpoint,
+    reserve: Reserve,
     _claim: Claim,
     _lock: File,
 }
@@ -43,6 +46,7 @@ impl Server {
         }
         // The server of a deleted directory would write its files into this one.
         let Some(claim) = directory.claims().claim_server().map_err(fault)? else { return Ok(None) };
+        let reserve = Reserve::release(directory.path());
         let secret = match directory.endpoint() {
             Some(last) => {
                 directory.publish(&Endpoint { port: 0, ..last.clone() }).map_err(fault)?;
@@ -73,12 +77,14 @@ impl Server {
             Err(error) => return Err(directory.agent_error(error)),
         };
         let port = agent.listen_address().ok_or_else(|| directory.agent_error("it has no port"))?.port();
-        let endpoint = Endpoint { port, cluster: agent.status().cluster, secret };
-        Ok(Some(Self { agent, endpoint, _claim: claim, _lock: lock }))
+        let endpoint = Endpoint { port, cluster: agent.status().cluster, secret, network: own_network() };
+        Ok(Some(Self { agent, endpoint, reserve, _claim: claim, _lock: lock }))
     }
 
-    pub(super) fn publish(&self, directory: &Directory) -> Result<(), LocalError> {
-        directory.publish(&self.endpoint).map_err(|error| directory.fault(error))
+    pub(super) fn publish(&mut self, directory: &Directory) -> Result<(), LocalError> {
+        directory.publish(&self.endpoint).map_err(|error| directory.fault(error))?;
+        self.reserve.restore();
+        Ok(())
     }
 
     pub(super) fn agent(&self) -> &Agent {
@@ -92,11 +98,22 @@ impl Server {
     /// Returns with an exclusive lock on `users`, so that no client connects to a server that is ending.
     ///
     /// Leases and lock delays count too, because each start would begin their time again.
-    async fn wait_until_idle(&self, directory: &Directory, users: &File) {
-        let mut idle = Duration::ZERO;
+    ///
+    /// For a client in another network, it returns as soon as it has no client. It also returns, without the lock, if its clients have had
+    /// no lease for [`IDLE_TIME`]: they may be in that network themselves, and must keep their lock.
+    async fn wait_until_idle(&mut self, directory: &Directory, users: &File) {
+        let (mut idle, mut unused, mut applied) = (Duration::ZERO, Duration::ZERO, 0);
         loop {
             runtime::sleep(IDLE_CHECK_INTERVAL).await;
-            if FileExt::try_lock_exclusive(users).is_err() {
+            self.reserve.grow_if_there_is_room();
+            let applied_before = std::mem::replace(&mut applied, self.agent.status().applied);
+            let is_used = applied != applied_before || self.agent.has_deadlines();
+            unused = if is_used { Duration::ZERO } else { unused + IDLE_CHECK_INTERVAL };
+            let has_clients = FileExt::try_lock_exclusive(users).is_err();
+            if (!has_clients || unused >= IDLE_TIME) && directory.has_waiting_client() {
+                return;
+            }
+            if has_clients {
                 idle = Duration::ZERO;
                 continue;
             }
@@ -114,9 +131,10 @@ impl Server {
 pub(in crate::local) async fn serve(path: PathBuf) -> Result<(), LocalError> {
     let directory = Directory::prepare(Some(path)).await?;
     let users = directory.open().map_err(|error| directory.fault(error))?;
-    let Some(server) = Server::start(&directory).await? else { return Ok(()) };
+    let Some(mut server) = Server::start(&directory).await? else { return Ok(()) };
     server.publish(&directory)?;
-    let end = runtime::select2(server.agent.stopped(), server.wait_until_idle(&directory, &users)).await;
+    let agent = server.agent.clone();
+    let end = runtime::select2(agent.stopped(), server.wait_until_idle(&directory, &users)).await;
     server.stop().await;
     match end {
         Either::First(reason) => Err(directory.agent_error(reason)),

@@ -3,7 +3,6 @@
 
 use std::{
     fs::File,
-    path::PathBuf,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU16, Ordering},
@@ -20,13 +19,14 @@ use super::{
     claims::Claim,
     directory::{Directory, Endpoint, is_granted},
     launcher::{Launcher, PAUSE},
+    network::{is_elsewhere, wait_for_end},
     server::MEMBER_ADDRESS,
 };
 use crate::{
     client::Client,
     config::ConfigError,
     error::ConnectError,
-    local::LocalError,
+    local::{Local, LocalError},
     runtime::{
         self,
         clock::{Clock as _, SystemClock},
@@ -59,18 +59,30 @@ struct Session {
 
 /// See [`Local::connect`](crate::local::Local::connect).
 pub(in crate::local) async fn connect(
-    path: Option<PathBuf>,
-    program: Option<PathBuf>,
+    Local { directory, program, unreachable_wait }: Local,
     name: String,
 ) -> Result<Client, LocalError> {
     AgentName::new(&name)
         .map_err(|error| ConnectError::Config(ConfigError { faults: vec![error.into()] }))?;
-    let directory = Directory::prepare(path).await?;
+    let directory = Directory::prepare(directory).await?;
     let may_host = program.is_none();
     let mut launcher = Launcher::new(directory.clone(), program);
-    let connected =
-        runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name)).await;
-    match connected.unwrap_or_else(|_| Err(LocalError::NoAnswer { path: directory.path().to_owned() })) {
+    let begin = SystemClock.now();
+    let connected = loop {
+        let entered =
+            runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name)).await;
+        let result =
+            entered.unwrap_or_else(|_| Err(LocalError::NoAnswer { path: directory.path().to_owned() }));
+        // Now this client has no lock on the directory, so it doesn't keep that server running.
+        let Err(LocalError::OtherNetwork { .. }) = result else { break result };
+        let left = unreachable_wait.saturating_sub(SystemClock.now().since(begin));
+        match runtime::timeout(left, wait_for_end(&directory)).await {
+            Ok(Ok(())) => runtime::sleep(PAUSE).await,
+            Ok(Err(error)) => break Err(error),
+            Err(_) => break result,
+        }
+    };
+    match connected {
         Ok((client, session)) => {
             let tasks = client.tasks().clone();
             client.tasks().spawn_with_cleanup(async move {
@@ -103,7 +115,7 @@ async fn enter(
         runtime::sleep(PAUSE).await;
     }
     if !may_host {
-        File::create(directory.commands_mark()).map_err(fault)?;
+        directory.create_commands_mark().map_err(fault)?;
     }
     let begin = SystemClock.now();
     loop {
@@ -122,7 +134,7 @@ async fn attempt(
     users: &Arc<File>,
     name: &str,
 ) -> Result<(Client, Arc<Session>), LocalError> {
-    let Endpoint { port, cluster, secret } = launcher.find_or_start().await?;
+    let Endpoint { port, cluster, secret, .. } = reachable(directory, launcher.find_or_start().await?)?;
     let claim = directory.claims().claim_cluster(cluster).map_err(|error| directory.fault(error))?;
     // A lock on a deleted directory would not show that this client runs.
     let claim = claim.filter(|_| directory.is_same(users));
@@ -147,6 +159,13 @@ async fn attempt(
     Ok((builder.connect().await?, session))
 }
 
+fn reachable(directory: &Directory, endpoint: Endpoint) -> Result<Endpoint, LocalError> {
+    if is_elsewhere(&endpoint) {
+        return Err(LocalError::OtherNetwork { path: directory.path().to_owned() });
+    }
+    Ok(endpoint)
+}
+
 /// Looks for the server after each failed call. Runs until it is dropped.
 async fn keep_server(session: &Session, directory: &Directory, launcher: &mut Launcher) {
     let mut last_error = None;
@@ -161,19 +180,25 @@ async fn keep_server(session: &Session, directory: &Directory, launcher: &mut La
                 .and_then(|found| Some(found).filter(is_own).ok_or_else(deleted)),
             None => Err(deleted()),
         };
-        match found {
+        match found.and_then(|endpoint| reachable(directory, endpoint)) {
             Ok(endpoint) => {
                 session.port.store(endpoint.port, Ordering::Release);
                 last_error = None;
                 runtime::sleep(PAUSE).await;
             }
             Err(error) => {
+                let is_elsewhere = matches!(error, LocalError::OtherNetwork { .. });
                 let error = error.to_string();
                 if last_error.as_ref() != Some(&error) {
                     tracing::warn!(error, "can't start the agent of the local cluster again");
                 }
                 last_error = Some(error);
-                runtime::sleep(FAILURE_PAUSE).await;
+                if is_elsewhere && wait_for_end(directory).await.is_ok() {
+                    session.call_failed.notify_one();
+                    runtime::sleep(PAUSE).await;
+                } else {
+                    runtime::sleep(FAILURE_PAUSE).await;
+                }
             }
         }
     }

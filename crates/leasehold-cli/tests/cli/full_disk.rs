@@ -21,11 +21,11 @@ use crate::harness::{
 const LEASES_MAX: usize = 20_000;
 
 /// A small file system. Unmounted when dropped.
-struct SmallDisk(TempDir);
+pub(crate) struct SmallDisk(TempDir);
 
 impl SmallDisk {
     /// `None` if this user can't mount one.
-    fn mount() -> Option<Self> {
+    pub(crate) fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         if mount(&["-t", "tmpfs", "-o", "size=24m", "tmpfs"], dir.path()) {
             return Some(Self(dir));
@@ -34,11 +34,11 @@ impl SmallDisk {
         None
     }
 
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.0.path()
     }
 
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let mut file =
             OpenOptions::new().create(true).append(true).open(self.path().join("ballast")).unwrap();
         for bytes in [1 << 20, 1 << 12, 1] {

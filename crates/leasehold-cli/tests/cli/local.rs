@@ -10,7 +10,10 @@ use std::{
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
-use crate::harness::{Output, Process, command, is_alive, leasehold, proc_stat, report_skipped, wait_for};
+use crate::{
+    full_disk::SmallDisk,
+    harness::{Output, Process, command, is_alive, leasehold, proc_stat, report_skipped, wait_for},
+};
 
 const PRINT_TOKEN: [&str; 4] = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN"];
 
@@ -162,6 +165,77 @@ fn server_is_no_part_of_a_command_that_starts_it() {
     let output = outer.spawn("run", &["a", "--", "env", &variable, program, "leases", "--local"]).wait();
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(servers(&inner.directory()).len(), 1);
+}
+
+/// Runs `run --local` in a network of its own. `None` if this user can't create one.
+fn run_in_sandbox(machine: &Machine, args: &[&str]) -> Option<Process> {
+    let sandbox = |script: &str| {
+        let mut unshare = command("unshare");
+        let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap());
+        unshare.args(["--map-root-user", "--net", "sh", "-c", &format!("ip link set lo up && {script}")]);
+        unshare.env("PATH", path).env("LEASEHOLD_LOCAL_DIR", machine.directory());
+        unshare
+    };
+    if !sandbox("true").output().is_ok_and(|output| output.status.success()) {
+        report_skipped("the local cluster in a sandbox", "it needs unshare and ip");
+        return None;
+    }
+    let mut run = sandbox("exec \"$0\" run --local \"$@\"");
+    Some(Process::spawn(run.arg(env!("CARGO_BIN_EXE_leasehold")).args(args)))
+}
+
+#[test]
+fn server_in_a_sandbox_makes_way_when_it_serves_nobody() {
+    let machine = Machine::new();
+    let Some(holder) = run_in_sandbox(
+        &machine,
+        &["--ttl", "1h", "a", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exec sleep 600"],
+    ) else {
+        return;
+    };
+    let first: u64 = wait_for("the token", || holder.stdout().strip_suffix('\n')?.parse().ok());
+    let inside = machine.server();
+    let impatient = machine.spawn("run", &[&["--wait", "1s", "b"][..], &PRINT_TOKEN].concat());
+    impatient.wait().assert(69, &["runs in another network"]);
+    let patient = machine.spawn("run", &[&["a"][..], &PRINT_TOKEN].concat());
+    wait_for("the reason", || patient.stderr().contains("runs in another network").then_some(()));
+    assert_eq!(servers(&machine.directory()), [inside]);
+
+    holder.signal(Signal::TERM);
+    let second = token(&patient.wait());
+    assert!(second > first);
+    let back = run_in_sandbox(&machine, &[&["--no-wait", "a"][..], &PRINT_TOKEN].concat()).unwrap();
+    assert!(token(&back.wait()) > second);
+}
+
+#[test]
+fn jobs_run_on_a_full_disk_from_reserved_space() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let machine = Machine(tempfile::tempdir_in(disk.path()).unwrap());
+    let mut last = token(&machine.try_run(&["a"]));
+    // Each time, another program takes all that the server has left.
+    for _ in 0..2 {
+        kill(machine.server());
+        disk.fill();
+        let next = token(&machine.try_run(&["a"]));
+        assert!(next > last);
+        last = next;
+    }
+
+    // The log of a running server outgrows its file.
+    let (server, metadata) = (machine.server(), "x".repeat(4_000));
+    disk.fill();
+    for _ in 0..100 {
+        token(&machine.spawn("run", &[&["--metadata", &metadata, "a"][..], &PRINT_TOKEN].concat()).wait());
+        if !is_alive(server) {
+            break;
+        }
+    }
+    assert!(!is_alive(server));
+
+    let unprepared = Machine(tempfile::tempdir_in(disk.path()).unwrap());
+    disk.fill();
+    unprepared.try_run(&["a"]).assert(1, &["the disk is full"]);
 }
 
 #[test]

@@ -289,7 +289,7 @@ one of the names, and the command finds it in LEASEHOLD_NAME.
 
 Nested use: a `run` in the command of another one inherits LEASEHOLD_PROGRAM_ID.
 It then passes waiting sets that wait for the outer lease, and doesn't deadlock
-with them.
+with them. If it could only wait for the outer `run`, it exits with 75 at once.
 
 Environment: the command gets LEASEHOLD_NAME, LEASEHOLD_TOKEN and
 LEASEHOLD_LEASE_ID. The token grows with every grant: pass it to the storage
@@ -314,7 +314,8 @@ then waits for the cluster or for an earlier run. A run fails if its exit code
 isn't 0, or if its host dies.
 With --retry-failed, another host then runs the job in the same period:
 hosts that try while the job runs wait for its result. `leasehold holder nightly`
-shows the last run.
+shows the last run. A start that is too early for the next run, and too late
+for the last one, as when summer time begins, says that it is skipped.
 
 Loss of the lease: if the lease can't be renewed, the command and all its
 descendants get SIGTERM, and SIGKILL after the grace period (--grace), both

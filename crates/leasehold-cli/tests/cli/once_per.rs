@@ -1,8 +1,9 @@
 //! `run --once-per`: of all hosts that try, one runs the job.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use chrono::{DateTime, TimeDelta};
+use leasehold::Client;
 
 use crate::harness::{Cluster, Output, Process, json_lines, wait_for};
 
@@ -112,4 +113,23 @@ fn run_that_waited_for_the_cluster_counts_for_its_tick() {
     let time = |key: &str| DateTime::parse_from_rfc3339(report["last_run"][key].as_str().unwrap()).unwrap();
     // `run` reports an outage after 2 s at the earliest. Without one, the next run can start after 54 minutes.
     assert!(time("next") - time("started") < TimeDelta::minutes(54) - TimeDelta::seconds(1), "{report}");
+}
+
+/// The first run counts for a tick five hours ago, so the next start is like the tick after the start of summer time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn start_that_costs_the_job_a_run_says_so() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let cluster = Cluster::start("60s");
+    let client =
+        Client::builder("earlier").agents(cluster.addresses()).connect_within(HOUR).connect().await.unwrap();
+    for (name, hours_ago) in [("same-tick", 2), ("half", 3), ("summer", 5)] {
+        let run = client.lease(name).once_per(6 * HOUR).late_by(hours_ago * HOUR).acquire().await.unwrap();
+        run.release().await.unwrap();
+    }
+    let start = |name| cluster.output(&["run", name, "--once-per", "6h", "--", "echo", "ran"]);
+    assert_silent(&start("same-tick"));
+    for output in ["half", "summer"].map(start) {
+        output.assert(0, &["this run is skipped", "summer time"]);
+        assert_eq!(output.stdout, "");
+    }
 }

@@ -1,10 +1,17 @@
 //! Connects, and acquires the lease.
 
-use std::{convert::identity, future::pending, time::Duration};
+use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, Client, Clock as _, Lease, Moment, SystemClock};
+use leasehold::{AcquireError, Client, Clock as _, Lease, LeaseRequest, Moment, RunInfo, SystemClock};
+use tokio::sync::Notify;
 
-use super::{queue::report_queue, reporter::Reporter, request::RequestedNames};
+use super::{
+    nesting::Nesting,
+    queue::report_queue,
+    reporter::Reporter,
+    request::{RequestedNames, mode},
+    skipped_tick,
+};
 use crate::{
     args::RunArgs,
     connect::{Connector, NotConnected},
@@ -22,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<Client, CliError> {
     let start = SystemClock.now();
     let mut is_reported = false;
-    let connector = Connector::new(&args.connect, args.holder.as_deref())?;
+    let mut connector = Connector::new(&args.connect, args.holder.as_deref())?;
     if args.no_wait {
         return connector.connect(identity).await.map_err(NotConnected::into_unavailable);
     }
@@ -30,6 +37,7 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
         let elapsed = SystemClock.now().since(start);
         let remaining = args.wait.map_or(Duration::MAX, |wait| wait.saturating_sub(elapsed));
         let within = CONNECT_TIMEOUT.saturating_mul(connector.address_count()).min(remaining);
+        connector.limit_local_wait(within);
         match connector.connect(|builder| builder.connect_within(within)).await {
             Ok(client) => {
                 // In whole seconds, because an error shows the rest.
@@ -53,16 +61,60 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
     }
 }
 
+/// Why there is no lease.
+pub(super) enum NotAcquired {
+    /// `skipped` is a message if no other host runs the job for this tick.
+    AlreadyRan {
+        run: Box<RunInfo>,
+        skipped: Option<String>,
+    },
+    Failed(CliError),
+}
+
 /// Acquires the lease. `started` is the start of this program: with `--once-per`, the tick of the schedule.
 pub(super) async fn acquire(
     client: &Client,
     requested: &RequestedNames,
-    program: &str,
+    nesting: &Nesting,
     args: &RunArgs,
     started: Moment,
     reporter: &Reporter,
+) -> Result<Lease, NotAcquired> {
+    let late = || SystemClock.now().since(started);
+    let queued = Arc::new(Notify::new());
+    let deadlock = nesting.deadlock(client, requested, mode(args), queued.clone(), reporter);
+    let request = requested.request(client, args, &nesting.program).late_by(late());
+    let request = request.on_wait(move |_| queued.notify_one());
+    let error = match select2(send(request, client, requested, args, reporter), deadlock).await {
+        Either::First(Ok(lease)) => return Ok(lease),
+        Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
+            let period = args.once_per.unwrap_or(run.period);
+            let skipped = skipped_tick::message(client, &requested.first, &run, period, late()).await;
+            return Err(NotAcquired::AlreadyRan { run, skipped });
+        }
+        Either::First(Err(error)) => explain(error, requested),
+        Either::Second(deadlock) => return Err(NotAcquired::Failed(deadlock)),
+    };
+    if args.no_wait
+        && error.exit_code() == NOT_ACQUIRED
+        && let Some(cause) = nesting.cause(client, requested, mode(args)).await
+    {
+        return Err(NotAcquired::Failed(CliError::with_exit_code(
+            NOT_ACQUIRED,
+            format!("{}; {cause}", error.message()),
+        )));
+    }
+    Err(NotAcquired::Failed(error))
+}
+
+/// Sends the request, and reports its wait.
+async fn send(
+    request: LeaseRequest,
+    client: &Client,
+    requested: &RequestedNames,
+    args: &RunArgs,
+    reporter: &Reporter,
 ) -> Result<Lease, AcquireError> {
-    let request = requested.request(client, args, program).late_by(SystemClock.now().since(started));
     if args.no_wait {
         return request.try_acquire().await;
     }
@@ -87,7 +139,7 @@ pub(super) async fn acquire(
 }
 
 /// The library's errors speak of one name. This adds the others.
-pub(super) fn explain(error: AcquireError, requested: &RequestedNames) -> CliError {
+fn explain(error: AcquireError, requested: &RequestedNames) -> CliError {
     let error = CliError::from(error);
     if requested.is_plain() || error.exit_code() != NOT_ACQUIRED {
         return error;

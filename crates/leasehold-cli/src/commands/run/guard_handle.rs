@@ -21,7 +21,6 @@ use super::{
     guard_protocol::{FromGuard, Sender, ToGuard, send_with_streams},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper, own_children},
-    request::PROGRAM_VARIABLE,
 };
 use crate::{
     args::RunArgs,
@@ -57,7 +56,7 @@ impl GuardHandle {
     /// deadline.
     pub(super) fn spawn(
         lease: &Lease,
-        program: &str,
+        variables: [(&str, String); 2],
         args: &RunArgs,
         grace: Duration,
     ) -> Result<Self, CliError> {
@@ -81,7 +80,7 @@ impl GuardHandle {
             .env("LEASEHOLD_NAME", lease.name().as_str())
             .env("LEASEHOLD_NAMES", lines(&lease.names()))
             .env("LEASEHOLD_SUBTREES", lines(&lease.subtrees()))
-            .env(PROGRAM_VARIABLE, program)
+            .envs(variables)
             .env("LEASEHOLD_TOKEN", lease.token().to_string())
             .env("LEASEHOLD_LEASE_ID", lease.id().reveal())
             .process_group(0)

@@ -29,6 +29,8 @@
 //! | --- | --- |
 //! | `request.rs` | the names and subtrees of the command line, and the request for them |
 //! | `acquire.rs`, `queue.rs` | connects, acquires the lease, and reports the position in the queue |
+//! | `nesting.rs` | the `run`s around this one, and whether it could only wait for them |
+//! | `skipped_tick.rs` | notices that `--once-per` costs the job a run |
 //! | `supervisor.rs` | supervises the command while the lease is held |
 //! | `revocation.rs` | notices a revocation at once |
 //! | `exit.rs` | ends `run` with an exit code, or by a signal |
@@ -42,12 +44,14 @@ mod exit;
 pub(crate) mod guard;
 mod guard_handle;
 mod guard_protocol;
+mod nesting;
 mod process_group;
 mod process_tree;
 mod queue;
 mod reporter;
 mod request;
 mod revocation;
+mod skipped_tick;
 mod supervisor;
 mod terminal;
 
@@ -57,10 +61,13 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Client, Clock as _, Lease, Released, SystemClock};
+use leasehold::{Client, Clock as _, Lease, Released, SystemClock};
 use rustix::process::{Signal, geteuid};
 
-use self::{exit::Exit, reporter::Reporter, request::RequestedNames, supervisor::Outcome};
+use self::{
+    acquire::NotAcquired, exit::Exit, nesting::Nesting, reporter::Reporter, request::RequestedNames,
+    supervisor::Outcome,
+};
 use crate::{
     args::RunArgs,
     error::{CliError, LEASE_LOST},
@@ -105,7 +112,7 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     // Check the arguments before connecting.
     let requested = RequestedNames::new(&args)?;
     reporter.set_subject(&requested);
-    let outer_program = request::outer_program()?;
+    let outer_program = nesting::outer_program()?;
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
         return Err(CliError::usage("a ttl of 0 is too short; try --ttl 10s, or leave --ttl out"));
     }
@@ -120,18 +127,18 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
         Either::First(client) => client?,
         Either::Second(signal) => return Ok(Exit::after_signal(signal)),
     };
-    let program = outer_program.unwrap_or_else(|| request::new_program(&client));
-    let acquire = acquire::acquire(&client, &requested, &program, &args, started, reporter);
+    let nesting = Nesting::new(outer_program, &client);
+    let acquire = acquire::acquire(&client, &requested, &nesting, &args, started, reporter);
     let result = match select2(acquire, termination_signal(&mut signals)).await {
         Either::First(Ok(lease)) => {
-            run_and_release(&client, lease, &program, &args, &mut signals, reporter).await
+            run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await
         }
         // Not a failure: cron sends a mail for each one.
-        Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
-            reporter.already_ran(&run);
+        Either::First(Err(NotAcquired::AlreadyRan { run, skipped })) => {
+            reporter.already_ran(&run, skipped.as_deref());
             Ok(Exit::Code(0))
         }
-        Either::First(Err(error)) => Err(acquire::explain(error, &requested)),
+        Either::First(Err(NotAcquired::Failed(error))) => Err(error),
         Either::Second(signal) => Ok(Exit::after_signal(signal)),
     };
     // A second signal ends the program at once.
@@ -174,14 +181,14 @@ async fn termination_signal(signals: &mut Signals) -> Signal {
 async fn run_and_release(
     client: &Client,
     lease: Lease,
-    program: &str,
+    nesting: &Nesting,
     args: &RunArgs,
     signals: &mut Signals,
     reporter: &Reporter,
 ) -> Result<Exit, CliError> {
     reporter.acquired(client, &lease);
     let Outcome { exit_code, survivors, typed } =
-        supervisor::supervise(client, &lease, program, args, signals, reporter).await;
+        supervisor::supervise(client, &lease, nesting, args, signals, reporter).await;
     if !survivors.is_empty() {
         if let Err(error) = &exit_code {
             reporter.note(error.message());

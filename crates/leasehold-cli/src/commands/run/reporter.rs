@@ -102,11 +102,15 @@ impl Reporter {
         self.report(event, "detail", error.message());
     }
 
-    /// The command runs once per period, and this host has nothing to do. Without a terminal, this is silent.
-    pub(super) fn already_ran(&self, run: &RunInfo) {
+    /// The command runs once per period, and this host has nothing to do. Without a terminal, this is silent, unless no
+    /// host has: then `skipped` says so.
+    pub(super) fn already_ran(&self, run: &RunInfo, skipped: Option<&str>) {
+        if let Some(message) = skipped {
+            self.note(message);
+        }
         if self.json {
             self.write_event(Kind::Message, "already_ran", json!({ "last_run": http::json::run(run) }));
-        } else if self.is_terminal {
+        } else if self.is_terminal && skipped.is_none() {
             self.note(&format!("{:?} {run}", self.name.borrow()));
         }
     }

@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use leasehold::{AgentName, Client, LeaseRequest, Mode, Name};
+use leasehold::{Client, LeaseRequest, Mode, Name};
 
-use crate::{args::RunArgs, error::CliError, variables};
+use crate::{args::RunArgs, error::CliError};
 
-/// A `run` passes this on to its command, so that all nested ones are one program for the order of the queue.
-pub(super) const PROGRAM_VARIABLE: &str = "LEASEHOLD_PROGRAM_ID";
 /// A message lists at most this many names and subtrees.
 const LISTED_MAX: usize = 4;
 
@@ -73,16 +71,11 @@ impl RequestedNames {
 
     /// The request with all flags of `run`.
     pub(super) fn request(&self, client: &Client, args: &RunArgs, program: &str) -> LeaseRequest {
-        let mode = match args.permits {
-            Some(of) => Mode::Permits { of },
-            None if args.shared => Mode::Shared,
-            None => Mode::Exclusive,
-        };
         let names = self.names.iter().map(Name::as_str);
         let request = if self.is_any { client.lease_any(names) } else { client.lease_all(names) };
         let request = self.subtrees.iter().fold(request, |request, root| request.subtree(root.as_str()));
         // The next holder must not get a revoked lease before the command is gone, so only `run` releases it.
-        let mut request = request.mode(mode).program(program).manual_release();
+        let mut request = request.mode(mode(args)).program(program).manual_release();
         if let Some(ttl) = args.ttl {
             request = request.ttl(ttl);
         }
@@ -102,6 +95,14 @@ impl RequestedNames {
             Some(wait) if !args.no_wait => request.wait_at_most(wait),
             _ => request,
         }
+    }
+}
+
+pub(super) fn mode(args: &RunArgs) -> Mode {
+    match args.permits {
+        Some(of) => Mode::Permits { of },
+        None if args.shared => Mode::Shared,
+        None => Mode::Exclusive,
     }
 }
 
@@ -126,20 +127,4 @@ impl fmt::Display for RequestedNames {
         }
         write!(f, "{}{} and {last}", if self.is_any { "any one of " } else { "" }, items.join(", "))
     }
-}
-
-/// The program of an outer `run`, if this process is a part of its command.
-pub(super) fn outer_program() -> Result<Option<String>, CliError> {
-    let program = variables::value(PROGRAM_VARIABLE);
-    match program.as_deref().map(AgentName::new) {
-        Some(Err(error)) => Err(CliError::usage(format!(
-            "{PROGRAM_VARIABLE} is not a valid name: {error}; unset it, because `run` sets it by itself"
-        ))),
-        _ => Ok(program),
-    }
-}
-
-/// A program that no other `run` has. The name of the client won't do: all users of a ticket have the same.
-pub(super) fn new_program(client: &Client) -> String {
-    format!("run-{}", client.node())
 }

@@ -9,6 +9,7 @@ use super::{
     guard::{self, grace_period},
     guard_handle::GuardHandle,
     guard_protocol::FromGuard,
+    nesting::Nesting,
     process_group::ProcessGroup,
     process_tree::has_job_control,
     reporter::Reporter,
@@ -41,7 +42,7 @@ pub(super) struct Outcome {
 pub(super) async fn supervise(
     client: &Client,
     lease: &Lease,
-    program: &str,
+    nesting: &Nesting,
     args: &RunArgs,
     signals: &mut Signals,
     reporter: &Reporter,
@@ -54,7 +55,7 @@ pub(super) async fn supervise(
             lease.ttl()
         ));
     }
-    let guard = match GuardHandle::spawn(lease, program, args, grace) {
+    let guard = match GuardHandle::spawn(lease, nesting.variables(client, args.leave_running), args, grace) {
         Ok(guard) => guard,
         Err(error) => return Outcome { exit_code: Err(error), survivors: Vec::new(), typed: Vec::new() },
     };

@@ -1,4 +1,4 @@
-"""The examples in the README run as they are written."""
+"""The examples in the README run as they are written, and pass mypy."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import os
 import re
 import signal
 import subprocess
+import sys
+import textwrap
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -69,6 +71,50 @@ def test_example_of_shards_works(client: leasehold.Client) -> None:
     names["worker"].close()
     example.join()
     assert not names["shard"].owned()
+
+
+PRELUDE = """
+import threading
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from typing import Any
+import leasehold, leasehold.testing
+from leasehold import Lease
+from typing_extensions import assert_type
+client: leasehold.Client
+lease: leasehold.Lease
+app: Any
+process: Any
+record: Any
+store: Any
+"""
+"""The names that the examples take for granted."""
+
+ACQUIRES = """
+for lock in [client.lock("a", ttl=2), client.lock_all(["a"]), client.lock_any(["a"]), client.election("a").campaign()]:
+    assert_type(lock.acquire(), Lease)
+    assert_type(await lock.aacquire(blocking=True), Lease)
+    assert_type(lock.acquire(blocking=False), Lease | None)
+    assert_type(await lock.aacquire(blocking_timeout=1), Lease | None)
+assert_type(client.lock("a", blocking=False).acquire(), Lease | None)
+assert_type(client.lock("a", once_per=60).acquire(), Lease | None)
+assert_type(client.lock_all(["a"], blocking_timeout=1).acquire(), Lease | None)
+assert_type(client.lock_any(["a"], blocking=False).acquire(), Lease | None)
+assert_type(client.election("a").campaign(blocking_timeout=1).acquire(), Lease | None)
+"""
+
+
+def test_examples_pass_mypy_and_only_an_acquire_that_can_give_up_may_be_none(tmp_path: Path) -> None:
+    """Without annotations, mypy would accept any use of a parameter."""
+    source = PRELUDE
+    for number, block in enumerate([*blocks("python"), ACQUIRES]):
+        block = block.replace("(leasehold_cluster):", "(leasehold_cluster: leasehold.testing.TestCluster):")
+        block = block.replace("(shard):", "(shard: leasehold.Shard):")
+        source += f"async def example_{number}() -> None:\n{textwrap.indent(block, '    ')}\n"
+    (tmp_path / "examples.py").write_text(source)
+    command = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--pretty", "examples.py"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_example_of_a_test_passes(leasehold_cluster: TestCluster) -> None:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, overload
 
 from . import _native
 from ._arguments import (
@@ -32,21 +32,36 @@ from ._watch import Observer, Watch
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
+    from ._lock import _BlockingLock
 
-class _LockOptions(TypedDict, total=False):
-    """The keyword arguments of `Cluster.lock`."""
+
+class _LeaseOptions(TypedDict, total=False):
+    """The keyword arguments of `Cluster.lock` that can't make an acquire return `None`."""
 
     ttl: Duration | None
-    blocking: bool
-    blocking_timeout: Duration | None
     metadata: str | bytes
     shared: bool
     permits: int | None
     lock_delay: Duration
     renew: bool
-    once_per: Duration | None
     retry_failed: bool
     program: str | None
+
+
+class _LockOptions(_LeaseOptions, total=False):
+    """The keyword arguments of `Cluster.lock`."""
+
+    blocking: bool
+    blocking_timeout: Duration | None
+    once_per: Duration | None
+
+
+class _BlockingOptions(_LeaseOptions, total=False):
+    """Those of a lock that waits until it has a lease."""
+
+    blocking: Literal[True]
+    blocking_timeout: None
+    once_per: None
 
 
 @dataclass(frozen=True)
@@ -96,6 +111,10 @@ class Cluster:
         """The name that others see as the holder of this process's leases."""
         return self._handle.name
 
+    @overload
+    def lock(self, name: str, **options: Unpack[_BlockingOptions]) -> _BlockingLock: ...
+    @overload
+    def lock(self, name: str, **options: Unpack[_LockOptions]) -> Lock: ...
     def lock(
         self,
         name: str,
@@ -144,6 +163,22 @@ class Cluster:
         }
         return Lock(self._handle, Names((name,)), blocking, blocking_timeout, options)
 
+    @overload
+    def lock_all(
+        self,
+        names: str | Iterable[str] = (),
+        *,
+        subtrees: str | Iterable[str] = (),
+        **options: Unpack[_BlockingOptions],
+    ) -> _BlockingLock: ...
+    @overload
+    def lock_all(
+        self,
+        names: str | Iterable[str] = (),
+        *,
+        subtrees: str | Iterable[str] = (),
+        **options: Unpack[_LockOptions],
+    ) -> Lock: ...
     def lock_all(
         self,
         names: str | Iterable[str] = (),
@@ -160,6 +195,10 @@ class Cluster:
         checked = Names.of(names, subtrees)
         return self.lock(checked.first, **options)._with_names(checked)
 
+    @overload
+    def lock_any(self, names: str | Iterable[str], **options: Unpack[_BlockingOptions]) -> _BlockingLock: ...
+    @overload
+    def lock_any(self, names: str | Iterable[str], **options: Unpack[_LockOptions]) -> Lock: ...
     def lock_any(self, names: str | Iterable[str], **options: Unpack[_LockOptions]) -> Lock:
         """A lock on the first free one of the names, or else on the first that becomes free. `Lease.name` says which.
 
@@ -408,6 +447,10 @@ class Election:
         """The name of the election, and of the lease of its leader."""
         return self._name
 
+    @overload
+    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: None = None) -> _BlockingLock: ...
+    @overload
+    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock: ...
     def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock:
         """A lock whose holder is the leader. Others see the proposal, such as an address.
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from . import _events, _native
 from ._arguments import Duration, timeout_seconds
@@ -171,6 +171,30 @@ class Lock:
     else:
         __exit__ = ExitMethod(_end_block)
         __aexit__ = ExitMethod(_aend_block)
+
+
+if TYPE_CHECKING:
+
+    class _BlockingLock(Lock):
+        """The type of a lock that waits without a limit, and isn't for a job. Its `acquire()` never returns `None`."""
+
+        @overload
+        def acquire(self, blocking: Literal[True] | None = None, blocking_timeout: None = None) -> Lease: ...
+        @overload
+        def acquire(
+            self, blocking: bool | None = None, blocking_timeout: Duration | None = None
+        ) -> Lease | None: ...
+        def acquire(self, *args: Any, **keywords: Any) -> Any: ...
+
+        @overload
+        async def aacquire(
+            self, blocking: Literal[True] | None = None, blocking_timeout: None = None
+        ) -> Lease: ...
+        @overload
+        async def aacquire(
+            self, blocking: bool | None = None, blocking_timeout: Duration | None = None
+        ) -> Lease | None: ...
+        async def aacquire(self, *args: Any, **keywords: Any) -> Any: ...
 
 
 class _Attempt:

@@ -116,16 +116,25 @@ fn run_that_waited_for_the_cluster_counts_for_its_tick() {
 }
 
 /// The first run counts for a tick five hours ago, so the next start is like the tick after the start of summer time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn start_that_costs_the_job_a_run_says_so() {
+#[test]
+fn start_that_costs_the_job_a_run_says_so() {
     const HOUR: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start("60s");
-    let client =
-        Client::builder("earlier").agents(cluster.addresses()).connect_within(HOUR).connect().await.unwrap();
-    for (name, hours_ago) in [("same-tick", 2), ("half", 3), ("summer", 5)] {
-        let run = client.lease(name).once_per(6 * HOUR).late_by(hours_ago * HOUR).acquire().await.unwrap();
-        run.release().await.unwrap();
-    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = Client::builder("earlier")
+            .agents(cluster.addresses())
+            .connect_within(HOUR)
+            .connect()
+            .await
+            .unwrap();
+        for (name, hours_ago) in [("same-tick", 2), ("half", 3), ("summer", 5)] {
+            let run =
+                client.lease(name).once_per(6 * HOUR).late_by(hours_ago * HOUR).acquire().await.unwrap();
+            run.release().await.unwrap();
+        }
+        client.close().await;
+    });
     let start = |name| cluster.output(&["run", name, "--once-per", "6h", "--", "echo", "ran"]);
     assert_silent(&start("same-tick"));
     for output in ["half", "summer"].map(start) {

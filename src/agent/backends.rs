@@ -1,13 +1,17 @@
 //! The network and the storage of an agent. The rest of the agent doesn't depend on their kind.
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use bytes::Bytes;
 
-use super::membership::bootstrap::{BootstrapPlan, SaveCluster};
+use super::{
+    membership::bootstrap::{BootstrapPlan, SaveCluster},
+    relay::{RelayingTransport, Routes},
+};
 use crate::{
     codec,
     config::{Quotas, Timing},
@@ -19,6 +23,7 @@ use crate::{
     },
     transport::{
         BindError, InProcessNetwork, LocalIdentity, Resolver, Security, TcpSettings, TcpTransport, Transport,
+        lookups::Lookups,
     },
     types::{AgentName, ClusterId, NodeId},
 };
@@ -76,6 +81,10 @@ pub(crate) struct Backends {
     pub(crate) wrap_transport: Option<super::hooks::WrapTransport>,
     /// For a data directory.
     pub(crate) wrap_journal: Option<super::hooks::WrapJournal>,
+    /// What the transports of one agent have learned.
+    pub(crate) routes: Arc<Routes>,
+    /// The same, for TCP.
+    pub(crate) lookups: Arc<Lookups<SocketAddr>>,
 }
 
 /// The opened storage of a member, with its decoded bootstrap plan.
@@ -93,6 +102,11 @@ pub(crate) struct MemberStorage {
 }
 
 impl Backends {
+    /// The same settings for one agent. Those of a cloned builder share nothing.
+    pub(crate) fn for_one_agent(self) -> Self {
+        Self { routes: Arc::default(), lookups: Arc::default(), ..self }
+    }
+
     /// Whether other processes can connect.
     pub(crate) fn is_tcp(&self) -> bool {
         self.backend.is_none() && self.network.is_none()
@@ -127,6 +141,17 @@ impl Backends {
         timing: &Timing,
         identity: watch::Receiver<LocalIdentity>,
     ) -> Result<Arc<dyn Transport>, BindError> {
+        let direct = self.bind_direct(listen, others, timing, identity.clone()).await?;
+        Ok(RelayingTransport::wrap(direct, identity, self.routes.clone()))
+    }
+
+    async fn bind_direct(
+        &self,
+        listen: &str,
+        others: Option<&[String]>,
+        timing: &Timing,
+        identity: watch::Receiver<LocalIdentity>,
+    ) -> Result<Arc<dyn Transport>, BindError> {
         if let Some(backend) = &self.backend {
             return backend.bind(listen, identity);
         }
@@ -151,17 +176,19 @@ impl Backends {
         timing: &Timing,
         identity: watch::Receiver<LocalIdentity>,
     ) -> Arc<dyn Transport> {
-        match (&self.backend, &self.network) {
-            (Some(backend), _) => backend.caller(listen, identity),
-            (None, Some(network)) => Arc::new(network.caller(listen, identity)),
-            (None, None) => Arc::new(TcpTransport::caller(identity, self.tcp_settings(timing))),
-        }
+        let direct = match (&self.backend, &self.network) {
+            (Some(backend), _) => backend.caller(listen, identity.clone()),
+            (None, Some(network)) => Arc::new(network.caller(listen, identity.clone())),
+            (None, None) => Arc::new(TcpTransport::caller(identity.clone(), self.tcp_settings(timing))),
+        };
+        RelayingTransport::wrap(direct, identity, self.routes.clone())
     }
 
     fn tcp_settings(&self, timing: &Timing) -> TcpSettings {
         let mut tcp = TcpSettings {
             quotas: self.quotas,
             security: self.security.clone(),
+            lookups: self.lookups.clone(),
             callee_keepalive_interval: timing.election_timeout_max / 2,
             ..TcpSettings::default()
         };

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::Timing,
     error::StartError,
-    lease::{FinalResponse, Requester},
+    lease::{FinalResponse, Requester, UsualAnswers},
     rpc::{Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, NodeId},
@@ -209,6 +209,10 @@ impl Requester for CurrentNode {
 
     fn batch_timeout(&self) -> Option<Duration> {
         Some(self.settings.batch_timeout())
+    }
+
+    fn usual_answers(&self) -> UsualAnswers {
+        self.get().map(|node| node.router().usual_answers()).unwrap_or_default()
     }
 
     fn applied_index(&self, within: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {

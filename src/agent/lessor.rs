@@ -20,8 +20,7 @@
 //!    expiry was proposed for a lease, the lease can't be renewed. So no `Expire` on its way can hit a lease that was
 //!    confirmed later.
 //! 3. **Expiries need the term.** They are proposed for term T only, and the state machine checks the term again. While
-//!    the last acknowledgement of a quorum is older than the leader lease, the deadlines are paused and nothing is
-//!    proposed.
+//!    no quorum answers, the deadlines are paused and nothing is proposed.
 //! 4. **Stalls extend deadlines.** If the timer wakes up late, it first adds the delay to every deadline. The timer
 //!    never waits for a proposal, which runs in its own task. So a slow commit doesn't look like a stall.
 //! 5. **Each term gets deadlines once.** They are never created again for the same term, because an `Expire` of this
@@ -35,7 +34,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use self::deadlines::Deadlines;
 use super::context::NodeContext;
@@ -50,7 +49,11 @@ use crate::{
         lock,
     },
     state_machine::{Command, Entry},
-    types::{Drift, LeaseId, Moment, Token, limits::EXPIRE_MAX},
+    types::{
+        Drift, LeaseId, Moment, Token,
+        limits::{EXPIRE_MAX, STORAGE_QUEUE_MAX},
+        round_to_ms,
+    },
 };
 
 /// The longest sleep of the timer, if no deadline is earlier.
@@ -62,8 +65,10 @@ pub(crate) struct Lessor {
     replica: Arc<Replica>,
     clock: Arc<dyn Clock>,
     drift: Drift,
-    /// The timeout of a proposed expiry. After it, the expiry is proposed again.
+    /// The timeout for applying a committed entry, and for a transfer of the leadership.
     commit_timeout: Duration,
+    /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
+    expiry_slots: Semaphore,
     deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
     tasks: Tasks,
@@ -86,6 +91,7 @@ impl Lessor {
             clock: settings.clock.clone(),
             drift: settings.timing.clock_drift_max,
             commit_timeout: settings.attempt_timeout(),
+            expiry_slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
             deadlines,
             confirmations: Mutex::default(),
             tasks,
@@ -164,13 +170,13 @@ impl Lessor {
         };
         // Entries that were committed before the confirmation count, for example a revocation that is not applied yet.
         let index = proof.read_index;
-        if self.replica.read().index() < index
-            && runtime::timeout(self.commit_timeout, self.replica.wait_for_applied(index)).await.is_err()
-        {
-            return Err(RequestError::Unavailable(format!(
-                "the leader did not apply log index {index} within {:?}",
-                self.commit_timeout
-            )));
+        if self.replica.read().index() < index {
+            let within = self.commit_timeout + self.consensus.commit_delay();
+            if runtime::timeout(within, self.replica.wait_for_applied(index)).await.is_err() {
+                let detail =
+                    format!("the leader did not apply log index {index} within {:?}", round_to_ms(within));
+                return Err(RequestError::Unavailable(detail));
+            }
         }
         let reading = self.replica.read();
         let mut state = lock(&self.deadlines.state);
@@ -261,7 +267,9 @@ impl Lessor {
                         clock_went_back = true;
                     }
                 }
-                if self.consensus.has_recent_quorum_ack() {
+                let has_quorum = self.consensus.has_recent_quorum_ack();
+                injected!(ExpiriesPauseOnSlowLinks => let has_quorum = has_quorum && self.consensus.round_trip() < self.commit_timeout / 2);
+                if has_quorum {
                     expiry.resume(now);
                 } else {
                     expiry.pause(now);
@@ -286,12 +294,10 @@ impl Lessor {
         let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };
         injected!(ExpiryInAnyTerm => return self.consensus.propose_in_any_term(entry).await);
-        let result = runtime::timeout(self.commit_timeout, self.consensus.propose_in(term, entry)).await;
-        let error = match result {
-            Ok(Ok(_)) => return,
-            Ok(Err(error)) => error.to_string(),
-            Err(runtime::TimedOut) => format!("not committed within {:?}", self.commit_timeout),
-        };
+        let _slot = self.expiry_slots.acquire().await;
+        // Without a timeout: the entry stays in the log until it is committed or this node is deposed.
+        let Err(error) = self.consensus.propose_in(term, entry).await else { return };
+        let error = error.to_string();
         tracing::warn!(term, leases = ids.len(), error, "leases could not be expired; trying again");
         let mut state = lock(&self.deadlines.state);
         if let Some(expiry) = state.expiry.as_mut().filter(|expiry| expiry.term() == term) {

@@ -9,10 +9,12 @@
 //! | `node.rs`, `context.rs` | the owner of the parts below, and their shutdown; the layers that they are built on |
 //! | `requests/` | the way of a request: to the leader, or to the local replica |
 //! | `lessor.rs` | renewals and expiry of leases, on the leader |
+//! | `handover.rs` | a slow leader makes room for a faster one |
+//! | `relay/` | calls over a cut link go through a third agent |
 //! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
 //! | `fleet/` | discovery; forming a cluster of identical replicas; the leases of the cluster before |
 //! | `events/` | listeners for applied entries, watches, the history |
-//! | `status_report.rs` | the answer to `status` |
+//! | `status_report.rs`, `slowdowns.rs` | the answer to `status`; the disks, links and lookups that are slow |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
 //! | `hooks.rs` | additions for the test cluster and the local cluster |
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
@@ -24,6 +26,7 @@ mod current_node;
 pub mod disaster_recovery;
 mod events;
 mod fleet;
+mod handover;
 mod hooks;
 mod lessor;
 mod lifecycle;
@@ -32,10 +35,12 @@ mod measured_journal;
 mod membership;
 mod node;
 mod progress_log;
+mod relay;
 mod requests;
 mod settings;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulated;
+mod slowdowns;
 mod startup;
 mod status_report;
 #[cfg(any(test, feature = "test-support"))]
@@ -57,7 +62,7 @@ use crate::{
     config::{ConfigError, ConfigFault},
     error::{InitError, MemberError, ReadError, StartError},
     lease::ClusterHandle,
-    rpc::StatusReport,
+    rpc::{Slowdown, StatusReport},
     runtime::BoxFuture,
     state_machine::HolderInfo,
     transport::Security,
@@ -236,8 +241,7 @@ impl Agent {
 
     /// As [`find_local`](Self::find_local), but linearizable.
     pub(crate) async fn find(&self, id: LeaseId) -> Result<Option<(Name, HolderInfo)>, ReadError> {
-        self.shared.current.node_within(READ_TIMEOUT).await?.router().leader().catch_up(READ_TIMEOUT).await?;
-        Ok(self.find_local(id))
+        Ok(self.shared.current.node_within(READ_TIMEOUT).await?.router().find(id, READ_TIMEOUT).await?)
     }
 
     /// The time until each of these leases expires, if it is not renewed. Leases that have ended are missing. All are
@@ -365,6 +369,13 @@ impl Agent {
     #[must_use]
     pub fn status(&self) -> StatusReport {
         self.shared.current.status()
+    }
+
+    /// The disks, links and name lookups that are slow, as this agent sees them. It needs no network. A leader also reports the
+    /// disks of the other members.
+    #[must_use]
+    pub fn slowdowns(&self) -> Vec<Slowdown> {
+        self.current_node().map(|node| node.slowdowns()).unwrap_or_default()
     }
 
     /// Resolves when the agent has stopped, with the reason: it was shut down, it left the cluster, or its storage

@@ -7,6 +7,7 @@ use super::{
     context::NodeContext,
     events::history::HistoryLog,
     fleet::{other_clusters::OtherClusters, ttl_limit::TtlLimit},
+    handover,
     lessor::{
         Lessor,
         leadership::{self, FirstGrant},
@@ -16,18 +17,21 @@ use super::{
         bootstrap::RESPONSE_GRACE, departure, lost_cluster::LostClusterDetector, manager::MembershipManager,
         registration::Registration,
     },
-    requests::router::Router,
+    requests::{replica_state::ReplicaState, router::Router},
+    slowdowns::{self, SlowdownLog},
 };
 use crate::{
     expiry::holder::LossReason,
     raft::{Consensus, Replica},
-    rpc::{Call, RequestError},
+    rpc::{Call, RequestError, Slowdown},
     runtime::{self, Either},
+    transport::Peer,
     types::{LeaseId, NodeId},
 };
 
-/// How long an agent that shuts down tries to release its leases.
+/// How long an agent that shuts down tries to release its leases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const HEALTH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
 pub(crate) struct Node {
@@ -113,6 +117,9 @@ impl Node {
             tasks.spawn_with_cleanup(self.history.clone().run(tasks.clone(), history_file));
         }
         tasks.spawn(self.lessor.clone().run_timer());
+        tasks.spawn(handover::run(self.context.clone()));
+        tasks.spawn(self.clone().watch_health());
+        tasks.spawn(self.clone().prepare_relays());
         tasks.spawn(settings.renewer.clone().run(self.router.clone()));
         tasks.spawn(self.other_clusters.clone().pass_on_older_leases());
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
@@ -122,6 +129,39 @@ impl Node {
             let reason = node.consensus().stop_reason();
             node.fail(reason.unwrap_or_else(|| "its Raft node has stopped".to_owned()));
         });
+    }
+
+    pub(super) fn slowdowns(&self) -> Vec<Slowdown> {
+        slowdowns::find(&self.context)
+    }
+
+    /// Tells the router whether the replica follows the cluster, and logs what is slow.
+    async fn watch_health(self: Arc<Self>) {
+        let (timing, mut log) = (self.context.settings.timing, SlowdownLog::default());
+        loop {
+            runtime::sleep(timing.election_timeout_max.min(HEALTH_INTERVAL_MAX)).await;
+            self.router.set_replica_state(ReplicaState::of(self.consensus(), &timing));
+            log.update(self.slowdowns());
+        }
+    }
+
+    /// Makes the other voters the relays. Their names are looked up now, so that an election doesn't wait for the name service.
+    async fn prepare_relays(self: Arc<Self>) {
+        let NodeContext { settings, consensus, transport, tasks, .. } = &self.context;
+        let mut changes = consensus.watch_leadership();
+        loop {
+            let peer = |voter| Some(Peer { address: consensus.address_of(voter)?, node: Some(voter) });
+            let voters: Vec<Peer> = consensus.other_voters().into_iter().filter_map(peer).collect();
+            for Peer { address, .. } in voters.iter().filter(|it| transport.last_hosts(&it.address).is_none())
+            {
+                let (transport, address) = (transport.clone(), address.clone());
+                tasks.spawn(async move { drop(transport.resolve(&address).await) });
+            }
+            settings.backends.routes.set_voters(voters);
+            if changes.changed().await.is_none() {
+                return;
+            }
+        }
     }
 
     /// Keeps the node registered. Stops it if another agent starts as the same member.
@@ -234,7 +274,7 @@ impl Node {
             settings.renewer.end_all(&LossReason::ClusterLost);
         } else {
             let leases = settings.renewer.end_all(&LossReason::AgentStopped);
-            let _ = runtime::timeout(RELEASE_TIMEOUT, async {
+            let _ = runtime::timeout(self.release_timeout(), async {
                 self.release_leases(leases).await;
                 // These include the releases of leases that were dropped a moment ago.
                 lease_tasks.wait().await;
@@ -261,9 +301,13 @@ impl Node {
         tasks.wait().await;
     }
 
+    fn release_timeout(&self) -> Duration {
+        RELEASE_TIMEOUT.max(2 * self.router.leader().usual_answers().change)
+    }
+
     async fn release_leases(&self, leases: Vec<LeaseId>) {
         let releases = leases.into_iter().map(|lease_id| async move {
-            self.router.leader().call(&Call::release(lease_id, None), RELEASE_TIMEOUT).await
+            self.router.leader().call(&Call::release(lease_id, None), self.release_timeout()).await
         });
         futures_util::future::join_all(releases).await;
     }

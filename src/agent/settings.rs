@@ -19,7 +19,7 @@ use crate::{
     types::{AgentName, floor_ms, limits::TTL_MAX},
 };
 
-/// The timeout of an expiry, and of one attempt at a request, in multiples of the longest election timeout.
+/// The time between two copies of a request, in multiples of the longest election timeout.
 const ATTEMPT_ELECTIONS: u32 = 2;
 
 /// With discovery and data directories, stops don't make the voters fewer than this, unless a number of agents is expected.
@@ -49,7 +49,7 @@ pub(crate) struct AgentSettings {
 }
 
 impl AgentSettings {
-    /// The timeout of one attempt to ask the leader, and of a proposed expiry.
+    /// After this time without an answer, another copy of a request is sent to the leader.
     pub(super) fn attempt_timeout(&self) -> Duration {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }

@@ -49,3 +49,15 @@ pub(super) async fn expire_leases_late(node: Arc<Node>) {
     let leases = node.replica().read().table().lease_ids_of(node.id()).collect();
     let _ = node.router().leader().call(&Call::expire_now(leases), DELAY).await;
 }
+
+/// [`RelayConfirmsRenewal`](crate::runtime::injected_bug::InjectedBug::RelayConfirmsRenewal): the response that extends all leases,
+/// if this is a renewal.
+pub(super) fn confirm_renewal(method: crate::transport::Method, payload: &[u8]) -> Option<bytes::Bytes> {
+    use crate::{
+        codec,
+        rpc::{LEADER_REQUEST, RenewResult, Request, Response},
+    };
+    let Ok(Request::RenewInTerm { leases, .. }) = codec::decode(payload) else { return None };
+    let response = Response::Renewed(vec![RenewResult::Extended; leases.len()]);
+    (method == LEADER_REQUEST).then(|| codec::encode(&response).into())
+}

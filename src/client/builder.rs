@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Client, connection::Connector, failover::FailoverClient};
+use super::{
+    Client,
+    connection::{ConnectTime, Connector},
+    failover::FailoverClient,
+};
 use crate::{
     config::{self, ConfigError, ConfigFault},
     error::{ConnectError, InitError},
@@ -14,12 +18,16 @@ use crate::{
     types::{AgentName, ClusterId},
 };
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOW_NETWORK_ALLOWANCE: Duration = Duration::from_secs(30);
+
 /// Configures a [`Client`]. Made by [`Client::builder`].
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
 /// | [`agents`](Self::agents) | required | the addresses of one or more agents |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
+/// | [`allow_for_slow_network`](Self::allow_for_slow_network) | 30 s, or none after `connect_within` | what slow lookups and links may add to it |
 /// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
@@ -28,7 +36,8 @@ use crate::{
 pub struct ClientBuilder {
     name: String,
     addresses: Vec<String>,
-    connect_within: Duration,
+    connect_within: Option<Duration>,
+    slow_network_allowance: Option<Duration>,
     clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
     security: Security,
@@ -49,7 +58,8 @@ impl ClientBuilder {
         Self {
             name,
             addresses: Vec::new(),
-            connect_within: Duration::from_secs(5),
+            connect_within: None,
+            slow_network_allowance: None,
             clock: Arc::new(SystemClock),
             network: None,
             security: Security::default(),
@@ -72,8 +82,25 @@ impl ClientBuilder {
 
     /// The timeout of [`connect`](Self::connect). After it, connecting fails with [`ConnectError::Unreachable`].
     pub fn connect_within(mut self, span: Duration) -> Self {
-        self.connect_within = span;
+        self.connect_within = Some(span);
         self
+    }
+
+    /// Lets [`connect`](Self::connect) take longer by the time that it measures for DNS lookups and round trips, but at most by
+    /// this span. Agents that are down or silent add nothing. The default is 30 s, or none if you have set
+    /// [`connect_within`](Self::connect_within).
+    pub fn allow_for_slow_network(mut self, most: Duration) -> Self {
+        self.slow_network_allowance = Some(most);
+        self
+    }
+
+    fn connect_time(&self) -> ConnectTime {
+        let default_allowance =
+            if self.connect_within.is_some() { Duration::ZERO } else { SLOW_NETWORK_ALLOWANCE };
+        ConnectTime {
+            within: self.connect_within.unwrap_or(CONNECT_TIMEOUT),
+            allowance_max: self.slow_network_allowance.unwrap_or(default_allowance),
+        }
     }
 
     /// For an operator's tool that makes a few requests and ends. If other clients have used up an agent's
@@ -171,7 +198,7 @@ impl ClientBuilder {
 
     fn init_boxed(self) -> BoxFuture<'static, Result<ClusterId, InitError>> {
         Box::pin(async move {
-            let (clock, within) = (self.clock.clone(), self.connect_within);
+            let (clock, within) = (self.clock.clone(), self.connect_time().within);
             self.connector().await?.init(clock.as_ref(), within).await
         })
     }
@@ -188,7 +215,7 @@ impl ClientBuilder {
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
         Box::pin(runtime::run_start(async move {
-            let (clock, within) = (self.clock.clone(), self.connect_within);
+            let (clock, within) = (self.clock.clone(), self.connect_time());
             let connector = self.connector().await?;
             let (hosts, connection) = connector.connect(clock.as_ref(), within).await?;
             let tasks = Tasks::new();

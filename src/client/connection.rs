@@ -27,11 +27,11 @@ use crate::{
     codec,
     config::Timing,
     error::{ConnectError, InitError},
-    lease::{call_once, repeat_init, try_call_once},
+    lease::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
-    types::{AgentName, ClusterId, NodeId},
+    types::{AgentName, ClusterId, Deadline, NodeId, round_to_ms},
 };
 
 /// The timeout for each agent.
@@ -51,6 +51,14 @@ pub(super) struct ClusterConnection {
     pub(super) node: NodeId,
     /// Accepts only agents of this cluster.
     pub(super) transport: Arc<dyn Transport>,
+}
+
+/// The time for connecting.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConnectTime {
+    pub(super) within: Duration,
+    /// Slow lookups and links may add this much.
+    pub(super) allowance_max: Duration,
 }
 
 /// Makes the transport of a client with this name, on another network than TCP.
@@ -98,7 +106,7 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         clock: &dyn Clock,
-        within: Duration,
+        within: ConnectTime,
     ) -> Result<(Hosts, ClusterConnection), ConnectError> {
         let (transport, identity) = self.transport();
         match self.find_agent(transport.as_ref(), clock, within).await {
@@ -114,21 +122,37 @@ impl Connector {
         &self,
         transport: &dyn Transport,
         clock: &dyn Clock,
-        within: Duration,
+        ConnectTime { within, allowance_max }: ConnectTime,
     ) -> Result<(Hosts, StatusReport), ConnectError> {
-        let start = clock.now();
+        let mut deadline = Deadline::new(clock.now(), within.saturating_add(allowance_max));
         let mut failure = self.unreachable("the time was over before the first attempt".to_owned());
         loop {
-            let remaining = within.saturating_sub(clock.now().since(start));
+            let lookup = transport.slowest_lookup();
+            let allowance =
+                lookup.as_ref().map(|(_, delay)| *delay).unwrap_or_default() + slow_link_allowance(transport);
+            let remaining_max = deadline.remaining(clock.now()).unwrap_or_default();
+            let remaining = remaining_max.saturating_sub(allowance_max.saturating_sub(allowance));
             if remaining.is_zero() {
-                return Err(failure);
+                return Err(
+                    match lookup
+                        .filter(|(name, delay)| *delay >= within / 2 && transport.last_hosts(name).is_none())
+                    {
+                        Some((name, delay)) => self.unreachable(format!(
+                            "the DNS lookup of {name} has no answer after {:?}; check the name servers",
+                            round_to_ms(delay)
+                        )),
+                        None => failure,
+                    },
+                );
             }
             // A slow name must not delay the others. It is looked up again for its connection.
             let hosts =
                 self.lookup.expand(transport, &self.addresses, NEXT_AGENT_DELAY.min(remaining / 4)).await;
-            match self.ask_agents(transport, &hosts, remaining.min(ATTEMPT_TIMEOUT)).await {
+            let timeout = remaining.min(ATTEMPT_TIMEOUT + slow_link_allowance(transport));
+            match self.ask_agents(transport, &hosts, timeout).await {
                 Err(error) if error.is_retryable() => failure = error,
-                result => return result.map(|(at, status)| (Hosts::new(hosts, at), status)),
+                Err(error) => return Err(error),
+                Ok((at, status)) => return Ok((Hosts::new(hosts, at), status)),
             }
             runtime::sleep(PAUSE).await;
         }
@@ -192,7 +216,11 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(usize, StatusReport, bool), (ConnectError, bool)> {
         let address = &hosts[at];
-        match try_call_once(transport, address, &Call::status(), timeout).await {
+        let call = Call::status();
+        match try_ask_once(transport, address, call.request(), timeout)
+            .await
+            .map(|response| call.reply(response))
+        {
             Ok(Ok(status)) => {
                 let is_found = hosts.len() == 1 || has_leader(transport, address, &status).await;
                 Ok((at, status, is_found))

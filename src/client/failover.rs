@@ -4,10 +4,10 @@
 //! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
 //! also looks its DNS names up again (`hosts.rs`).
 //!
-//! With several agents, an attempt gets at most half of the remaining time, or a quarter of the request's whole time if that is
-//! more. An agent can be silent although the connection is not broken, for example after a SIGSTOP. Then a renewal must have time
-//! left for another agent. But agents may also be slow because thousands of clients have just come to them, and quick retries would
-//! keep them so. Therefore attempts don't get ever shorter, and the pauses grow.
+//! An agent can be silent although the connection is not broken, for example after a SIGSTOP. So when an answer is overdue, the
+//! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after an
+//! eighth. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
+//! the client waits for twice the usual answer if that is longer, and returns to an agent whose late answer was the first.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
@@ -38,23 +38,23 @@ use crate::{
     config::Timing,
     expiry::holder::LossReason,
     lease::{
-        FinalResponse, Renewer, Requester, RetryState, classify_call_error, try_ask_once, try_call_once,
+        AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
+        attempt_timeout, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
     },
-    rpc::{Call, Request, RequestError, Response, StatusReport},
+    rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
     transport::CallError,
     types::{AgentName, LeaseId, NodeId},
 };
 
-/// How long a closing client tries to release its leases.
+/// How long a closing client tries to release its leases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest attempt with one agent, if there are others. That agent has to find the leader itself. If an election
-/// takes longer, the next agent wouldn't find a leader either.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
-/// The longest attempt if there is only one address.
-const ONLY_ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// The shortest attempt, except at the end of the time.
-const ATTEMPT_MIN: Duration = Duration::from_millis(50);
+/// The longest wait for one agent, if there are others and answers are usually quick. That agent has to find the leader itself.
+/// If an election takes longer, the next agent wouldn't find a leader either.
+const SUSPICION_MAX: Duration = Duration::from_secs(2);
+/// The same if there is only one address.
+const ONLY_SUSPICION_MAX: Duration = Duration::from_secs(5);
+const SUSPICION_MIN: Duration = Duration::from_millis(50);
 
 /// The pause before and after looking for another cluster.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
@@ -72,6 +72,7 @@ pub(super) struct FailoverClient {
     hosts: watch::Sender<Hosts>,
     /// Notified when an agent has failed.
     agent_failed: Notify,
+    answer_times: AnswerTimes,
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
@@ -95,6 +96,7 @@ impl FailoverClient {
             found_other_cluster: Notify::new(),
             hosts: watch::Sender::new(hosts),
             agent_failed: Notify::new(),
+            answer_times: AnswerTimes::default(),
             clock,
             tasks,
             lease_tasks: Tasks::new(),
@@ -105,6 +107,14 @@ impl FailoverClient {
 
     pub(super) fn addresses(&self) -> &[String] {
         &self.connector.addresses
+    }
+
+    pub(super) fn hosts(&self) -> Vec<String> {
+        self.hosts.borrow().all().to_vec()
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.connection().transport.round_trip()
     }
 
     fn connection(&self) -> Arc<ClusterConnection> {
@@ -156,6 +166,20 @@ impl FailoverClient {
                 let left = timeout.saturating_sub(self.clock.now().since(start));
                 self.connector.status_at(address, left).await
             }
+            Err(error) => Err(classify_call_error(&error)),
+        }
+    }
+
+    /// What the agent at this address finds slow.
+    pub(super) async fn slowdowns_at(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Vec<Slowdown>, RequestError> {
+        let transport = self.connection().transport.clone();
+        match Query::Slowdowns.ask(&*transport, address, timeout + slow_link_allowance(&*transport)).await {
+            Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
+            Ok(_) => Ok(Vec::new()),
             Err(error) => Err(classify_call_error(&error)),
         }
     }
@@ -223,7 +247,10 @@ impl FailoverClient {
                 Either::Second(()) => {
                     // One attempt: after a failure, the lookup must not wait for it.
                     let at = self.hosts.borrow().current().to_owned();
-                    let Ok(status) = self.call_at(&at, &Call::status(), hosts::LOOKUP_PAUSE).await else {
+                    let Ok(status) = self
+                        .call_at(&at, &Call::status(), hosts::LOOKUP_PAUSE + 2 * self.usual_answers().other)
+                        .await
+                    else {
                         continue;
                     };
                     let addresses: Vec<String> =
@@ -241,15 +268,17 @@ impl FailoverClient {
         }
     }
 
-    /// The timeout of the next attempt.
-    fn attempt_timeout(&self, request: &Request, timeout: Duration, remaining: Duration) -> Duration {
-        if let Some(wait_time) = request.wait_time() {
-            return remaining.min(wait_time + ATTEMPT_MAX);
-        }
-        if self.hosts.borrow().count() == 1 {
-            return remaining.min(ONLY_ATTEMPT_MAX);
-        }
-        (remaining / 2).max(timeout / 4).clamp(ATTEMPT_MIN, ATTEMPT_MAX).min(remaining)
+    /// The time after which the answer to the next attempt is missed.
+    fn suspicion(&self, request: &Request, timeout: Duration, remaining: Duration) -> Duration {
+        let is_renewal = matches!(request, Request::Renew { .. });
+        let least = match self.hosts.borrow().count() {
+            1 => ONLY_SUSPICION_MAX,
+            _ if is_renewal => (timeout / 8).clamp(SUSPICION_MIN, SUSPICION_MAX),
+            _ => (remaining / 2).max(timeout / 4).clamp(SUSPICION_MIN, SUSPICION_MAX),
+        };
+        let suspicion = self.answer_times.suspicion(request, least, 0);
+        // Whatever answers have taken, another agent must get its chance.
+        suspicion.min(least.max(remaining / 2))
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
@@ -264,34 +293,48 @@ impl FailoverClient {
         });
     }
 
-    /// Sends the request to one agent. `None` if another request has found in the meantime that the agent doesn't
-    /// answer.
+    /// Sends the request to one agent.
     async fn attempt(
         &self,
         connection: &ClusterConnection,
         request: &Request,
         at: &str,
-        timeout: Duration,
-    ) -> Option<Response> {
-        let response = self.ask_over(connection, at, request, timeout);
+        left: Duration,
+    ) -> Result<Response, RequestError> {
+        let timeout = match request.wait_time() {
+            Some(wait_time) => left.min(wait_time + SUSPICION_MAX.max(2 * self.usual_answers().other)),
+            None => attempt_timeout(left),
+        };
+        let response = async {
+            match self.ask_over(connection, at, request, timeout).await {
+                Response::Failed(failure) => Err(failure),
+                response => Ok(response),
+            }
+        };
+        let result = self.answer_times.measure(request, response).await;
+        match &result {
+            Ok(_) if request.needs_leader() => drop(self.hosts.send_if_modified(|hosts| hosts.return_to(at))),
+            Ok(_) | Err(RequestError::Refused(_)) => {}
+            Err(failure) => self.move_on(at, failure),
+        }
+        result
+    }
+
+    /// Waits until the request should go to another agent than this one.
+    async fn wait_until_missed(&self, request: &Request, at: &str, suspicion: Duration) {
         if request.wait_time().is_none() {
-            return Some(response.await);
+            runtime::sleep(suspicion).await;
+            return self.move_on(at, &RequestError::Unknown(format!("no answer within {suspicion:?}")));
         }
         // This request waits for an event, so it could take long to notice a silent agent by itself.
         let mut hosts = self.hosts.subscribe();
-        let moved_on = async {
-            if hosts.wait_for(|hosts| hosts.current() != at).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        match runtime::select2(response, moved_on).await {
-            Either::First(response) => Some(response),
-            Either::Second(()) => None,
+        if hosts.wait_for(|hosts| hosts.current() != at).await.is_err() {
+            std::future::pending::<()>().await;
         }
     }
 
     async fn ask_with_failover(&self, request: &Request, timeout: Duration) -> FinalResponse {
-        let mut retries = RetryState::new(self.clock.now(), timeout);
+        let (mut retries, mut attempts) = (RetryState::new(self.clock.now(), timeout), Attempts::default());
         let mut failures = 0;
         let mut connection = self.connection();
         if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
@@ -299,35 +342,44 @@ impl FailoverClient {
         }
         loop {
             if self.connection.borrow().node != connection.node {
+                if attempts.has_open() {
+                    retries.note_open_copy();
+                }
                 if belongs_to_cluster(request) {
                     return retries.finish_for_old_cluster();
                 }
-                connection = self.connection();
+                (connection, attempts) = (self.connection(), Attempts::default());
             }
-            let Some(remaining) = retries.remaining(self.clock.now()) else {
-                return retries.time_out(&format!("no agent at {}", self.connector.addresses.join(", ")));
+            let Some(left) = retries.remaining(self.clock.now()) else {
+                let asked = format!("no agent at {}", self.connector.addresses.join(", "));
+                return Box::pin(attempts.time_out(retries, &asked)).await;
             };
+            if request.wait_time().is_some() {
+                // It has no effect, and would keep a place at the agent that this client has left.
+                attempts = Attempts::default();
+            }
             let at = self.hosts.borrow().current().to_owned();
-            let timeout = self.attempt_timeout(request, timeout, remaining);
-            let updated = retries.updated(request);
-            let request = updated.as_deref().unwrap_or(request);
-            let failure = match self.attempt(&connection, request, &at, timeout).await {
-                None => continue,
-                Some(Response::Failed(failure)) => failure,
-                Some(response) => return retries.finish(response),
-            };
-            if matches!(failure, RequestError::Refused(_)) {
-                return retries.finish(Response::Failed(failure));
-            }
-            retries.note_failure(&failure);
-            self.move_on(&at, &failure);
-            failures += 1;
+            let (updated, over, address) = (retries.updated(request), connection.clone(), at.clone());
+            attempts.start(async move {
+                self.attempt(&over, updated.as_deref().unwrap_or(request), &address, left).await
+            });
+            let missed = self.wait_until_missed(request, &at, self.suspicion(request, timeout, left));
+            let mut waited = attempts.wait(&mut retries, missed).await;
+            failures += usize::from(matches!(waited, Waited::Failed));
             // Pause only after each address was tried once.
             let agents = self.hosts.borrow().count();
-            if failures % agents == 0 {
-                retries.pause_after_rounds(failures / agents, remaining).await;
+            if matches!(waited, Waited::Failed) && failures % agents == 0 {
+                let pause = runtime::sleep(retries.pause(failures / agents));
+                waited = attempts.wait(&mut retries, pause).await;
+            }
+            if let Waited::Answered(response) = waited {
+                return retries.finish(response);
             }
         }
+    }
+
+    fn release_timeout(&self) -> Duration {
+        RELEASE_TIMEOUT.max(2 * self.usual_answers().change)
     }
 
     /// See [`Client::close`](super::Client::close).
@@ -344,7 +396,7 @@ impl FailoverClient {
 
     async fn shut_down(&self, renewer: &Renewer) {
         let leases = renewer.end_all(&LossReason::ClientClosed);
-        let _ = runtime::timeout(RELEASE_TIMEOUT, async {
+        let _ = runtime::timeout(self.release_timeout(), async {
             self.release_all(leases).await;
             self.lease_tasks.wait().await;
         })
@@ -358,7 +410,8 @@ impl FailoverClient {
 
     async fn release_all(&self, leases: Vec<LeaseId>) {
         let releases = leases.into_iter().map(|lease_id| async move {
-            self.ask_with_failover(&Request::Release { lease_id, exit_code: None }, RELEASE_TIMEOUT).await
+            self.ask_with_failover(&Request::Release { lease_id, exit_code: None }, self.release_timeout())
+                .await
         });
         futures_util::future::join_all(releases).await;
     }
@@ -406,6 +459,10 @@ impl Requester for FailoverClient {
 
     fn node_id(&self) -> NodeId {
         self.connection.borrow().node
+    }
+
+    fn usual_answers(&self) -> UsualAnswers {
+        self.answer_times.usual()
     }
 
     fn applied_index(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {

@@ -32,7 +32,10 @@ impl Lookup {
                 .await;
         let (mut last, mut expanded) = (runtime::lock(&self.0), Vec::new());
         for (address, answer) in addresses.iter().zip(answers) {
-            if let Ok(Ok(mut hosts)) = answer {
+            // A slow lookup goes on, and the transport keeps its answer.
+            if let Some(mut hosts) =
+                answer.ok().and_then(Result::ok).or_else(|| transport.last_hosts(address))
+            {
                 hosts.truncate(MEMBERS_MAX);
                 last.insert(address.clone(), hosts);
             }
@@ -82,6 +85,13 @@ impl Hosts {
             self.current = (self.current + 1) % self.all.len();
         }
         moves
+    }
+
+    /// Makes this agent the current one, because it has answered first. Returns whether another one was.
+    pub(super) fn return_to(&mut self, address: &str) -> bool {
+        let other = self.all.iter().position(|host| host == address).filter(|at| *at != self.current);
+        self.current = other.unwrap_or(self.current);
+        other.is_some()
     }
 
     /// Takes the result of a new lookup. Known agents keep their order, so that none is passed over again and again. Returns

@@ -31,7 +31,7 @@ pub use self::{builder::ClientBuilder, history::PastEvents};
 use crate::{
     error::{MemberError, ReadError},
     lease::{ClusterHandle, Renewer, Requester as _},
-    rpc::{Call, StatusReport},
+    rpc::{Call, Slowdown, StatusReport},
     runtime::{BoxFuture, Tasks},
     types::NodeId,
 };
@@ -133,6 +133,28 @@ impl Client {
     /// [`ReadError`] if it didn't answer.
     pub async fn status_of(&self, address: &str) -> Result<StatusReport, ReadError> {
         Ok(self.shared.requester.status_at(address, STATUS_TIMEOUT).await?)
+    }
+
+    /// The disks, links and name lookups that the agent at this address finds slow: see
+    /// [`Agent::slowdowns`](crate::Agent::slowdowns). Empty if it has release 0.1.1 or an older one.
+    ///
+    /// # Errors
+    /// [`ReadError`] if it doesn't answer.
+    pub async fn slowdowns_of(&self, address: &str) -> Result<Vec<Slowdown>, ReadError> {
+        Ok(self.shared.requester.slowdowns_at(address, STATUS_TIMEOUT).await?)
+    }
+
+    /// The agents that this client may ask: its [addresses](Self::addresses), with each DNS name that has several hosts
+    /// replaced by them.
+    #[must_use]
+    pub fn hosts(&self) -> Vec<String> {
+        self.shared.requester.hosts()
+    }
+
+    /// The slowest round trip to an agent that this client has measured lately, when it connected. Otherwise zero.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.shared.requester.round_trip()
     }
 
     /// The certificate of the agent at this address. `None` without TLS, or if the client is not connected to that

@@ -4,6 +4,7 @@
 mod address;
 mod error;
 mod quotas;
+pub(crate) mod timers;
 mod timing;
 
 pub(crate) use self::address::{

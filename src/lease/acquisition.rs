@@ -38,7 +38,7 @@ use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
     acquire_slots::SlotError,
-    cancel_on_drop::{CANCEL_TIMEOUT, CancelOnDrop, OpenCancels},
+    cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
     renewer::RenewalPolicy,
     state::LeaseState,
 };
@@ -53,7 +53,7 @@ use crate::{
 
 /// A lease that comes after a shorter wait is treated as granted at once. After a longer one, a renewal adds little.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
-/// How long one confirming renewal is sent again. The next one counts from a later reading of the clock.
+/// How long one confirming renewal is sent again, at least. The next one counts from a later reading of the clock.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this many confirming renewals whose answers came too late, the acquisition fails.
 const LATE_ANSWERS_MAX: u32 = 10;
@@ -152,7 +152,7 @@ impl Acquisition {
         {
             return error;
         }
-        match self.finish_releases(CANCEL_TIMEOUT).await {
+        match self.finish_releases(cancel_timeout(&*self.context.requester)).await {
             Ok(()) => error,
             // It may have waited for the release of another lease.
             Err(_) if self.open_cancels.is_empty() => error,
@@ -412,7 +412,7 @@ impl Acquisition {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
             }
-            let timeout = match self.remaining_up_to(CONFIRM_TIMEOUT) {
+            let timeout = match self.remaining_up_to(CONFIRM_TIMEOUT.max(self.ttl / 3)) {
                 Ok(timeout) => timeout,
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };

@@ -12,7 +12,9 @@ use crate::{
 };
 
 /// How long a call that has timed out waits until the cluster has removed it from the queue.
-pub(super) const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) fn cancel_timeout(requester: &dyn Requester) -> Duration {
+    Duration::from_millis(500).max(2 * requester.usual_answers().change)
+}
 
 /// The lease ids of an acquisition whose cancellation in the background has not succeeded. Time doesn't end them: without a
 /// leader, a waiter outlives its ttl.
@@ -80,7 +82,11 @@ impl CancelOnDrop {
     /// If the cluster doesn't answer, returns the reason, and goes on in the background.
     pub(super) async fn run(mut self) -> Option<RequestError> {
         let context = self.acquisition.as_ref()?.context.clone();
-        let failure = Call::cancel(self.id).send(&*context.requester, CANCEL_TIMEOUT).await.result.err();
+        let failure = Call::cancel(self.id)
+            .send(&*context.requester, cancel_timeout(&*context.requester))
+            .await
+            .result
+            .err();
         if failure.is_none() {
             self.disarm();
         }

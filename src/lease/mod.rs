@@ -15,6 +15,7 @@ mod acquire;
 mod acquire_slots;
 mod acquisition;
 mod admin;
+mod attempts;
 mod call_batcher;
 mod cancel_on_drop;
 mod cluster;
@@ -47,10 +48,14 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     acquire::LeaseContext,
+    attempts::{AnswerTimes, Attempts, UsualAnswers, Waited, attempt_timeout},
     call_batcher::CallBatcher,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
-    retry::{RetryState, call_once, classify_call_error, repeat_init, try_ask_once, try_call_once},
+    retry::{
+        RetryState, call_once, classify_call_error, repeat_init, slow_link_allowance, try_ask_once,
+        try_call_once,
+    },
     state::LeaseState,
 };
 pub use self::{

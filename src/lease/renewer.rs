@@ -1,10 +1,11 @@
 //! [`Renewer`]: renews the leases and waiters of one agent or client.
 //!
 //! It is one task. It sleeps until a renewal is due, then sends one message for all renewals that are due now or
-//! soon. If there is no response, it sends them again, with growing pauses, until the deadline of each lease. The
-//! renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
+//! soon. If there is no response, it sends them again, with growing pauses, until the deadline of each lease. A late
+//! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
 use std::{
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -17,9 +18,10 @@ use super::{
     state::LeaseState,
 };
 use crate::{
+    config::timers::ANSWER_TIME_MAX,
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult, Response},
-    runtime::{self, clock::Clock, watch},
+    runtime::{self, clock::Clock, injected_bug::injected, watch},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::{LeaseId, Moment, block_map::BlockMap, limits::RENEW_MAX},
 };
@@ -35,7 +37,7 @@ const UNPOLLED_MAX: Duration = Duration::from_secs(15);
 /// A waiter is always renewed this many times after its last poll, because no future is polled while the machine is
 /// suspended.
 const UNPOLLED_RENEWALS: u32 = 1;
-/// The timeout of a message is this fraction of the shortest ttl in it, within the limits below.
+/// Another message follows if one has no response for this fraction of the shortest ttl in it, within the limits below.
 const TIMEOUTS_PER_TTL: u32 = 6;
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
@@ -77,7 +79,7 @@ enum NextRenewal {
     None,
     /// In the schedule, at this time.
     Due(Moment),
-    /// In the message with this number. Responses to other messages don't count.
+    /// In the message with this number. Responses to other messages are late.
     Sent(u64),
 }
 
@@ -488,62 +490,69 @@ impl Renewer {
         if ids.is_empty() {
             return;
         }
-        let timeout = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let sent = self.clock.now();
-        let answer = Call::renew(ids.clone()).send(&*requester, timeout).await;
-        let now = self.clock.now();
-        let results = match answer.result {
-            Ok(results) if results.len() == ids.len() => Some(results),
-            other => {
-                let response = other.map_or_else(Response::Failed, Response::Renewed);
-                tracing::debug!(
-                    leases = ids.len(),
-                    ?response,
-                    "a renewal was not answered; sending it again"
-                );
-                None
+        let least = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let suspicion = (2 * requester.usual_answers().other).min(shortest_ttl / RENEWALS_PER_TTL).max(least);
+        // After this time, the lease has ended, or a later message has renewed it.
+        let timeout = (shortest_ttl - shortest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(suspicion);
+        let (call, sent) = (Call::renew(ids.clone()), self.clock.now());
+        let mut answer = pin!(call.send(&*requester, timeout));
+        let (answer, is_late) = match runtime::timeout(suspicion, answer.as_mut()).await {
+            Ok(answer) => (answer, false),
+            Err(runtime::TimedOut) => {
+                self.handle_silence(message, &ids);
+                (answer.await, true)
             }
         };
-        self.handle_results(message, &ids, results, sent, now);
+        injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + suspicion } else { sent });
+        match answer.result {
+            Ok(results) if results.len() == ids.len() => self.handle_results(message, &ids, results, sent),
+            _ if is_late => {}
+            other => {
+                let response = other.map_or_else(Response::Failed, Response::Renewed);
+                tracing::debug!(leases = ids.len(), ?response, "a renewal has failed; sending it again");
+                self.handle_silence(message, &ids);
+            }
+        }
+    }
+
+    /// Schedules the renewals of a message again, because it has no response.
+    fn handle_silence(&self, message: u64, ids: &[LeaseId]) {
+        crate::metrics::count_renewals(ids.len(), None);
+        let (mut state, now) = (self.lock(), self.clock.now());
+        for id in ids {
+            if let Some(entry) =
+                state.entries.get_mut(id).filter(|entry| entry.next == NextRenewal::Sent(message))
+            {
+                entry.handle_failed_renewal(now);
+                state.reschedule(*id);
+            }
+        }
         self.wake.notify_one();
     }
 
-    /// Handles the results of a message. `results` is `None` if there was no response.
-    fn handle_results(
-        &self,
-        message: u64,
-        ids: &[LeaseId],
-        results: Option<Vec<RenewResult>>,
-        sent: Moment,
-        now: Moment,
-    ) {
-        crate::metrics::count_renewals(ids.len(), results.as_deref());
+    /// Handles the results of a message that was sent at `sent`.
+    fn handle_results(&self, message: u64, ids: &[LeaseId], results: Vec<RenewResult>, sent: Moment) {
+        crate::metrics::count_renewals(ids.len(), Some(&results));
         let mut late = 0;
         let mut state = self.lock();
-        // An entry may have left this message: a waiter that has become a lease has a new entry with the same id.
-        let is_in_message = |entry: &RenewalEntry| entry.next == NextRenewal::Sent(message);
-        let Some(results) = results else {
-            for id in ids {
-                if let Some(entry) = state.entries.get_mut(id).filter(|entry| is_in_message(entry)) {
-                    entry.handle_failed_renewal(now);
-                    state.reschedule(*id);
-                }
-            }
-            return;
-        };
         for (id, result) in ids.iter().zip(results) {
-            let Some(entry) = state.entries.get_mut(id).filter(|entry| is_in_message(entry)) else {
-                continue;
-            };
+            let Some(entry) = state.entries.get_mut(id) else { continue };
+            let is_in_message = entry.next == NextRenewal::Sent(message);
             match result {
+                // Also if a waiter has become a lease since. The leader counts from the grant then, which is later.
                 RenewResult::Extended => {
                     late += usize::from(entry.is_late());
                     entry.handle_renewal(sent);
-                    state.reschedule(*id);
+                    if is_in_message || matches!(entry.next, NextRenewal::Due(_)) {
+                        state.reschedule(*id);
+                    }
                 }
                 RenewResult::Rejected(RenewRejection::Revoked(revocation)) => {
                     state.handle_revocation(id, &revocation);
                 }
+                // A waiter that was being expired may have been granted the name since.
+                RenewResult::Rejected(RenewRejection::Expiring | RenewRejection::Unknown)
+                    if !is_in_message => {}
                 RenewResult::Rejected(_) => {
                     if let Some(entry) = state.remove(id) {
                         entry.end(LossReason::RenewalRejected);
@@ -552,5 +561,6 @@ impl Renewer {
             }
         }
         crate::metrics::count_late_renewals(late);
+        self.wake.notify_one();
     }
 }

@@ -10,6 +10,7 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
+use super::attempts::UsualAnswers;
 use crate::{
     config::Timing,
     rpc::{Call, Request, RequestError, Response},
@@ -90,6 +91,9 @@ pub(crate) trait Requester: Send + Sync + 'static {
     fn batch_timeout(&self) -> Option<Duration> {
         None
     }
+
+    /// How long answers have taken lately. Short timeouts grow by it.
+    fn usual_answers(&self) -> UsualAnswers;
 
     /// The index of the last log entry that an agent had applied at some time during this call. An acquire contains
     /// it as `seen`.

@@ -1,7 +1,7 @@
 //! Retries of one request: what [`RetryState`] remembers, and how a single attempt goes.
 //!
 //! An agent sends its requests to the leader (`src/agent/requests/leader_route.rs`), a client sends them to an agent
-//! (`src/client/failover.rs`). Both use this file. To follow an acquire, read one of them next; the leader's
+//! (`src/client/failover.rs`). Both use this file and `attempts.rs`. To follow an acquire, read one of them next; the leader's
 //! side begins in `src/agent/requests/server.rs`.
 //!
 //! Every request is harmless to repeat (rule L7): commands are idempotent by lease id, a renewal only extends, and an
@@ -24,14 +24,14 @@ use bytes::Bytes;
 use super::requester::FinalResponse;
 use crate::{
     codec,
+    config::timers::MEASURED_DELAY_MAX,
     error::InitError,
     rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime,
     runtime::clock::Clock,
     state_machine::Acquire,
     transport::{CallError, ConnectionClass, Payload, Peer, Transport, error::says_agent_is_full},
-    types::ClusterId,
-    types::{Moment, floor_ms, round_to_ms},
+    types::{ClusterId, Deadline, Moment, backoff, floor_ms, round_to_ms},
 };
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
@@ -49,8 +49,7 @@ const ADVICE: &str = "check that a majority of the agents is running and connect
 /// The state of a request that is sent until it is answered or its time is over.
 pub(crate) struct RetryState {
     timeout: Duration,
-    /// The remaining time, and the reading of the clock at which it was calculated.
-    remaining: (Duration, Moment),
+    deadline: Deadline,
     /// Whether an earlier copy may have taken effect, or the clock went back. Then the caller must not count a ttl from its
     /// own reading of the clock.
     repeated: bool,
@@ -60,23 +59,21 @@ pub(crate) struct RetryState {
 impl RetryState {
     /// A request that is sent for the first time now, and for this long at most.
     pub(crate) fn new(now: Moment, timeout: Duration) -> Self {
-        Self { timeout, remaining: (timeout, now), repeated: false, last_failure: None }
+        Self { timeout, deadline: Deadline::new(now, timeout), repeated: false, last_failure: None }
     }
 
     /// The remaining time, or `None` if the time is over. If the clock goes back, the time that had passed stays
     /// passed.
     pub(crate) fn remaining(&mut self, now: Moment) -> Option<Duration> {
-        let (remaining, before) = self.remaining;
-        self.repeated |= now < before;
-        let remaining = remaining.saturating_sub(now.since(before));
-        self.remaining = (remaining, now);
-        (!remaining.is_zero()).then_some(remaining)
+        let remaining = self.deadline.remaining(now);
+        self.repeated |= self.deadline.clock_went_back();
+        remaining
     }
 
     /// The request for the next attempt, if it differs from the first: the acquire of a run has become later since.
     pub(crate) fn updated(&self, request: &Request) -> Option<Box<Request>> {
         let Request::Acquire(acquire) = request else { return None };
-        let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.remaining.0));
+        let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.deadline.last_remaining()));
         (acquire.period_ms > 0 && elapsed_ms > 0).then(|| {
             let late_ms = acquire.late_ms.saturating_add(elapsed_ms);
             Box::new(Request::Acquire(Acquire { late_ms, ..acquire.clone() }))
@@ -86,22 +83,22 @@ impl RetryState {
     /// Notes that an attempt failed, and that another one may succeed.
     pub(crate) fn note_failure(&mut self, failure: &RequestError) {
         self.repeated |= matches!(failure, RequestError::Unknown(_));
-        if self.last_failure.is_none() || self.remaining.0 >= SHORT_ATTEMPT {
+        if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
             self.last_failure = Some(failure.to_string());
         }
     }
 
-    /// Pauses before the next attempt. Cancel-safe.
-    pub(crate) async fn pause(&self, remaining: Duration) {
-        self.pause_after_rounds(1, remaining).await;
+    /// Notes that the request ends while a copy of it may still take effect.
+    pub(crate) fn note_open_copy(&mut self) {
+        self.repeated = true;
     }
 
-    /// The same for a client that has tried all agents this many times. Each round doubles the pause. Cancel-safe.
-    pub(crate) async fn pause_after_rounds(&self, rounds: usize, remaining: Duration) {
-        let factor = 1 << rounds.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX);
+    /// The pause before the next attempt, after every agent was tried this many times. Each round doubles it.
+    pub(crate) fn pause(&self, rounds: usize) -> Duration {
+        let (remaining, first) = (self.deadline.last_remaining(), runtime::random_between(PAUSE.0, PAUSE.1));
+        let doublings = rounds.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) as u32;
         // A long pause leaves time for another attempt.
-        let pause_max = (remaining / 2).max(PAUSE.1).min(remaining);
-        runtime::sleep((runtime::random_between(PAUSE.0, PAUSE.1) * factor).min(pause_max)).await;
+        backoff(first, doublings, (remaining / 2).max(PAUSE.1).min(remaining))
     }
 
     /// The request was answered.
@@ -160,7 +157,13 @@ pub(crate) async fn repeat_init<F: Future<Output = Result<ClusterId, InitError>>
     }
 }
 
-/// Sends a call to one agent, once.
+/// What a single call needs beyond its timeout over slow links: three round trips to connect with TLS, its own, and one of the
+/// agent's.
+pub(crate) fn slow_link_allowance(transport: &dyn Transport) -> Duration {
+    5 * transport.round_trip().min(MEASURED_DELAY_MAX)
+}
+
+/// Sends a call to one agent, once. The timeout grows by the [allowance](slow_link_allowance) for slow links.
 pub(crate) async fn call_once<R>(
     transport: &dyn Transport,
     address: &str,
@@ -177,6 +180,7 @@ pub(crate) async fn try_call_once<R>(
     call: &Call<R>,
     timeout: Duration,
 ) -> Result<Result<R, RequestError>, CallError> {
+    let timeout = timeout + slow_link_allowance(transport);
     Ok(call.reply(try_ask_once(transport, address, call.request(), timeout).await?))
 }
 

@@ -24,8 +24,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// A stream of changes, in order and without gaps. Made by [`ClusterHandle::watch`](crate::ClusterHandle::watch).
 ///
 /// An agent's watch reports the changes that the agent's own replica applies, without network traffic. A client's
-/// watch asks one agent, and continues at the next if that one doesn't answer. Both may be behind the leader. If a
-/// watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::ChangeKind::CurrentLeases) with
+/// watch asks one agent, and continues at the next if that one doesn't answer, or is cut off from the majority. Both
+/// may be behind the leader, and log a warning while they reach no majority. If a watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::ChangeKind::CurrentLeases) with
 /// `lagged`).
 ///
 /// ```
@@ -58,12 +58,22 @@ pub struct Watch {
     ready: VecDeque<Change>,
     /// Whether a refusal was logged since the last answer.
     is_refused: bool,
+    /// Whether it was logged since then that no agent with a majority answers.
+    is_stale: bool,
 }
 
 impl Watch {
     pub(crate) fn new(requester: Arc<dyn Requester>, filter: Filter, after: u64) -> Self {
         let node = requester.node_id();
-        Self { requester, filter, after: Some(after), node, ready: VecDeque::new(), is_refused: false }
+        Self {
+            requester,
+            filter,
+            after: Some(after),
+            node,
+            ready: VecDeque::new(),
+            is_refused: false,
+            is_stale: false,
+        }
     }
 
     /// Reports the changes after this log index, instead of those from now on. So a new watch can continue where
@@ -109,6 +119,9 @@ impl Watch {
                     }
                     self.node = node;
                     self.is_refused = false;
+                    if std::mem::take(&mut self.is_stale) {
+                        tracing::info!(filter = ?self.filter, "a watch is current again");
+                    }
                     // `CurrentLeases` is a new start. Its index can be smaller than the last one, if the cluster was
                     // bootstrapped again.
                     let restarts = matches!(
@@ -125,6 +138,10 @@ impl Watch {
                     tracing::warn!(reason, "a watch is refused, and reports no changes until that ends");
                 }
                 // No change is missed, because the next request continues after the same index.
+                Err(RequestError::Unavailable(reason) | RequestError::Unknown(reason)) if !self.is_stale => {
+                    self.is_stale = true;
+                    tracing::warn!(filter = ?self.filter, reason, "a watch is stale: it reports no changes until it reaches a majority again");
+                }
                 Err(failure) => {
                     let response = Response::Failed(failure);
                     tracing::debug!(?response, "a watch request was not answered; trying again");

@@ -1,55 +1,67 @@
-//! Elects another leader sooner than openraft would: when the process of the present one has ended, and when it is silent.
+//! [`LeaderContact`]: what a follower has heard of its leader, in Raft messages and in probes.
 //!
-//! **An ended process.** The operating system closes its connections. Each voter that sees this stops to protect the leader:
-//! it ends openraft's leader lease, which would refuse other candidates. Then one voter after the other asks the leader whether
-//! it still leads, and asks for a pre-vote if that fails.
-//!
-//! A connection can also break while the leader is well. That deposes no leader that can be reached half a heartbeat later.
-//! The leader answers the question. The others refuse the pre-vote while they hear the leader. And a voter that hears the leader
-//! again protects it again, see [`protects_leader`].
-//!
-//! **A silent leader.** openraft waits for the leader lease, and then for a whole election timeout, whose random length keeps
-//! candidates apart. Here the voters take turns instead, so half of the shortest one is enough. If that election fails,
-//! openraft's timeouts apply.
-//!
-//! [`protects_leader`]: LeaderContact::protects_leader
+//! While a follower hears its leader, it *protects* it: it helps to elect no other one. That ends after a silence, and when the
+//! leader's connection closes. No rule for leases depends on it.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use openraft::{
-    Instant as _,
-    raft::{TransferLeaderRequest, VoteResponse},
-    type_config::{TypeConfigExt as _, alias::InstantOf},
+use openraft::{Instant as _, type_config::TypeConfigExt as _};
+
+use super::{
+    probe::LeaderState,
+    types::{Instant, Types},
+};
+use crate::{
+    config::{Timing, timers::MEASURED_DELAY_MAX},
+    runtime::{self, watch},
+    types::NodeId,
 };
 
-use super::types::{Handle, Types, Vote, read_state};
-use crate::{config::Timing, runtime, types::NodeId};
+/// The latest term of a leader that has probed this node, and that leader.
+pub(super) type ProbingLeader = Option<(u64, NodeId)>;
 
-/// The last message of the leader, and whether its connection has closed since. Clones share this.
+/// See the module's documentation. Clones share it.
 #[derive(Clone)]
 pub(super) struct LeaderContact {
     state: Arc<Mutex<State>>,
-    heartbeat: Duration,
+    probing_leader: Arc<watch::Sender<ProbingLeader>>,
     leader_lease: Duration,
-    /// The first voter starts an election after this time without a message.
-    silence_max: Duration,
 }
 
 #[derive(Default)]
 struct State {
-    last_message: Option<InstantOf<Types>>,
+    last_message: Option<Instant>,
     /// The leader's connection has closed since the last message.
     is_closed: bool,
+    /// When this node first made room for another candidate since the last message.
+    gave_way: Option<Instant>,
+    /// The round trip to the leader, and when it said so. `None` while it needs no probes.
+    round_trip: Option<(Duration, Instant)>,
+    /// The last index that a leader has called committed.
+    committed: u64,
+    /// A committed index that the replica lacked, and since when.
+    lacked: Option<(u64, Instant)>,
+    last_survey: Option<Instant>,
+    last_transfer: Option<Instant>,
+}
+
+impl State {
+    fn note_message(&mut self) {
+        (self.last_message, self.is_closed, self.gave_way) = (Some(Types::now()), false, None);
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.round_trip.map(|(round_trip, _)| round_trip).unwrap_or_default()
+    }
 }
 
 impl LeaderContact {
     pub(super) fn new(timing: &Timing) -> Self {
-        let (heartbeat, leader_lease) = (timing.heartbeat, timing.election_timeout_max);
-        let silence_max = leader_lease + timing.election_timeout_min / 2;
-        Self { state: Arc::default(), heartbeat, leader_lease, silence_max }
+        let probing_leader = Arc::new(watch::Sender::new(None));
+        Self { state: Arc::default(), probing_leader, leader_lease: timing.election_timeout_max }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -58,90 +70,107 @@ impl LeaderContact {
 
     /// Notes a message that was accepted from a leader. A rejected one may come from a leader that was deposed long ago.
     pub(super) fn note_message(&self) {
-        *self.state() = State { last_message: Some(Types::now()), is_closed: false };
+        let mut state = self.state();
+        state.note_message();
+        state.round_trip.take_if(|(round_trip, told)| told.elapsed() > self.leader_lease + *round_trip);
     }
 
-    pub(super) fn last_message(&self) -> Option<InstantOf<Types>> {
+    /// Notes a probe of a leader whose term this node has not left. `applied` is the index of this node's replica.
+    pub(super) fn note_probe(&self, leader: LeaderState, applied: u64) {
+        let (mut state, now) = (self.state(), Types::now());
+        state.round_trip = Some((leader.round_trip.min(MEASURED_DELAY_MAX), now));
+        if !leader.has_quorum {
+            return;
+        }
+        state.note_message();
+        state.committed = state.committed.max(leader.committed);
+        if state.lacked.is_none_or(|(index, _)| index <= applied) {
+            state.lacked = Some((leader.committed, now));
+        }
+        drop(state);
+        self.probing_leader.send_if_modified(|known| {
+            let is_later = known.is_none_or(|(term, _)| term < leader.term);
+            if is_later {
+                *known = Some((leader.term, leader.leader));
+            }
+            is_later
+        });
+    }
+
+    /// openraft learns of a new leader only when it has saved its vote, and never if the disk hangs.
+    pub(super) fn watch_probing_leader(&self) -> watch::Receiver<ProbingLeader> {
+        self.probing_leader.subscribe()
+    }
+
+    pub(super) fn probing_leader(&self) -> ProbingLeader {
+        *self.probing_leader.borrow()
+    }
+
+    pub(super) fn last_message(&self) -> Option<Instant> {
         self.state().last_message
     }
 
-    /// Whether this node hears the leader, so that it grants no vote to others. openraft decides the same, but not after the
-    /// leader's connection has broken once.
-    fn protects_leader(&self) -> bool {
+    /// The round trip to the last leader, if it was slow.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.state().round_trip()
+    }
+
+    /// An index that the cluster has committed, or 0.
+    pub(super) fn committed(&self) -> u64 {
+        self.state().committed
+    }
+
+    /// For how long a replica with this index has lacked an entry that the leader called committed.
+    pub(super) fn lag(&self, applied: u64) -> Duration {
+        let lacked = self.state().lacked.filter(|(index, _)| *index > applied);
+        lacked.map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
+    /// Whether the last message is as recent as the link allows.
+    pub(super) fn is_recent(&self) -> bool {
         let state = self.state();
-        !state.is_closed && state.last_message.is_some_and(|heard| heard.elapsed() < self.leader_lease)
+        state.last_message.is_some_and(|heard| heard.elapsed() < self.leader_lease + state.round_trip())
     }
 
-    /// The refusal of a pre-vote, while this node hears its leader.
-    pub(super) async fn refuse_pre_vote(&self, raft: &Handle) -> Option<VoteResponse<Types>> {
-        if !self.protects_leader() {
-            return None;
-        }
-        let refusal = read_state(raft, |state| {
-            let vote = state.vote_ref();
-            vote.committed.then(|| VoteResponse::new(vote, None, false))
-        });
-        refusal.await?
+    pub(super) fn protects_leader(&self) -> bool {
+        self.is_recent() && !self.is_closed()
     }
 
-    /// The connection over which this member sends Raft messages has closed. If it is the leader, and `is_gone` resolves to
-    /// true, this starts an election.
-    pub(super) async fn note_closed(
-        &self,
-        raft: &Handle,
-        member: NodeId,
-        is_gone: impl Future<Output = bool>,
-    ) {
-        let Some(vote) = read_state(raft, |state| *state.vote_ref()).await else { return };
-        if leader_of(&vote) != Some(member) {
-            return;
-        }
-        let Some(rank) = rank_among_followers(raft, member) else { return };
+    pub(super) fn note_closed(&self) {
         self.state().is_closed = true;
-        // A transfer to another node only ends this node's lease.
-        if raft.handle_transfer_leader(TransferLeaderRequest::new(vote, member, None)).await.is_err() {
-            return;
-        }
-        // A proxy may be restarting, and the others may notice it a moment later. If two voters begin at the same time, neither
-        // may win.
-        runtime::sleep(self.heartbeat / 2 * (1 + rank)).await;
-        let is_closed = || self.state().is_closed;
-        if is_closed() && is_gone.await && is_closed() {
-            tracing::info!(leader = %member, "the connection of the leader has closed, and it didn't return");
-            let _ = raft.trigger().elect(true).await;
-        }
     }
 
-    /// Starts an election if the leader is silent, and it is this voter's turn. Returns the time until then if its turn is
-    /// still to come.
-    pub(super) async fn elect_if_silent(&self, raft: &Handle) -> Option<Duration> {
-        self.last_message()?;
-        // openraft notes a message when it arrives, and this file only when it is on the disk.
-        let heard =
-            read_state(raft, |state| Some((leader_of(state.vote_ref())?, state.vote_last_modified()?)));
-        let (leader, heard) = heard.await??;
-        let turn = self.silence_max + self.heartbeat * rank_among_followers(raft, leader)?;
-        let silence = heard.elapsed();
-        if silence < turn {
-            return Some(turn - silence);
-        }
-        // A voter that was stalled itself has missed its turn, and may have heartbeats in its socket.
-        if silence < turn + self.heartbeat / 2 {
-            tracing::info!(%leader, "the leader is silent");
-            let _ = raft.trigger().elect(true).await;
-        }
-        None
+    /// Whether the leader's connection has closed since its last message.
+    pub(super) fn is_closed(&self) -> bool {
+        self.state().is_closed
     }
-}
 
-fn leader_of(vote: &Vote) -> Option<NodeId> {
-    vote.committed.then_some(vote.leader_id.voted_for)
-}
+    /// Lets another candidate go first. Only once, because that one may not hear the answers.
+    pub(super) fn give_way(&self) {
+        self.state().gave_way.get_or_insert_with(Types::now);
+    }
 
-/// The position of this node among the voters that don't lead. `None` if it is no voter.
-fn rank_among_followers(raft: &Handle, leader: NodeId) -> Option<u32> {
-    let metrics = raft.metrics();
-    let metrics = openraft::async_runtime::watch::WatchReceiver::borrow_watched(&metrics);
-    let mut followers = metrics.membership_config.membership().voter_ids().filter(|voter| *voter != leader);
-    followers.position(|voter| voter == metrics.id).and_then(|rank| u32::try_from(rank).ok())
+    pub(super) fn gave_way(&self) -> Option<Instant> {
+        self.state().gave_way
+    }
+
+    /// The leader hands over.
+    pub(super) fn note_transfer(&self) {
+        self.give_way();
+        self.state().last_transfer = Some(Types::now());
+    }
+
+    pub(super) fn last_transfer(&self) -> Option<Instant> {
+        self.state().last_transfer
+    }
+
+    /// Whether it is time to measure the links to the other voters again.
+    pub(super) fn begin_survey(&self) -> bool {
+        let mut state = self.state();
+        let is_due = state.last_survey.is_none_or(|began| began.elapsed() >= self.leader_lease);
+        if is_due {
+            state.last_survey = Some(Types::now());
+        }
+        is_due
+    }
 }

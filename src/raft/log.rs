@@ -8,7 +8,8 @@
 //!   that no acknowledged entry is lost (rule L9).
 //! - The vote is readable only when it is on disk, because a replication task may act on the vote that it reads.
 //!
-//! Only openraft's core task writes, one write at a time. The journal keeps this order on disk.
+//! Only openraft's core task writes, one write at a time. The journal keeps this order on disk. The exception is the purge of old
+//! entries, on which no later write depends.
 
 use std::{
     collections::VecDeque,
@@ -30,9 +31,13 @@ use openraft::{
 };
 use tokio::sync::Notify;
 
-use super::types::{Entry, LogId, Member, Types, Vote};
+use super::{
+    disk_monitor::{DiskDelay, DiskMonitor},
+    types::{Entry, LogId, Member, Types, Vote},
+};
 use crate::{
     codec,
+    runtime::Tasks,
     state_machine::{Acquire, Command},
     storage::{Journal, RecoveredState},
     types::{
@@ -51,6 +56,9 @@ pub(crate) struct Log {
     journal: Arc<dyn Journal>,
     cache: Arc<RwLock<Cache>>,
     growth: Arc<Growth>,
+    disk: DiskMonitor,
+    /// Without it, a purge waits for the disk.
+    background: Option<Tasks>,
 }
 
 /// How much the log has grown since the last call of [`Log::wait_until_large`] returned.
@@ -209,7 +217,23 @@ impl Log {
             cache.push(entry, &bytes);
         }
         cache.durable_end = cache.end_index();
-        Ok(Self { journal, cache: Arc::new(RwLock::new(cache)), growth: Arc::new(growth) })
+        let (cache, growth) = (Arc::new(RwLock::new(cache)), Arc::new(growth));
+        Ok(Self { journal, cache, growth, disk: DiskMonitor::default(), background: None })
+    }
+
+    /// Writes the purges of old entries in these tasks. While openraft waits for a write, it sends no heartbeats.
+    pub(super) fn with_background(self, tasks: Tasks) -> Self {
+        Self { background: Some(tasks), ..self }
+    }
+
+    pub(super) fn disk_delay(&self) -> DiskDelay {
+        self.disk.delay()
+    }
+
+    /// The id of the last entry, also if it was purged or is still being written.
+    pub(super) fn last_id(&self) -> Option<LogId> {
+        let cache = self.read();
+        cache.end_index().checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged)
     }
 
     /// Waits until the log has grown by many bytes since the last call returned.
@@ -308,9 +332,8 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let cache = self.read();
-        let last = cache.end_index().checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged);
-        Ok(LogState { last_purged_log_id: cache.purged, last_log_id: last })
+        let last_log_id = self.last_id();
+        Ok(LogState { last_purged_log_id: self.read().purged, last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -318,6 +341,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let _write = self.disk.begin_write();
         self.journal.save_vote(codec::encode(vote).into()).await?;
         self.write().vote = Some(*vote);
         Ok(())
@@ -367,8 +391,9 @@ impl RaftLogStorage<Types> for Log {
         let end = records.last().map_or(0, |(index, _)| index + 1);
         // The callback holds only the cache. A clone of the log would own the journal, and the journal's own thread
         // must not drop its last owner.
-        let cache = Arc::clone(&self.cache);
+        let (cache, write) = (Arc::clone(&self.cache), self.disk.begin_write());
         let on_flushed = move |result: io::Result<()>| {
+            drop(write);
             if result.is_ok() {
                 let mut cache = cache.write().unwrap_or_else(PoisonError::into_inner);
                 // Entries that are truncated meanwhile don't count. No entry takes their place before the truncation
@@ -389,10 +414,13 @@ impl RaftLogStorage<Types> for Log {
             cache.decoded.retain(|entry| Some(entry.index()) <= last);
             cache.durable_end = cache.durable_end.min(cache.end_index());
         }
+        let _write = self.disk.begin_write();
         self.journal.truncate_after(last).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        // After a snapshot of another member, the log may continue at a later index, which the journal must know first.
+        let is_old = self.entry_status(&log_id) == EntryStatus::Durable;
         {
             let mut cache = self.write();
             let count = (log_id.index + 1).saturating_sub(cache.first_index());
@@ -404,6 +432,13 @@ impl RaftLogStorage<Types> for Log {
             cache.decoded.retain(|entry| entry.index() > log_id.index);
             cache.purged = Some(log_id);
         }
-        self.journal.purge(log_id.index, codec::encode(&log_id).into()).await
+        let journal = self.journal.clone();
+        let write = async move { journal.purge(log_id.index, codec::encode(&log_id).into()).await };
+        match self.background.as_ref().filter(|_| is_old) {
+            // After a failure, the next write fails, too.
+            Some(tasks) => tasks.spawn(async move { drop(write.await) }),
+            None => write.await?,
+        }
+        Ok(())
     }
 }

@@ -55,8 +55,10 @@ impl Membership {
 /// The leader's view of the replication to one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Replication {
-    /// Time since the leader sent the last message that the member answered. `None` if it has answered none in this term.
+    /// Time since the member last answered, with a disk that works. `None` if it has not in this term.
     pub(crate) last_ack_age: Option<Duration>,
+    /// Time since the leader sent the last Raft message that the member has accepted. It includes the round trip.
+    pub(crate) accepted_age: Option<Duration>,
     /// The last log index that the member is known to have.
     pub(crate) matched_index: u64,
 }
@@ -153,7 +155,8 @@ impl Consensus {
         let replication = others.map(|(node, matched)| {
             let last_ack = acks.and_then(|acks| acks.get(node).copied().flatten());
             let replication = Replication {
-                last_ack_age: last_ack.map(|sent| sent.into_inner().elapsed()),
+                last_ack_age: self.peers.working_age(metrics.current_term, *node),
+                accepted_age: last_ack.map(|sent| sent.into_inner().elapsed()),
                 matched_index: matched.map_or(0, |id| id.index),
             };
             (*node, replication)
@@ -315,7 +318,7 @@ mod tests {
         };
         let targets = |progress: &[(u64, Option<Duration>, u64)]| -> Vec<u64> {
             let replication = progress.iter().map(|&(n, last_ack_age, matched_index)| {
-                (NodeId::from_bits(n), Replication { last_ack_age, matched_index })
+                (NodeId::from_bits(n), Replication { last_ack_age, accepted_age: None, matched_index })
             });
             let targets = transfer_targets(&membership, &replication.collect(), ms(200));
             targets.into_iter().map(NodeId::to_bits).collect()

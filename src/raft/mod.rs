@@ -3,12 +3,18 @@
 //! Types of openraft are used only in this folder. The rest of the crate uses [`Consensus`] to propose entries, to
 //! confirm that this node is the leader, and to find the leader.
 
+mod campaigns;
+mod confirmation;
+mod contact;
 mod disaster_recovery;
+mod disk_monitor;
 mod leader_contact;
 pub(crate) mod log;
 mod membership;
 pub(crate) mod network;
+mod peers;
 mod pending_acquires;
+mod probe;
 mod proposals;
 mod replica;
 mod replication;
@@ -24,6 +30,7 @@ mod simulated;
 pub(crate) mod state_machine_adapter;
 #[cfg(any(test, feature = "test-support"))]
 mod tests;
+mod timer;
 mod types;
 
 use std::{
@@ -37,27 +44,28 @@ use std::{
 };
 
 use openraft::{
-    Instant as _, ReadPolicy,
     async_runtime::watch::WatchReceiver as _,
-    errors::{ForwardToLeader, InitializeError, LinearizableReadError, RaftError},
-    type_config::alias::InstantOf,
+    errors::{ForwardToLeader, InitializeError, RaftError},
 };
 
 pub(crate) use self::replica::{ApplyListener, Replica, TableReadGuard};
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 pub(crate) use self::{
+    confirmation::LeadershipProof,
     disaster_recovery::{JournalSummary, StoppedMember},
+    disk_monitor::DiskDelay,
     membership::{ConfigChange, Membership},
     network::{ReceiveError, Receiver},
     settings::Compaction,
     types::{FLEET_VERSION, Member},
 };
 use self::{
-    leader_contact::LeaderContact,
+    leader_contact::{LeaderContact, ProbingLeader},
     log::Log,
     membership::AddressBook,
     network::Network,
+    peers::Peers,
     proposals::ProposalQueue,
     replication::PacerFactory,
     state_machine_adapter::StateMachineAdapter,
@@ -65,7 +73,7 @@ use self::{
 };
 use crate::{
     config::{Quotas, Timing},
-    runtime::{self, Tasks, injected_bug::injected},
+    runtime::{self, Either, Tasks, injected_bug::injected, watch},
     storage::{Journal, RecoveredState},
     transport::Transport,
     types::NodeId,
@@ -73,6 +81,8 @@ use crate::{
 
 /// The number of voters that are asked to take over leadership, one after the other.
 const TRANSFER_TARGETS_MAX: u32 = 2;
+/// The successor's vote arrives after one round trip and one sync, and then has to be saved here.
+const TRANSFER_COMMIT_DELAYS: u32 = 3;
 
 /// This node's Raft instance. Clones share it.
 #[derive(Clone)]
@@ -81,8 +91,11 @@ pub(crate) struct Consensus {
     log: Log,
     addresses: AddressBook,
     contact: LeaderContact,
-    /// How long an acknowledgement of a quorum counts.
-    leader_lease: Duration,
+    peers: Peers,
+    replica: Arc<Replica>,
+    transport: Arc<dyn Transport>,
+    timing: Timing,
+    tasks: Tasks,
     proposals: Arc<ProposalQueue>,
 }
 
@@ -106,12 +119,16 @@ pub(crate) struct LeaderInfo {
     pub(crate) is_leader: bool,
 }
 
-/// A proof that this node was the leader of `term` at some moment after the confirmation was requested.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LeadershipProof {
-    pub(crate) term: u64,
-    /// A replica that has applied this index gives linearizable reads.
-    pub(crate) read_index: u64,
+impl LeaderInfo {
+    /// Takes a leader into account that has probed this node, and that openraft doesn't know yet.
+    fn or_later(self, probing: ProbingLeader) -> Self {
+        match probing {
+            Some((term, leader)) if term > self.term || term == self.term && self.leader.is_none() => {
+                Self { term, leader: Some(leader), is_leader: false }
+            }
+            _ => self,
+        }
+    }
 }
 
 /// Why a proposal or a confirmation failed.
@@ -151,20 +168,21 @@ impl Consensus {
     ) -> io::Result<(Self, PersistedState)> {
         let config = settings::openraft_config(timing, compaction).map_err(io::Error::other)?;
         let snapshot = recovered.snapshot.take();
-        let log = Log::new(journal.clone(), recovered, compaction.bytes)?;
+        let log = Log::new(journal.clone(), recovered, compaction.bytes)?.with_background(tasks.clone());
         let persisted = PersistedState { has_voted: log.has_voted(), has_log: log.has_entries() };
         let has_started = Arc::new(AtomicBool::new(false));
         let state_machine =
             StateMachineAdapter::restore(journal, replica.clone(), snapshot, has_started.clone()).await?;
-        let addresses = AddressBook::default();
+        let (addresses, peers) = (AddressBook::default(), Peers::new(node, *timing));
         let pacers = PacerFactory {
+            peers: peers.clone(),
             addresses: addresses.clone(),
             log: log.clone(),
             urgent: replica.watch_urgent(),
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
-        let network = Network { transport, addresses: addresses.clone(), pacers };
+        let network = Network { transport: transport.clone(), addresses: addresses.clone(), pacers };
         let raft = openraft::Raft::build(node, Arc::new(config), network, log.clone(), state_machine)
             .await
             .map_err(io::Error::other)?;
@@ -172,47 +190,14 @@ impl Consensus {
         has_started.store(true, Ordering::Release);
         tasks.spawn(compact_large_log(log.clone(), raft.clone()));
         addresses.fill(raft.metrics());
-        let proposals = ProposalQueue::new(raft.clone(), replica, quotas, tasks.clone());
-        let consensus = Self {
-            raft,
-            log,
-            addresses,
-            contact: LeaderContact::new(timing),
-            leader_lease: timing.election_timeout_max,
-            proposals,
-        };
-        tasks.spawn(consensus.clone().stop_ticks_while_idle(*timing));
+        let contact = LeaderContact::new(timing);
+        let leadership = LeadershipWatch::new(&raft, &contact);
+        let proposals = ProposalQueue::new(raft.clone(), leadership, replica.clone(), quotas, tasks.clone());
+        let timing = *timing;
+        let consensus =
+            Self { raft, log, addresses, contact, peers, replica, transport, timing, tasks, proposals };
+        consensus.tasks.spawn(consensus.clone().run_timer());
         Ok((consensus, persisted))
-    }
-
-    /// openraft checks five times per heartbeat whether an election or a heartbeat is due, which is most of the work of
-    /// an idle agent. This task stops these ticks while the cluster is healthy and idle, and triggers the heartbeats itself.
-    /// A follower ticks again before an election can be due, and watches for a silent leader.
-    async fn stop_ticks_while_idle(self, timing: Timing) {
-        let mut leadership = self.watch_leadership();
-        let mut last_index = None;
-        loop {
-            // A busy agent is faster with ticks: tokio wakes a thread for each new timeout that is the earliest timer.
-            let index = self.raft.metrics().borrow_watched().last_log_index;
-            let silence = self.last_contact().unwrap_or(Duration::MAX);
-            let is_idle =
-                std::mem::replace(&mut last_index, index) == index && silence < timing.heartbeat * 2;
-            self.raft.runtime_config().tick(!is_idle);
-            let pause = match (leadership.now().is_leader, is_idle) {
-                (true, true) => {
-                    let _ = self.raft.trigger().heartbeat().await;
-                    timing.heartbeat
-                }
-                (true, false) => timing.election_timeout_min,
-                (false, _) if silence < timing.election_timeout_min => timing.election_timeout_min - silence,
-                (false, _) => {
-                    self.contact.elect_if_silent(&self.raft).await.unwrap_or(timing.election_timeout_min)
-                }
-            };
-            if runtime::timeout(pause, leadership.changed()).await == Ok(None) {
-                return;
-            }
-        }
     }
 
     /// Starts the node.
@@ -222,7 +207,7 @@ impl Consensus {
 
     /// Returns the receiver for the Raft messages of other members.
     pub(crate) fn receiver(&self) -> Receiver {
-        Receiver::new(self.raft.clone(), self.log.clone(), self.contact.clone())
+        Receiver::new(self.clone())
     }
 
     /// Forms the cluster. One founder calls this, once. Returns false if this node already belongs to a cluster.
@@ -250,66 +235,16 @@ impl Consensus {
         let _ = self.raft.trigger().heartbeat().await;
     }
 
-    /// Confirms that this node is still the leader: a quorum acknowledged it *after* this call began.
-    ///
-    /// This uses `ReadIndex`. `LeaseRead` would be unsafe, because a restarted follower forgets the leader lease that
-    /// it granted.
-    pub(crate) async fn confirm_leadership(&self) -> Result<LeadershipProof, ConsensusError> {
-        let policy = ReadPolicy::ReadIndex;
-        injected!(LeaseRead => let policy = ReadPolicy::LeaseRead);
-        injected!(LeaderConfirmsAlone => if let Some(proof) = self.confirm_alone() { return Ok(proof) });
-        match self.raft.get_read_linearizer(policy).await {
-            Ok(linearizer) => {
-                let read = linearizer.read_log_id();
-                Ok(LeadershipProof { term: read.committed_leader_id().term, read_index: read.index() })
-            }
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(not_leader(&forward))
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ConsensusError::NotLeader { leader: None })
-            }
-            Err(RaftError::Fatal(error)) => Err(ConsensusError::Stopped(error.to_string())),
-        }
-    }
-
-    /// The term that this node has not left yet, for [`confirm_leadership_with`](Self::confirm_leadership_with).
-    pub(crate) fn durable_term(&self) -> u64 {
-        self.log.term()
-    }
-
-    /// Confirms without a message that this node led when `voter` read its [term](Self::durable_term). `None` unless both are
-    /// in the same term, and are a quorum together, as two of three voters are.
-    ///
-    /// A leader of a later term needs the vote of one of the two, and neither had given it then. An acknowledged heartbeat
-    /// proves no more than that.
-    pub(crate) async fn confirm_leadership_with(&self, voter: NodeId, term: u64) -> Option<LeadershipProof> {
-        let leader = *self.raft.node_id();
-        let proof = types::read_state(&self.raft, move |state| {
-            let is_majority = |voters: &BTreeSet<NodeId>| {
-                voters.iter().filter(|node| [leader, voter].contains(node)).count() > voters.len() / 2
-            };
-            // There are two sets during a change of voters.
-            let is_quorum =
-                state.membership_state.effective().membership().get_joint_config().iter().all(is_majority);
-            injected!(AnyFollowerConfirms => let is_quorum = true);
-            // An entry of its own term comes after all that earlier leaders have committed.
-            let committed = state.local_committed().filter(|id| id.committed_leader_id().term == term)?;
-            let leads = state.server_state.is_leader() && state.vote_ref().leader_id.term == term;
-            (leads && is_quorum).then_some(LeadershipProof { term, read_index: committed.index })
-        });
-        proof.await?
-    }
-
     /// The present leader, as far as this node knows. A node that has stopped is no leader.
     pub(crate) fn leadership(&self) -> LeaderInfo {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        LeaderInfo {
+        let known = LeaderInfo {
             term: metrics.current_term,
             leader: metrics.current_leader,
             is_leader: metrics.state.is_leader() && metrics.running_state.is_ok(),
-        }
+        };
+        known.or_later(self.contact.probing_leader())
     }
 
     /// Why the node has stopped for good. `None` while it runs.
@@ -321,30 +256,7 @@ impl Consensus {
 
     /// Watches for changes of the leader. Each task needs its own watch.
     pub(crate) fn watch_leadership(&self) -> LeadershipWatch {
-        LeadershipWatch::new(&self.raft)
-    }
-
-    /// When this node last accepted a message from a leader. It changes with every heartbeat while this node is a reachable
-    /// member. A known leader proves less, because a learner never forgets the last one.
-    pub(crate) fn last_leader_message(&self) -> Option<InstantOf<Types>> {
-        self.contact.last_message()
-    }
-
-    /// The time since a quorum acknowledged this leader, or since this node heard its leader. `None` if neither has
-    /// happened yet.
-    pub(crate) fn last_contact(&self) -> Option<Duration> {
-        let heard = self.last_leader_message().map(|heard| heard.elapsed());
-        self.quorum_ack_age().into_iter().chain(heard).min()
-    }
-
-    /// How old this node's replica may be: the time since its [last contact](Self::last_contact).
-    pub(crate) fn replica_age(&self) -> Duration {
-        self.last_contact().unwrap_or(Duration::MAX)
-    }
-
-    /// Whether the cluster works, as far as this node knows.
-    pub(crate) fn has_quorum(&self) -> bool {
-        self.last_contact().is_some_and(|age| age < self.leader_lease)
+        LeadershipWatch::new(&self.raft, &self.contact)
     }
 
     /// The number of committed entries that this node has not applied yet, as far as it knows.
@@ -371,28 +283,8 @@ impl Consensus {
         &self.addresses
     }
 
-    /// Whether a quorum acknowledged a message that this leader *sent* within the last leader lease. Always false on
-    /// a node that is not the leader.
-    ///
-    /// This notices at once that the leader is cut off. openraft reports it only after the partition has healed.
-    pub(crate) fn has_recent_quorum_ack(&self) -> bool {
-        self.quorum_ack_age().is_some_and(|age| age < self.leader_lease)
-    }
-
-    /// The time since this leader sent the last message that a quorum acknowledged. `None` on other nodes.
-    fn quorum_ack_age(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        // A single voter is its own quorum, and openraft records no acknowledgement for it.
-        let mut voters = metrics.membership_config.membership().voter_ids();
-        if voters.next() == Some(metrics.id) && voters.next().is_none() {
-            return metrics.state.is_leader().then_some(Duration::ZERO);
-        }
-        metrics.last_quorum_acked.map(|acked| acked.into_inner().elapsed())
-    }
-
     /// Transfers leadership to a voter that answered a moment ago; the voter with the longest log is asked first.
-    /// Waits at most `within` until another node leads.
+    /// Waits at most `within` until another node leads, and longer if links or disks are slow.
     ///
     /// If no voter answered, this does nothing. A leader that waits for a dead successor stops leading, and the cluster
     /// would have no leader.
@@ -404,8 +296,10 @@ impl Consensus {
     pub(crate) async fn transfer_leadership_except(&self, excluded: &BTreeSet<NodeId>, within: Duration) {
         let (mut replication, _) = self.replication();
         replication.retain(|node, _| !excluded.contains(node));
-        let targets = membership::transfer_targets(&self.membership(), &replication, self.leader_lease);
-        let within_each = within / u32::try_from(targets.len()).unwrap_or(1).clamp(1, TRANSFER_TARGETS_MAX);
+        let targets =
+            membership::transfer_targets(&self.membership(), &replication, self.timing.election_timeout_max);
+        let within_each = within / u32::try_from(targets.len()).unwrap_or(1).clamp(1, TRANSFER_TARGETS_MAX)
+            + TRANSFER_COMMIT_DELAYS * self.commit_delay();
         for target in targets.into_iter().take(TRANSFER_TARGETS_MAX as usize) {
             if self.raft.trigger().transfer_leader(target).await.is_err() {
                 return;
@@ -416,6 +310,12 @@ impl Consensus {
             }
             tracing::info!(%target, "a voter did not take over leadership in time");
         }
+    }
+
+    /// Asks this voter to take over, and doesn't wait for that. If it fails to, the others elect a leader.
+    pub(crate) async fn transfer_leadership_to(&self, voter: NodeId) {
+        // It fails only if the node has stopped.
+        let _ = self.raft.trigger().transfer_leader(voter).await;
     }
 
     /// Shuts the node down.
@@ -438,23 +338,26 @@ async fn compact_large_log(log: Log, raft: Handle) {
 
 /// Watches the leader, for one task. It uses openraft's *server* metrics, which change only with vote, state and
 /// leader. The other metrics change with every entry, and would wake the task a dozen times for each.
+#[derive(Clone)]
 pub(crate) struct LeadershipWatch {
+    probing: watch::Receiver<ProbingLeader>,
     server: openraft::type_config::alias::WatchReceiverOf<Types, openraft::metrics::RaftServerMetrics<Types>>,
 }
 
 impl LeadershipWatch {
-    fn new(raft: &Handle) -> Self {
-        Self { server: raft.server_metrics() }
+    fn new(raft: &Handle, contact: &LeaderContact) -> Self {
+        Self { probing: contact.watch_probing_leader(), server: raft.server_metrics() }
     }
 
-    /// The present leader. The term is that of the last vote on disk.
+    /// The present leader. The term is that of the last vote on disk, or that of a later leader.
     pub(crate) fn now(&self) -> LeaderInfo {
         let server = self.server.borrow_watched();
-        LeaderInfo {
+        let known = LeaderInfo {
             term: server.vote.leader_id.term,
             leader: server.current_leader,
             is_leader: server.state.is_leader(),
-        }
+        };
+        known.or_later(*self.probing.borrow())
     }
 
     /// Waits until the condition holds. Returns false if the node stops before. Cancel-safe.
@@ -469,7 +372,10 @@ impl LeadershipWatch {
 
     /// Waits for a change. `None` if the node has stopped. Cancel-safe.
     pub(crate) async fn changed(&mut self) -> Option<LeaderInfo> {
-        self.server.changed().await.ok()?;
+        match runtime::select2(self.server.changed(), self.probing.changed()).await {
+            Either::First(changed) => changed.ok()?,
+            Either::Second(changed) => changed.ok()?,
+        }
         Some(self.now())
     }
 }

@@ -28,11 +28,12 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    leader_contact::LeaderContact,
-    log::{EntryStatus, Log},
+    Consensus,
+    log::EntryStatus,
     membership::AddressBook,
+    peers::Peers,
     replication::{Pacer, PacerFactory, pipeline, transfer_time_max},
-    types::{Handle, Member, Snapshot, SnapshotMeta, Types, Vote},
+    types::{Member, Snapshot, SnapshotMeta, Types, Vote},
 };
 use crate::{
     codec,
@@ -47,6 +48,7 @@ pub(crate) const VOTE: Method = Method(2);
 pub(crate) const PRE_VOTE: Method = Method(3);
 pub(crate) const TRANSFER: Method = Method(4);
 pub(crate) const SNAPSHOT: Method = Method(5);
+pub(crate) const PROBE: Method = Method(6);
 
 /// A part of a snapshot.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -84,6 +86,8 @@ impl RaftNetworkFactory<Types> for Network {
             transport: self.transport.clone(),
             addresses: self.addresses.clone(),
             pacer: self.pacers.pacer(target),
+            peers: self.pacers.peers.clone(),
+            node: target,
             peer: Peer { address: node.addr.clone(), node: Some(target) },
         }
     }
@@ -94,6 +98,8 @@ pub(crate) struct PeerClient {
     transport: Arc<dyn Transport>,
     addresses: AddressBook,
     pacer: Pacer,
+    peers: Peers,
+    node: NodeId,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
 }
@@ -103,7 +109,7 @@ impl PeerClient {
     fn peer(&self) -> Cow<'_, Peer> {
         let old_address = &self.peer.address;
         let new_address = |address: &str| (address != old_address).then(|| address.to_owned());
-        match self.peer.node.and_then(|node| self.addresses.with_address(node, new_address)).flatten() {
+        match self.addresses.with_address(self.node, new_address).flatten() {
             Some(address) => Cow::Owned(Peer { address, node: self.peer.node }),
             None => Cow::Borrowed(&self.peer),
         }
@@ -134,13 +140,19 @@ impl PeerClient {
     }
 
     /// Sends the entries that fit into a message. openraft sends the others after the response.
-    pub(super) async fn append(
-        &self,
-        rpc: AppendEntriesRequest<Types>,
-        within: Duration,
-    ) -> pipeline::Response {
+    pub(super) async fn append(&self, rpc: AppendEntriesRequest<Types>) -> pipeline::Response {
+        let term = rpc.vote.leader_id.term;
+        let sent = self.peers.begin_message(Some(term));
+        if !self.peers.may_send(term, self.node, !rpc.entries.is_empty()) {
+            let error = NetworkError::<Types>::from_string("this leader has no contact to a quorum");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         let send = |request, within| self.call_encoded(ConnectionClass::Control, APPEND, request, within);
-        self.pacer.append(rpc, within, send).await
+        let response = self.pacer.append(rpc, self.peers.append_timeout(self.node), send).await;
+        if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
+            self.peers.note_accepted(self.node, sent);
+        }
+        response
     }
 }
 
@@ -160,21 +172,21 @@ impl RaftNetworkV2<Types> for PeerClient {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.append(rpc, option.soft_ttl()).await
+        self.append(rpc).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, pipeline::AppendResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let (client, within) = (&*self, option.soft_ttl());
-        let call = move |rpc| client.append(rpc, within);
+        let client = &*self;
+        let call = move |rpc| client.append(rpc);
         let responses: BoxStream<'s, _> = Box::pin(client.pacer.stream(input, call));
         Box::pin(async move { Ok(responses) })
     }
@@ -192,7 +204,10 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(ConnectionClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await
+        let sent = self.peers.begin_message(None);
+        let response = self.call(ConnectionClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?;
+        self.peers.note_pre_vote(self.node, sent);
+        Ok(response)
     }
 
     async fn transfer_leader(
@@ -248,7 +263,7 @@ impl RaftNetworkV2<Types> for PeerClient {
                     return Err(StreamingError::Network(NetworkError::new(&error)));
                 }
             };
-            self.pacer.message_size().adapt(Some(began.elapsed()));
+            self.pacer.note_full_message(began.elapsed());
             if received <= offset || received >= total {
                 let text =
                     format!("the peer has {received} of {total} bytes after a part from byte {offset}");
@@ -261,9 +276,7 @@ impl RaftNetworkV2<Types> for PeerClient {
 
 /// Passes the Raft messages of other members to openraft.
 pub(crate) struct Receiver {
-    raft: Handle,
-    log: Log,
-    contact: LeaderContact,
+    consensus: Consensus,
     /// The snapshot that is being received. A new one replaces it.
     partial_snapshot: Mutex<Option<PartialSnapshot>>,
 }
@@ -289,14 +302,14 @@ pub(crate) enum ReceiveError {
 }
 
 impl Receiver {
-    pub(super) fn new(raft: Handle, log: Log, contact: LeaderContact) -> Self {
-        Self { raft, log, contact, partial_snapshot: Mutex::new(None) }
+    pub(super) fn new(consensus: Consensus) -> Self {
+        Self { consensus, partial_snapshot: Mutex::new(None) }
     }
 
     /// The connection over which this member sends Raft messages has closed.
     /// If it leads, `is_gone` asks it, and resolves to whether it has failed.
     pub(crate) async fn disconnected(&self, member: NodeId, is_gone: impl Future<Output = bool>) {
-        self.contact.note_closed(&self.raft, member, is_gone).await;
+        self.consensus.campaign_if_gone(member, is_gone).await;
     }
 
     /// Processes one message and returns the response. `None` if the method is not a Raft message.
@@ -306,39 +319,43 @@ impl Receiver {
         payload: &[u8],
     ) -> Option<Result<Bytes, ReceiveError>> {
         let stopped = |error: &dyn std::fmt::Display| ReceiveError::Stopped(error.to_string());
+        let consensus = &self.consensus;
         let response = match method {
             APPEND => match codec::decode(payload) {
                 Ok(rpc) => {
-                    let response = self.raft.append_entries(rpc).await;
+                    let response = consensus.raft.append_entries(rpc).await;
                     if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
-                        self.contact.note_message();
+                        self.consensus.contact.note_message();
                     }
                     response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
                 }
                 Err(error) => Err(error.into()),
             },
             VOTE => match codec::decode(payload) {
-                Ok(rpc) => self.raft.vote(rpc).await.map(|r| codec::encode(&r)).map_err(|e| stopped(&e)),
+                Ok(rpc) => {
+                    consensus.answer_vote(rpc).await.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
+                }
                 Err(error) => Err(error.into()),
             },
             PRE_VOTE => match codec::decode(payload) {
                 Ok(rpc) => {
-                    let response = match self.contact.refuse_pre_vote(&self.raft).await {
-                        Some(refusal) => Ok(refusal),
-                        None => self.raft.pre_vote(rpc).await,
-                    };
-                    response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
+                    let response = consensus.answer_pre_vote(rpc).await;
+                    response.map(|r| codec::encode(&r)).ok_or_else(|| stopped(&"it answers no pre-vote"))
                 }
                 Err(error) => Err(error.into()),
             },
             TRANSFER => match codec::decode(payload) {
-                Ok(rpc) => self
-                    .raft
-                    .handle_transfer_leader(rpc)
-                    .await
-                    .map(|r| codec::encode(&r))
-                    .map_err(|e| stopped(&e)),
+                Ok(rpc) => {
+                    consensus.contact.note_transfer();
+                    let response = consensus.raft.handle_transfer_leader(rpc).await;
+                    response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
+                }
                 Err(error) => Err(error.into()),
+            },
+            PROBE => match (codec::decode(payload), consensus.stop_reason()) {
+                (Ok(probe), None) => Ok(codec::encode(&consensus.answer_probe(probe))),
+                (Ok(_), Some(reason)) => Err(stopped(&reason)),
+                (Err(error), _) => Err(error.into()),
             },
             SNAPSHOT => Box::pin(self.receive_chunk(payload)).await,
             _ => return None,
@@ -359,12 +376,12 @@ impl Receiver {
         const PAUSE: Duration = Duration::from_millis(10);
         let Some(last) = meta.last_log_id else { return Ok(false) };
         for _ in 0..ATTEMPTS {
-            let own_vote = super::types::read_state(&self.raft, |state| *state.vote_ref()).await;
+            let own_vote = super::types::read_state(&self.consensus.raft, |state| *state.vote_ref()).await;
             if own_vote.ok_or_else(|| ReceiveError::Stopped("the Raft node has stopped".to_owned()))? != vote
             {
                 return Ok(false);
             }
-            match self.log.entry_status(&last) {
+            match self.consensus.log.entry_status(&last) {
                 EntryStatus::Missing => return Ok(false),
                 EntryStatus::Durable => return Ok(true),
                 EntryStatus::Writing => runtime::sleep(PAUSE).await,
@@ -402,10 +419,10 @@ impl Receiver {
             SnapshotResponse::new(vote)
         } else {
             let snapshot = Snapshot { meta, snapshot: data.freeze() };
-            let response = self.raft.install_full_snapshot(vote, snapshot).await;
+            let response = self.consensus.raft.install_full_snapshot(vote, snapshot).await;
             let response = response.map_err(|error| ReceiveError::Stopped(error.to_string()))?;
             if response.vote == vote {
-                self.contact.note_message();
+                self.consensus.contact.note_message();
             }
             response
         };

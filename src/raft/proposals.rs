@@ -100,6 +100,7 @@ impl<T: OptionalSend + 'static> openraft::raft::responder::Responder<Types, T> f
 /// Proposes the entries of clients, within the limits that the module documentation describes.
 pub(super) struct ProposalQueue {
     raft: Handle,
+    leadership: LeadershipWatch,
     replica: Arc<Replica>,
     quotas: Quotas,
     pending_acquires: Mutex<PendingAcquires>,
@@ -115,9 +116,16 @@ struct PendingProposal {
 }
 
 impl ProposalQueue {
-    pub(super) fn new(raft: Handle, replica: Arc<Replica>, quotas: Quotas, tasks: Tasks) -> Arc<Self> {
+    pub(super) fn new(
+        raft: Handle,
+        leadership: LeadershipWatch,
+        replica: Arc<Replica>,
+        quotas: Quotas,
+        tasks: Tasks,
+    ) -> Arc<Self> {
         let proposals = Arc::new(Self {
             raft,
+            leadership,
             replica,
             quotas,
             pending_acquires: Mutex::default(),
@@ -137,7 +145,7 @@ impl ProposalQueue {
         if !entries.iter().flatten().any(is_acquire) {
             return guard;
         }
-        let leadership = LeadershipWatch::new(&self.raft).now();
+        let leadership = self.leadership.now();
         let replica = self.replica.read();
         // A leader that has applied an entry of its own term knows every earlier release.
         let is_ready = leadership.is_leader && leadership.term == replica.term();
@@ -163,7 +171,7 @@ impl ProposalQueue {
 
     /// The task that proposes the entries in the queue.
     async fn propose_queued(self: Arc<Self>) {
-        let mut leadership = LeadershipWatch::new(&self.raft);
+        let mut leadership = self.leadership.clone();
         loop {
             self.entry_queued.notified().await;
             if lock(&self.queue).entries.is_empty() {
@@ -254,9 +262,8 @@ impl Consensus {
         let proposals = &self.proposals;
         let mut entries: Vec<_> = entries.into_iter().map(|entry| Ok(Proposal(Arc::new(entry)))).collect();
         let count = entries.len();
-        // The last batch of a leader that is cut off never ends. Behind it, the effect of these entries would be unknown.
-        let is_cut_off = || self.quorum_ack_age().is_some_and(|age| age >= self.leader_lease);
-        if proposals.slots.available_permits() < SLOTS && is_cut_off() {
+        // openraft would accept them, and their effect would be unknown.
+        if self.peers.is_silenced() && !self.has_recent_quorum_ack() {
             return vec![Err(ConsensusError::NotLeader { leader: None }); count];
         }
         let _pending = proposals.check_quotas(&mut entries);

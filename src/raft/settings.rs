@@ -1,9 +1,9 @@
-//! openraft's settings. Three of them are needed for safety; each names the test that fails without it.
+//! openraft's settings. One of them is needed for safety, and names the test that fails without it.
 
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::{
-    config::Timing,
+    config::{Timing, timers::ANSWER_TIME_MAX},
     runtime::injected_bug::injected,
     types::{floor_ms, limits::ENTRIES_PER_APPEND_MAX},
 };
@@ -26,12 +26,15 @@ impl Default for Compaction {
 }
 
 pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result<Config, ConfigError> {
-    let election_max = floor_ms(timing.election_timeout_max);
+    let answer_ms = floor_ms(ANSWER_TIME_MAX.max(timing.election_timeout_max));
     let config = Config {
         cluster_name: "leasehold".to_owned(),
-        heartbeat_interval: floor_ms(timing.heartbeat),
-        election_timeout_min: floor_ms(timing.election_timeout_min),
-        election_timeout_max: election_max,
+        // `timer.rs` sends the heartbeats and starts the elections. So these times only say how long openraft waits for an answer,
+        // and they must differ.
+        enable_tick: false,
+        heartbeat_interval: answer_ms,
+        election_timeout_min: answer_ms + 1,
+        election_timeout_max: answer_ms + 2,
         install_snapshot_timeout: floor_ms(timing.election_timeout_max * 20),
         max_payload_entries: ENTRIES_PER_APPEND_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.entries),
@@ -46,12 +49,6 @@ pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result
         // before the power loss. Acknowledged writes were lost in 10 of 60 simulated power losses.
         // Pinned by `raft::tests::consensus::restarted_leader_needs_a_new_election`.
         enable_leader_restore: Some(false),
-        // Safety: a member that returns after a partition doesn't depose a healthy leader.
-        // Pinned by `cluster::failures::returning_member_does_not_depose_the_leader`.
-        enable_pre_vote: Some(true),
-        // Safety: a leader without a quorum stops sending heartbeats, so that the others can elect a new one.
-        // Pinned by `raft::tests::consensus::settings_keep_their_safe_values`.
-        quorum_loss_probe_interval: Some(election_max * 2),
         backoff: "20ms 40ms 80ms ...400ms".to_owned(),
         ..Config::default()
     };

@@ -23,7 +23,8 @@ impl Consensus {
         const ATTEMPTS: u32 = 300;
         const PAUSE: Duration = Duration::from_millis(100);
         for _ in 0..ATTEMPTS {
-            let proposed = runtime::timeout(2 * self.leader_lease, self.propose(entry.clone())).await;
+            let proposed =
+                runtime::timeout(2 * self.timing.election_timeout_max, self.propose(entry.clone())).await;
             if matches!(proposed, Ok(Ok(_))) {
                 return;
             }

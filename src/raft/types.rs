@@ -95,6 +95,7 @@ pub(super) type Entry = openraft::type_config::alias::EntryOf<Types>;
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, bytes::Bytes>;
 pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
+pub(super) type Instant = openraft::type_config::alias::InstantOf<Types>;
 pub(super) type Metrics = openraft::RaftMetrics<Types>;
 
 /// The id for openraft's condition "only if the leader of this term is in office".

@@ -35,7 +35,7 @@ pub(crate) mod code {
     /// The request can't be decoded.
     pub(crate) const MALFORMED: u16 = 1;
     /// This version doesn't know the method.
-    pub(crate) const NO_SUCH_METHOD: u16 = 2;
+    pub(crate) const NO_SUCH_METHOD: u16 = crate::transport::RequestRefusal::NO_SUCH_METHOD;
     /// The caller's role doesn't allow the request.
     pub(crate) const NOT_PERMITTED: u16 = 3;
     /// The agent has not started yet, or is stopping.
@@ -330,6 +330,16 @@ impl Request {
             | Self::History { .. }
             | Self::NameReport { .. } => false,
         }
+    }
+
+    /// Whether its answer may wait for a log entry, and so for disks.
+    pub(crate) fn changes_log(&self) -> bool {
+        use Request::*;
+        self.needs_leader()
+            && !matches!(
+                self,
+                Renew { .. } | RenewInTerm { .. } | ReadIndex | Members | TimeLeft { .. } | ExpireNow { .. }
+            )
     }
 
     /// How long the agent may wait for an event before it answers. `None` if it answers at once.

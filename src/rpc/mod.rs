@@ -6,6 +6,8 @@ mod fleet;
 mod message;
 mod past_event;
 mod permission;
+mod query;
+mod slowdown;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -19,10 +21,12 @@ pub(crate) use self::{
         BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
         RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,
     },
+    query::{QUERY, Query, QueryReply},
     watch_event::{Changes, Filter},
 };
 pub use self::{
     past_event::{LeaveReason, PastEvent, PastEventKind},
+    slowdown::Slowdown,
     status::{MemberReport, MemberRole, MemberStatus, StatusReport},
     watch_event::{Change, ChangeKind},
 };

@@ -167,6 +167,12 @@ mod switch {
         NoPassing,
         /// A shard goes to its next owner before the last one has stopped working on it.
         ShardGivenAwayEarly,
+        /// A late answer to a renewal counts for the renewal that was sent after it.
+        LateAnswerCountsForNewerRenewal,
+        /// An agent that relays a renewal confirms it by itself.
+        RelayConfirmsRenewal,
+        /// A leader whose quorum answers slowly takes it for lost, and expires no lease.
+        ExpiriesPauseOnSlowLinks,
     }
 
     thread_local! {

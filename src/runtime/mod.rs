@@ -31,6 +31,7 @@ mod dispatch;
 pub(crate) mod failpoint;
 pub(crate) mod file_system;
 pub(crate) mod injected_bug;
+mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
 mod tasks;
@@ -38,7 +39,7 @@ mod tokio_runtime;
 #[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
-pub(crate) use self::tasks::Tasks;
+pub(crate) use self::{recent_delay::RecentDelay, tasks::Tasks};
 
 #[cfg(feature = "chaos")]
 pub(crate) use self::dispatch::*;

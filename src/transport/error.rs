@@ -28,6 +28,9 @@ pub(crate) struct RequestRefusal {
 }
 
 impl RequestRefusal {
+    /// The code of a handler that doesn't know the method, because it has an older release.
+    pub(crate) const NO_SUCH_METHOD: u16 = 2;
+
     pub(crate) fn new(code: u16, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
     }

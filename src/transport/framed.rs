@@ -316,6 +316,7 @@ pub(super) struct FrameReader<R> {
     keepalive_timer: Pin<Box<dyn Future<Output = ()> + Send>>,
     received_something: bool,
     silent_ticks: u32,
+    silence_min: Duration,
     frame_bytes_max: usize,
 }
 
@@ -331,8 +332,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             keepalive_timer: Box::pin(sleep(until_tick(buffers, keepalive_interval))),
             received_something: true,
             silent_ticks: 0,
+            silence_min: Duration::ZERO,
             frame_bytes_max: FRAME_BYTES_MAX,
         }
+    }
+
+    /// A shorter silence doesn't end the connection, however many pings were sent in it.
+    pub(super) fn with_silence_min(self, silence_min: Duration) -> Self {
+        Self { silence_min, ..self }
     }
 
     /// Sets the largest frame that is accepted. `None` is [`FRAME_BYTES_MAX`].
@@ -403,10 +410,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     self.keepalive_timer = Box::pin(sleep(until_tick(self.buffers, self.keepalive_interval)));
                     let received_nothing = !std::mem::take(&mut self.received_something);
                     self.silent_ticks = if received_nothing { self.silent_ticks + 1 } else { 0 };
-                    if self.silent_ticks > 1 {
-                        return Err(ReadError::Silent {
-                            silence: self.keepalive_interval * self.silent_ticks,
-                        });
+                    let silence = self.keepalive_interval * self.silent_ticks;
+                    if self.silent_ticks > 1 && silence >= self.silence_min {
+                        return Err(ReadError::Silent { silence });
                     }
                     return Ok(ReadEvent::KeepaliveTick { received_nothing });
                 }

@@ -39,6 +39,7 @@ pub(crate) mod fuzz;
 pub(crate) mod handshake;
 mod in_process;
 pub(crate) mod local_handshake;
+pub(crate) mod lookups;
 pub(crate) mod open_files;
 pub(crate) mod request_future;
 pub(crate) mod security;
@@ -141,7 +142,7 @@ impl ConnectionClass {
 /// The agent that a call is for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Peer {
-    /// `host:port`. A DNS name is resolved for each connection.
+    /// `host:port`. A DNS name is looked up for each connection.
     pub(crate) address: String,
     /// The node that must answer. `None` accepts any node.
     pub(crate) node: Option<NodeId>,
@@ -265,6 +266,27 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// The addresses of the hosts behind an address, as the name service lists them now. There is at least one.
     async fn resolve(&self, address: &str) -> std::io::Result<Vec<String>> {
         Ok(vec![address.to_owned()])
+    }
+
+    /// The last answer to [`resolve`](Self::resolve), however old it is. It is only good for making connections.
+    fn last_hosts(&self, address: &str) -> Option<Vec<String>> {
+        let _ = address;
+        None
+    }
+
+    /// The address whose lookups have taken longest lately, and that time.
+    fn slowest_lookup(&self) -> Option<(String, Duration)> {
+        None
+    }
+
+    /// The slowest round trip that was measured lately, or zero. For the timeouts of callers that know nothing else of their peers.
+    fn round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// The caller misses an answer of this peer. A transport that knows other ways to it tries them.
+    fn suspect(&self, peer: &Peer) {
+        let _ = peer;
     }
 
     /// Waits until this side may work on a request of this caller that costs `units`. The work counts until the

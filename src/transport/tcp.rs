@@ -24,7 +24,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::join_all};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::OwnedSemaphorePermit,
@@ -46,10 +46,11 @@ use super::{
     Caller, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},
     error::{BindError, CallError},
+    lookups::Lookups,
 };
 use crate::{
     config::Quotas,
-    runtime::{Spawner, select2, watch},
+    runtime::{RecentDelay, Spawner, select2, timeout, watch},
     types::limits::PEER_ADDRESSES_MAX,
 };
 
@@ -57,21 +58,23 @@ use crate::{
 /// and called again.
 #[derive(Debug, Clone)]
 pub(crate) struct TcpSettings {
-    /// For resolving a name, and for connecting to each of its hosts. Default 1 s, because callers of a peer that is down
-    /// wait this long.
+    /// For connecting to each host of an address. Default 3 s.
     pub(crate) connect_timeout: Duration,
-    /// For the handshake, on both sides. Default 3 s. An unknown caller can't keep a connection for longer.
+    /// For the handshake, on both sides. Default 6 s: two slow round trips, and a lost packet. An unknown caller can't keep a
+    /// connection for longer.
     pub(crate) handshake_timeout: Duration,
+    /// No connection is closed for a shorter silence, because its link may have become slow. Default 3 s.
+    pub(crate) silence_min: Duration,
     /// For a write that makes no progress. The connection is closed then. Default 5 s.
     pub(crate) write_timeout: Duration,
     /// A ping is sent when nothing was received for this long, and the connection is closed when nothing comes for
-    /// another interval. Default 1 s: a peer that has vanished is detected within 3 s, or 4 s if a member's tick was moved.
+    /// another interval. Default 1 s: a peer that has vanished is detected within 4 s, or 5 s if a member's tick was moved.
     pub(crate) keepalive_interval: Duration,
     /// The same for connections from clients, which are many. Default 5 s: the renewals of a lease with the default ttl make pings
     /// unnecessary, and the connection of a client that has vanished is closed within 15 s.
     pub(crate) client_keepalive_interval: Duration,
-    /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a member
-    /// that has moved to another host is found there soon. A client without calls waits longer. Default 1 s.
+    /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a host
+    /// that has restarted refuses the connection soon. A client without calls waits longer. Default 1 s.
     pub(crate) callee_keepalive_interval: Duration,
     /// A connection without calls is closed after about this long. Default 5 min.
     pub(crate) idle_timeout: Duration,
@@ -87,13 +90,16 @@ pub(crate) struct TcpSettings {
     pub(crate) security: Security,
     /// Default: that of the operating system.
     pub(crate) resolver: Arc<dyn Resolver>,
+    /// The transports of an agent share them.
+    pub(crate) lookups: Arc<Lookups<SocketAddr>>,
 }
 
 impl Default for TcpSettings {
     fn default() -> Self {
         Self {
-            connect_timeout: Duration::from_secs(1),
-            handshake_timeout: Duration::from_secs(3),
+            connect_timeout: Duration::from_secs(3),
+            handshake_timeout: Duration::from_secs(6),
+            silence_min: Duration::from_secs(3),
             write_timeout: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(1),
             client_keepalive_interval: Duration::from_secs(5),
@@ -105,6 +111,7 @@ impl Default for TcpSettings {
             is_short_lived: false,
             security: Security::default(),
             resolver: Arc::new(SystemResolver),
+            lookups: Arc::default(),
         }
     }
 }
@@ -116,6 +123,8 @@ struct TcpContext {
     /// The connections to each address that was called, in the order of [`ConnectionClass::ALL`].
     connections: Mutex<BTreeMap<String, [Arc<PersistentConnection>; ConnectionClass::ALL.len()]>>,
     limiter: Arc<ConnectionLimiter>,
+    /// How long it has taken to connect.
+    round_trip: RecentDelay,
     tasks: TaskTracker,
     /// Spawns tasks on the runtime that the transport was created on. Calls may come from another runtime that ends
     /// sooner.
@@ -194,8 +203,12 @@ impl TcpTransport {
         else {
             return Ok(());
         };
-        for other in others {
-            let hosts = self.shared.settings.resolve(other).await.unwrap_or_default();
+        // The check is a courtesy, and a name service that is down must not delay the start for long.
+        let resolve =
+            |other| timeout(self.shared.settings.connect_timeout, self.shared.settings.resolve(other));
+        let answers = join_all(others.iter().map(String::as_str).map(resolve)).await;
+        for (other, answer) in others.iter().zip(answers) {
+            let hosts = answer.ok().and_then(Result::ok).unwrap_or_default();
             // Only addresses of this machine can be bound.
             let is_remote = |host: &SocketAddr| {
                 !host.ip().to_canonical().is_loopback() && std::net::UdpSocket::bind((host.ip(), 0)).is_err()
@@ -218,6 +231,7 @@ impl TcpTransport {
             identity,
             limiter: ConnectionLimiter::new(settings.quotas),
             settings,
+            round_trip: RecentDelay::default(),
             connections: Mutex::new(BTreeMap::new()),
             tasks: TaskTracker::new(),
             spawner: Spawner::current(),
@@ -232,6 +246,14 @@ impl TcpTransport {
     fn take_listener(&self) -> Option<TcpListener> {
         self.listener.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
+}
+
+fn list_hosts(mut hosts: Vec<SocketAddr>) -> Vec<String> {
+    // A host with both kinds of address would be listed twice, and an agent may listen on only one of them.
+    if hosts.iter().any(SocketAddr::is_ipv4) {
+        hosts.retain(SocketAddr::is_ipv4);
+    }
+    hosts.iter().map(ToString::to_string).collect()
 }
 
 /// Disables Nagle's algorithm, which would delay small messages.
@@ -269,12 +291,19 @@ impl Transport for TcpTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
-        let mut hosts = self.shared.settings.resolve(address).await?;
-        // A host with both kinds of address would be listed twice, and an agent may listen on only one of them.
-        if hosts.iter().any(SocketAddr::is_ipv4) {
-            hosts.retain(SocketAddr::is_ipv4);
-        }
-        Ok(hosts.iter().map(ToString::to_string).collect())
+        self.shared.settings.resolve(address).await.map(list_hosts)
+    }
+
+    fn last_hosts(&self, address: &str) -> Option<Vec<String>> {
+        self.shared.settings.lookups.last_hosts(address).map(list_hosts)
+    }
+
+    fn slowest_lookup(&self) -> Option<(String, Duration)> {
+        self.shared.settings.lookups.slowest()
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.shared.round_trip.get()
     }
 
     async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {

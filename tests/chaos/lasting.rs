@@ -48,7 +48,6 @@ fn check_passes_without_faults_and_finds_each_kind_of_violation() {
 }
 
 #[test]
-#[ignore = "the agents don't keep this rule yet; `.ci/full lasting-seeds` shows the violations"]
 fn progress_goes_on_with_lasting_faults() {
     run_seeds(seeds(3, 200), |seed| {
         let report = run(seed, FaultPlan::lasting()).map_err(|failure| {

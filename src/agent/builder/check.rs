@@ -61,7 +61,7 @@ impl AgentBuilder {
             renewer: Renewer::new(self.clock.clone()),
             older_leases: OlderLeaseWait::default(),
             clock: self.clock,
-            backends: self.backends,
+            backends: self.backends.for_one_agent(),
         })
     }
 

@@ -97,7 +97,7 @@ impl WatchServer {
     }
 
     fn current_leases(&self, reading: &TableReadGuard<'_>, filter: &Filter, lagged: bool) -> Changes {
-        let age = self.consensus.replica_age();
+        let age = self.consensus.replica_age_at(reading.index());
         let lease = |view: LeaseView<'_>| (view.name.clone(), HolderInfo { age, ..view.info() });
         let (leases, more) = match filter {
             Filter::Name(name) => first_page(reading.table().holders(name).map(lease), WATCH_LEASES_MAX),

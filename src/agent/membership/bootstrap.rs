@@ -256,6 +256,7 @@ pub(crate) async fn send_request(
     let peer = Peer { address: address.to_owned(), node };
     let encode_for = |version| Bytes::from(codec::encode_for(version, request));
     let payload = Payload::new(&encode_for);
+    let within = within + crate::lease::slow_link_allowance(transport);
     transport.call_versioned(&peer, ConnectionClass::Request, BOOTSTRAP, payload, within).await
 }
 

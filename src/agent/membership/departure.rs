@@ -21,8 +21,11 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// before it can change the membership.
 const LEAVE_ELECTIONS: u32 = 5;
 
-fn leave_timeout(timing: &Timing) -> Duration {
-    LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS
+/// A transfer of the leadership and a change of the voters take this many round trips with a sync.
+const LEAVE_COMMITS: u32 = 8;
+
+fn leave_timeout(timing: &Timing, consensus: &Consensus) -> Duration {
+    LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS + consensus.commit_delay() * LEAVE_COMMITS
 }
 
 /// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
@@ -60,7 +63,7 @@ pub(crate) async fn depart(
             return;
         }
     }
-    let timeout = leave_timeout(&settings.timing);
+    let timeout = leave_timeout(&settings.timing, consensus);
     let mut failure = None;
     let stepping_down = async {
         // Other agents may have got their signals at the same moment, and none of them should take over.
@@ -136,7 +139,10 @@ async fn step_down(
         _ => Call::remove_self(*node_id),
     };
     // Short, because this node may become the leader meanwhile.
-    call.send(router, settings.timing.election_timeout_max).await.result.map(|()| true)
+    call.send(router, settings.timing.election_timeout_max + 2 * consensus.commit_delay())
+        .await
+        .result
+        .map(|()| true)
 }
 
 /// Asks the leader to remove this node, until it does or the time is over. If this node leads, it first hands leadership over.
@@ -146,7 +152,7 @@ pub(crate) async fn leave_membership(
     manager: &Arc<MembershipManager>,
 ) -> Result<(), RequestError> {
     let (timing, clock) = (requester.timing(), requester.clock());
-    let timeout = leave_timeout(&timing);
+    let timeout = leave_timeout(&timing, consensus);
     let mut deadline = clock.now() + timeout;
     let call = Call::remove_self(requester.node_id());
     loop {

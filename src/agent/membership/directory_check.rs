@@ -316,8 +316,8 @@ impl DirectoryCheck {
             lock().0.push(answer);
         };
         let mut all = pin!(futures_util::future::join_all(addresses.into_iter().map(ask)));
-        if runtime::timeout(answer_time(&settings.timing), all.as_mut()).await.is_err() && lock().0.is_empty()
-        {
+        let within = answer_time(&settings.timing) + crate::lease::slow_link_allowance(transport);
+        if runtime::timeout(within, all.as_mut()).await.is_err() && lock().0.is_empty() {
             all.await;
         }
         std::mem::take(&mut *lock())

@@ -276,7 +276,7 @@ impl MembershipManager {
             loop {
                 let ((replication, _), waited) =
                     (self.consensus.replication(), self.clock.now().since(began));
-                let ack_age = |node: &NodeId| replication.get(node).and_then(|it| it.last_ack_age);
+                let ack_age = |node: &NodeId| replication.get(node).and_then(|it| it.accepted_age);
                 let is_there =
                     |node: &NodeId| *node == self.node || ack_age(node).is_some_and(|age| age < waited);
                 if promote.iter().all(is_there)
@@ -287,7 +287,12 @@ impl MembershipManager {
                 runtime::sleep(self.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
             }
         };
-        runtime::timeout(self.policy.reachable_within, answered).await.map_err(|runtime::TimedOut| {
+        // The heartbeat may wait for the answer to the one before.
+        let slowest =
+            voters.iter().filter_map(|node| self.consensus.peer_delay(**node)).map(|it| it.round_trip).max();
+        let within =
+            self.policy.reachable_within + 2 * slowest.unwrap_or_default().max(self.consensus.commit_delay());
+        runtime::timeout(within, answered).await.map_err(|runtime::TimedOut| {
             RequestError::Unavailable("the voters after the change don't answer".to_owned())
         })
     }

@@ -10,7 +10,7 @@ use crate::{
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{BatchedRequest, Request, RequestError, Response},
+    rpc::{BatchedRequest, Request, RequestError, Response, Slowdown},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -92,7 +92,17 @@ impl LeaderHandler {
                 if let Response::Members(members) = &mut response {
                     // A failure of a connection that nobody needs any more is no problem.
                     for member in members.iter_mut().filter(|member| !member.is_reachable(&self.timing)) {
-                        member.problem = self.transport.connection_failure(&member.address);
+                        let disk = self.consensus.peer_delay(member.node).map(|delay| delay.disk);
+                        member.problem = match disk.filter(|disk| disk.hangs()) {
+                            Some(disk) => {
+                                let agent = member.agent.clone();
+                                Some(
+                                    Slowdown::Disk { agent, delay: disk.stalled_for, hangs: true }
+                                        .to_string(),
+                                )
+                            }
+                            None => self.transport.connection_failure(&member.address),
+                        };
                     }
                 }
                 return Ok(response);

@@ -4,25 +4,28 @@
 //! A request to the leader can be repeated without harm. [`RetryState`] explains why, and decides what is known about
 //! the request if the timeout passes without a response.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use super::{forwarder::Forwarder, leader_handler::LeaderHandler};
 use crate::{
     agent::context::NodeContext,
     config::Timing,
-    lease::{FinalResponse, RetryState},
+    lease::{AnswerTimes, Attempts, FinalResponse, RetryState, UsualAnswers, Waited, attempt_timeout},
     raft::{Consensus, LeaderInfo, Replica},
     rpc::{Call, Request, RequestError, Response},
-    runtime::{self, Either, clock::Clock},
-    types::{NodeId, round_to_ms},
+    runtime::{self, clock::Clock},
+    transport::{Peer, Transport},
+    types::{Deadline, NodeId, round_to_ms},
 };
 
 /// See the module's documentation.
 pub(crate) struct LeaderRoute {
     node_id: NodeId,
     timing: Timing,
-    /// The timeout of the first attempt.
-    attempt_timeout: Duration,
+    /// The shortest time between two copies of a request.
+    suspicion_min: Duration,
+    answer_times: AnswerTimes,
+    transport: Arc<dyn Transport>,
     clock: Arc<dyn Clock>,
     consensus: Consensus,
     replica: Arc<Replica>,
@@ -32,11 +35,13 @@ pub(crate) struct LeaderRoute {
 
 impl LeaderRoute {
     pub(crate) fn new(context: &NodeContext, handler: LeaderHandler) -> Arc<Self> {
-        let NodeContext { settings, node_id, consensus, replica, .. } = context.clone();
+        let NodeContext { settings, node_id, consensus, replica, transport, .. } = context.clone();
         Arc::new(Self {
             node_id,
             timing: settings.timing,
-            attempt_timeout: settings.attempt_timeout(),
+            suspicion_min: settings.attempt_timeout(),
+            answer_times: AnswerTimes::default(),
+            transport,
             clock: settings.clock.clone(),
             consensus,
             replica,
@@ -58,34 +63,48 @@ impl LeaderRoute {
     /// Asks the leader until it answers or the timeout passes. If the future is dropped, it is not sent again, but a
     /// request that is on its way may still take effect.
     pub(super) async fn ask(&self, request: &Request, timeout: Duration) -> FinalResponse {
-        let mut began = self.clock.now();
-        let mut retries = RetryState::new(began, timeout);
-        let mut attempt_timeout = self.attempt_timeout;
-        loop {
-            let Some(left) = retries.remaining(began) else {
-                return retries.time_out("no leader");
-            };
-            let updated = retries.updated(request);
-            match self.ask_once(updated.as_deref().unwrap_or(request), left.min(attempt_timeout)).await {
-                Err(error @ (RequestError::Stopped(_) | RequestError::Refused(_))) => {
-                    return retries.finish(Response::Failed(error));
-                }
-                Err(error) => retries.note_failure(&error),
-                Ok(response) => return retries.finish(response),
+        let mut now = self.clock.now();
+        let (mut retries, mut attempts) = (RetryState::new(now, timeout), Attempts::default());
+        let mut missed = 0;
+        while let Some(left) = retries.remaining(now) {
+            let (leader, updated) = (self.consensus.leadership().leader, retries.updated(request));
+            let within = attempt_timeout(left);
+            attempts.start(async move {
+                let attempt = self.ask_once(updated.as_deref().unwrap_or(request), leader, within);
+                self.answer_times.measure(request, attempt).await
+            });
+            let mut waited =
+                attempts.wait(&mut retries, self.wait_until_missed(request, leader, missed)).await;
+            missed += u32::from(matches!(waited, Waited::Due));
+            if matches!(waited, Waited::Failed) {
+                let pause = runtime::timeout(retries.pause(1), self.wait_for_leader_other_than(leader));
+                waited = attempts.wait(&mut retries, pause).await;
             }
-            // The leader may need longer, for example because its disk is slow. With the same timeout, no attempt would succeed.
-            attempt_timeout = attempt_timeout.max(2 * self.clock.now().since(began));
-            let leader = self.consensus.watch_leadership().now().leader;
-            runtime::select2(retries.pause(left), self.wait_for_leader_other_than(leader)).await;
-            began = self.clock.now();
+            if let Waited::Answered(response) = waited {
+                return retries.finish(response);
+            }
+            now = self.clock.now();
         }
+        // Boxed, because it is rare, and would make the futures of all requests larger.
+        Box::pin(attempts.time_out(retries, "no leader")).await
     }
 
-    async fn ask_once(&self, request: &Request, timeout: Duration) -> Result<Response, RequestError> {
+    /// How long the leader's answers have taken lately.
+    pub(crate) fn usual_answers(&self) -> UsualAnswers {
+        let (usual, commit) = (self.answer_times.usual(), self.consensus.commit_delay());
+        UsualAnswers { change: usual.change.max(commit), ..usual }
+    }
+
+    async fn ask_once(
+        &self,
+        request: &Request,
+        leader: Option<NodeId>,
+        timeout: Duration,
+    ) -> Result<Response, RequestError> {
         if let Some(reason) = self.consensus.stop_reason() {
             return Err(RequestError::Stopped(reason));
         }
-        let leader = self.consensus.leadership().leader.ok_or(RequestError::NotLeader { leader: None })?;
+        let leader = leader.ok_or(RequestError::NotLeader { leader: None })?;
         if leader == self.node_id {
             let arrived = self.clock.now();
             let result = runtime::timeout(timeout, self.handler.handle(request.clone(), arrived)).await;
@@ -93,32 +112,45 @@ impl LeaderRoute {
                 Err(RequestError::Unknown(format!("not committed within {:?}", round_to_ms(timeout))))
             });
         }
-        let forwarded = self.forwarder.forward(request, leader, timeout);
-        match runtime::select2(forwarded, self.wait_for_successor(leader)).await {
-            Either::First(result) => result,
-            Either::Second(()) => {
-                Err(RequestError::Unknown("the leader didn't answer, and was replaced".to_owned()))
-            }
-        }
+        self.forwarder.forward(request, leader, timeout).await
     }
 
-    /// Waits until another member leads. A leader that was heard a moment ago only hands over, and gets time to answer.
-    async fn wait_for_successor(&self, leader: NodeId) {
-        runtime::sleep(self.timing.election_timeout_min.saturating_sub(self.consensus.replica_age())).await;
-        self.wait_for_leader_other_than(Some(leader)).await;
+    /// Waits until another copy of the request may do better than the one to this leader: another member leads, or the answer is
+    /// overdue.
+    async fn wait_until_missed(&self, request: &Request, leader: Option<NodeId>, missed: u32) {
+        // A leader that was heard a moment ago only hands over, and gets time to answer.
+        let moment = self.timing.election_timeout_min;
+        let head_start = match leader {
+            Some(leader) if leader != self.node_id => moment.saturating_sub(self.consensus.silence()),
+            _ => moment,
+        };
+        runtime::sleep(head_start).await;
+        let overdue = async {
+            // Nothing gets lost inside this process.
+            let Some(node) = leader.filter(|leader| *leader != self.node_id) else { return pending().await };
+            let late = self.answer_times.suspicion(request, moment, 0);
+            runtime::sleep(late.saturating_sub(head_start)).await;
+            if let Some(address) = self.consensus.address_of(node) {
+                self.transport.suspect(&Peer { address, node: Some(node) });
+            }
+            let suspicion = self.answer_times.suspicion(request, self.suspicion_min, missed);
+            runtime::sleep(suspicion.saturating_sub(late)).await;
+        };
+        Box::pin(runtime::select2(self.wait_for_leader_other_than(leader), overdue)).await;
     }
 
     /// Never resolves if this node has stopped.
     async fn wait_for_leader_other_than(&self, leader: Option<NodeId>) {
         let is_other = |now: LeaderInfo| now.leader.is_some() && now.leader != leader;
         if !self.consensus.watch_leadership().wait_for(is_other).await {
-            std::future::pending::<()>().await;
+            pending::<()>().await;
         }
     }
 
     /// Asks the leader to confirm its leadership, which makes it send a heartbeat. Returns whether that fails.
     pub(crate) async fn is_leader_gone(&self) -> bool {
-        let ask = || self.ask_once(&Request::ReadIndex, self.timing.heartbeat);
+        let within = self.timing.heartbeat + 4 * self.consensus.round_trip();
+        let ask = || self.ask_once(&Request::ReadIndex, self.consensus.leadership().leader, within);
         match ask().await {
             // The connection for requests may have broken, too. The next request makes a new one.
             Err(RequestError::Unknown(_)) => ask().await.is_err(),
@@ -129,9 +161,9 @@ impl LeaderRoute {
     /// Waits until this replica has applied everything that was acknowledged before the call. After that, local reads
     /// are linearizable.
     pub(crate) async fn catch_up(&self, within: Duration) -> Result<(), RequestError> {
-        let start = self.clock.now();
+        let mut deadline = Deadline::new(self.clock.now(), within);
         let index = self.call(&Call::read_index(), within).await?;
-        let left = within.saturating_sub(self.clock.now().since(start));
+        let left = deadline.remaining(self.clock.now()).unwrap_or_default();
         runtime::timeout(left, self.replica.wait_for_applied(index)).await.map_err(|runtime::TimedOut| {
             let within = round_to_ms(within);
             RequestError::Unavailable(format!("this agent did not apply log index {index} within {within:?}"))

@@ -1,7 +1,7 @@
 //! The way of a request through an agent.
 //!
 //! ```text
-//! a client ──► server ──► router ──► replica_handler
+//! a client ──► server ──► router ──► replica_handler, or the leader's while this replica is behind
 //!                           ▲  │
 //!   this agent's leases ────┘  └───► leader_route ──► leader_handler, if this node leads
 //!                                         │
@@ -12,5 +12,6 @@ mod forwarder;
 pub(super) mod leader_handler;
 pub(super) mod leader_route;
 mod replica_handler;
+pub(super) mod replica_state;
 pub(super) mod router;
 pub(super) mod server;

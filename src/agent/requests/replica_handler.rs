@@ -1,8 +1,10 @@
 //! [`ReplicaHandler`]: handles the requests that any agent can answer from its own replica.
+//!
+//! While the replica is behind, the leader answers them. While it is cut off, no wait or watch reports that nothing has happened.
 
 use std::{sync::Arc, time::Duration};
 
-use super::leader_route::LeaderRoute;
+use super::{leader_route::LeaderRoute, replica_state::ReplicaState};
 use crate::{
     agent::{
         context::NodeContext,
@@ -10,18 +12,30 @@ use crate::{
         lifecycle::Lifecycle,
         status_report::StatusReporter,
     },
-    raft::Replica,
-    rpc::{Request, RequestError, Response, StatusReport, first_page},
-    runtime::{self, Either, clock::Clock},
-    state_machine::{NameReport, WaiterInfo},
-    types::limits::PAGE_MAX,
+    lease::{classify_call_error, try_ask_once},
+    raft::{Consensus, Replica},
+    rpc::{
+        Changes, Query, QueryReply, QueueStatus, Request, RequestError, Response, StatusReport, first_page,
+    },
+    runtime::{self, Either, clock::Clock, watch},
+    state_machine::{HolderInfo, NameReport, WaiterInfo},
+    transport::Transport,
+    types::{Deadline, LeaseId, Name, NodeId, floor_ms, limits::PAGE_MAX},
 };
 
 /// The timeout for finding out whether the index of a watch is missing only in this replica, or in the whole cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// An agent that is cut off waits this long before it says so. Otherwise clients would go round in circles during an outage.
+const CUT_OFF_PAUSE: Duration = Duration::from_secs(1);
+/// The pause before the leader is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// See the module's documentation.
 pub(super) struct ReplicaHandler {
+    node: NodeId,
+    consensus: Consensus,
+    transport: Arc<dyn Transport>,
+    state: watch::Sender<ReplicaState>,
     clock: Arc<dyn Clock>,
     lifecycle: Arc<Lifecycle>,
     replica: Arc<Replica>,
@@ -40,6 +54,10 @@ impl ReplicaHandler {
         history: Arc<HistoryLog>,
     ) -> Self {
         Self {
+            node: context.node_id,
+            consensus: context.consensus.clone(),
+            transport: context.transport.clone(),
+            state: watch::Sender::new(ReplicaState::Current),
             clock: context.settings.clock.clone(),
             lifecycle: context.lifecycle.clone(),
             replica: context.replica.clone(),
@@ -55,12 +73,134 @@ impl ReplicaHandler {
         self.reporter.report()
     }
 
-    /// Handles a request with this node's replica. For linearizable requests, the replica first catches up with the
-    /// leader.
+    pub(super) fn set_state(&self, new: ReplicaState) {
+        self.state.send_if_modified(|state| std::mem::replace(state, new) != new);
+    }
+
+    /// An index that the cluster has committed, and that is as recent as this node knows.
+    pub(super) fn known_index(&self) -> u64 {
+        let applied = self.replica.read().index();
+        let is_behind = *self.state.borrow() == ReplicaState::Behind;
+        if is_behind { applied.max(self.consensus.leader_committed()) } else { applied }
+    }
+
+    /// Handles a request that needs no leader.
     pub(super) async fn handle(&self, request: &Request, within: Duration) -> Result<Response, RequestError> {
         if !matches!(request, Request::Status) {
             self.lifecycle.check_serving()?;
         }
+        if matches!(request, Request::Status | Request::AppliedIndex | Request::History { .. }) {
+            return self.handle_here(request, within).await;
+        }
+        let at_leader = |address: String, left: Duration| async move {
+            // The leader must answer in time that nothing has happened.
+            let request = with_wait_time(request, left / 2);
+            match try_ask_once(&*self.transport, &address, &request, left).await {
+                Ok(Response::Failed(failure)) => Err(failure),
+                result => result.map_err(|error| classify_call_error(&error)),
+            }
+        };
+        let mut wait = request.wait_time().map(|wait| Deadline::new(self.clock.now(), wait));
+        let here = |left: Duration| {
+            let wait = wait.as_mut().map(|wait| wait.remaining(self.clock.now()).unwrap_or_default());
+            self.handle_here(request, wait.map_or(left, |wait| wait.min(left)))
+        };
+        let is_wait = request.wait_time().is_some_and(|wait| !wait.is_zero());
+        let response = match runtime::select2(
+            self.read(within, here, at_leader),
+            self.wait_until_cut_off(is_wait),
+        )
+        .await
+        {
+            Either::First(response) => Some(response?),
+            Either::Second(()) => None,
+        };
+        let is_cut_off = is_wait && *self.state.borrow() == ReplicaState::CutOff;
+        response.filter(|response| !is_cut_off || is_news(response)).ok_or_else(|| {
+            RequestError::Unavailable(
+                "the agent has no contact to a majority of the voters, so it may miss changes".to_owned(),
+            )
+        })
+    }
+
+    /// The lease that this id holds. Linearizable.
+    pub(super) async fn find(
+        &self,
+        id: LeaseId,
+        within: Duration,
+    ) -> Result<Option<(Name, HolderInfo)>, RequestError> {
+        let here = |left| async move {
+            self.leader.catch_up(left).await?;
+            Ok(self.replica.read().table().lease(&id).map(|view| (view.name.clone(), view.info())))
+        };
+        let at_leader = |address: String, left| async move {
+            match Query::Lease(id).ask(&*self.transport, &address, left).await {
+                Ok(Some(QueryReply::Lease(found))) => found,
+                Ok(_) => Err(RequestError::Unavailable("the leader has an older release".to_owned())),
+                Err(error) => Err(classify_call_error(&error)),
+            }
+        };
+        self.read(within, here, at_leader).await
+    }
+
+    /// Reads from this replica, or from the leader's while this one is behind. Both get the remaining time.
+    async fn read<T, H, L>(
+        &self,
+        within: Duration,
+        mut here: impl FnMut(Duration) -> H,
+        at_leader: impl Fn(String, Duration) -> L,
+    ) -> Result<T, RequestError>
+    where
+        H: Future<Output = Result<T, RequestError>>,
+        L: Future<Output = Result<T, RequestError>>,
+    {
+        let (mut deadline, mut state) = (Deadline::new(self.clock.now(), within), self.state.subscribe());
+        loop {
+            let left = deadline.remaining(self.clock.now()).unwrap_or_default();
+            if *state.borrow_and_update() != ReplicaState::Behind || left.is_zero() {
+                let falls_behind =
+                    async { drop(state.wait_for(|state| *state == ReplicaState::Behind).await) };
+                match runtime::select2(here(left), falls_behind).await {
+                    Either::First(result) => return result,
+                    Either::Second(()) if left.is_zero() => {
+                        let detail =
+                            "this agent's replica is behind, and the leader did not answer in its place";
+                        return Err(RequestError::Unavailable(detail.to_owned()));
+                    }
+                    Either::Second(()) => continue,
+                }
+            }
+            let mut leadership = self.consensus.watch_leadership();
+            let leader = leadership.now().leader;
+            if let Some(address) =
+                leader.filter(|it| *it != self.node).and_then(|it| self.consensus.address_of(it))
+            {
+                let is_replaced = leadership.wait_for(|now| now.leader != leader);
+                // Boxed, because it is rare, and would make the futures of all waiters larger.
+                match Box::pin(runtime::select2(at_leader(address, left), is_replaced)).await {
+                    Either::First(result @ (Ok(_) | Err(RequestError::Refused(_)))) => return result,
+                    Either::First(Err(_)) | Either::Second(_) => {}
+                }
+            }
+            runtime::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Resolves when a wait for an event should go on at another agent.
+    async fn wait_until_cut_off(&self, is_wait: bool) {
+        let mut state = self.state.subscribe();
+        while is_wait && state.wait_for(|state| *state == ReplicaState::CutOff).await.is_ok() {
+            runtime::sleep(CUT_OFF_PAUSE).await;
+            if *state.borrow() == ReplicaState::CutOff {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Handles a request with this node's replica. For linearizable requests, the replica first catches up with the
+    /// leader.
+    async fn handle_here(&self, request: &Request, within: Duration) -> Result<Response, RequestError> {
         Ok(match request {
             Request::AwaitGrant { lease_id, timeout_ms } => {
                 let timeout = Duration::from_millis(*timeout_ms).min(within);
@@ -110,10 +250,28 @@ impl ReplicaHandler {
                 let (events, more) = self.history.events(filter, *since_unix_ms);
                 Response::History { events, more }
             }
-            Request::AppliedIndex => Response::Index(self.replica.read().index()),
+            Request::AppliedIndex => Response::Index(self.known_index()),
             Request::Status => Response::Status(Box::new(self.status())),
             other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
         })
+    }
+}
+
+/// The same request, which waits for an event at most for this time.
+fn with_wait_time(request: &Request, most: Duration) -> Request {
+    let mut request = request.clone();
+    if let Request::AwaitGrant { timeout_ms, .. } | Request::Watch { timeout_ms, .. } = &mut request {
+        *timeout_ms = floor_ms(most).min(*timeout_ms);
+    }
+    request
+}
+
+/// Whether the response to a wait reports an event.
+fn is_news(response: &Response) -> bool {
+    match response {
+        Response::QueueStatus(QueueStatus::Waiting { .. } | QueueStatus::Unknown) => false,
+        Response::Changes(Changes { changes, .. }) => !changes.is_empty(),
+        _ => true,
     }
 }
 

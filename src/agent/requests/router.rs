@@ -3,7 +3,7 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use super::{leader_route::LeaderRoute, replica_handler::ReplicaHandler};
+use super::{leader_route::LeaderRoute, replica_handler::ReplicaHandler, replica_state::ReplicaState};
 use crate::{
     agent::{
         context::NodeContext,
@@ -12,12 +12,12 @@ use crate::{
         settings::AgentSettings,
     },
     config::Timing,
-    lease::{FinalResponse, Requester},
+    lease::{FinalResponse, Requester, UsualAnswers},
     raft::Replica,
     rpc::{Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
-    state_machine::{CommandError, SETS_VERSION},
-    types::{AgentName, LeaseScope, LeaseUse, NodeId, Rights},
+    state_machine::{CommandError, HolderInfo, SETS_VERSION},
+    types::{AgentName, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
 };
 #[cfg(feature = "http")]
 use crate::{
@@ -72,6 +72,20 @@ impl Router {
     /// The status of this node.
     pub(crate) fn status(&self) -> StatusReport {
         self.local.status()
+    }
+
+    /// Sends waits, watches and reads to the replica that can answer them.
+    pub(crate) fn set_replica_state(&self, state: ReplicaState) {
+        self.local.set_state(state);
+    }
+
+    /// The lease that this id holds. Linearizable.
+    pub(crate) async fn find(
+        &self,
+        id: LeaseId,
+        within: Duration,
+    ) -> Result<Option<(Name, HolderInfo)>, RequestError> {
+        self.local.find(id, within).await
     }
 
     /// Checks that a caller may revoke all names of the lease. Its request has only one of them. Cancel-safe.
@@ -154,10 +168,14 @@ impl Requester for Router {
         self.node_id
     }
 
+    fn usual_answers(&self) -> UsualAnswers {
+        self.leader.usual_answers()
+    }
+
     fn applied_index(&self, _timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
         Box::pin(async move {
             self.lifecycle.check_acquiring()?;
-            Ok(self.replica.read().index())
+            Ok(self.local.known_index())
         })
     }
 

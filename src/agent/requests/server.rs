@@ -21,8 +21,8 @@ use crate::{
     lease::{FinalResponse, Requester as _},
     raft,
     rpc::{
-        BOOTSTRAP, DirectoryEvidence, DirectoryState, LEADER_REQUEST, REQUEST, Request, RequestError,
-        Response, TimedRequest, code,
+        BOOTSTRAP, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST,
+        Request, RequestError, Response, TimedRequest, code,
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
@@ -216,7 +216,8 @@ impl AgentServer {
     async fn answer_directory_check(&self, asked: &DirectoryState) -> Option<DirectoryEvidence> {
         let running = self.serving.get().map(|serving| {
             let router = serving.node.router();
-            let within = directory_check::quorum_timeout(&router.timing());
+            let within =
+                directory_check::quorum_timeout(&router.timing()) + 3 * serving.node.consensus().round_trip();
             (serving.node.consensus(), async move { router.leader().catch_up(within).await.is_ok() })
         });
         self.directory_check.answer(running, asked).await
@@ -230,6 +231,19 @@ impl AgentServer {
         let response =
             router.leader().handler().handle(request, arrived).await.unwrap_or_else(Response::Failed);
         respond(caller, &response)
+    }
+
+    async fn handle_query(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        let node = &self.serving()?.node;
+        let reply = match decode(&payload)? {
+            // Every caller may ask for the status.
+            Query::Slowdowns => QueryReply::Slowdowns(node.slowdowns()),
+            Query::Lease(id) => {
+                require_member(caller)?;
+                QueryReply::Lease(node.router().find(id, REQUEST_TIMEOUT_MAX).await)
+            }
+        };
+        respond(caller, &reply)
     }
 
     async fn handle_bootstrap(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
@@ -275,6 +289,7 @@ impl Handler for AgentServer {
         match method {
             REQUEST => Box::pin(self.handle_request(caller, payload)),
             LEADER_REQUEST => Box::pin(self.handle_leader_request(caller, payload)),
+            QUERY => Box::pin(self.handle_query(caller, payload)),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),
         }

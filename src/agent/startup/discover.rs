@@ -103,7 +103,9 @@ async fn form(
         Err(StartError::AlreadyBootstrapped { .. }) => return Err(StartFailure::ClusterLost),
         Err(error) => return Err(error.into()),
     };
-    let within = REQUEST_TIMEOUT + settings.timing.reachable_within() * 2;
+    let within = REQUEST_TIMEOUT
+        + settings.timing.reachable_within() * 2
+        + 2 * crate::lease::slow_link_allowance(&**transport);
     let promises = bootstrapper.collect_promises(&**transport, settings.clock.as_ref(), progress, &plan);
     match runtime::timeout(within, promises).await {
         Ok(Ok(())) => Ok(plan),

@@ -134,7 +134,8 @@ async fn join(startup: &Startup, expected: Option<ClusterId>) -> Result<ClusterI
     let cluster = match expected {
         // The cluster may be lost before this agent finds a member of it.
         Some(_) if !startup.is_durable() => {
-            let within = startup.settings.timing.election_timeout_max * SILENT_ELECTIONS;
+            let within = startup.settings.timing.election_timeout_max * SILENT_ELECTIONS
+                + 2 * crate::lease::slow_link_allowance(&*startup.transport);
             runtime::timeout(within, search).await.map_err(|_| StartFailure::ClusterLost)??
         }
         _ => search.await?,

@@ -101,10 +101,11 @@ async fn wait_until_ready(node: &Node) {
 /// the node acquires any lease. The requests name lease ids, so a late one can't end a newer lease.
 async fn expire_leases_of_last_start(node: &Node) -> Result<usize, RequestError> {
     let leader = node.router().leader();
-    leader.catch_up(EXPIRE_TIMEOUT).await?;
+    let within = EXPIRE_TIMEOUT + 4 * node.consensus().commit_delay();
+    leader.catch_up(within).await?;
     let leases: Vec<LeaseId> = node.replica().read().table().lease_ids_of(node.id()).collect();
     for leases in leases.chunks(RENEW_MAX) {
-        leader.call(&Call::expire_now(leases.to_vec()), EXPIRE_TIMEOUT).await?;
+        leader.call(&Call::expire_now(leases.to_vec()), within).await?;
     }
     Ok(leases.len())
 }

@@ -137,6 +137,18 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         self.0.resolve(address).await
     }
 
+    fn last_hosts(&self, address: &str) -> Option<Vec<String>> {
+        self.0.last_hosts(address)
+    }
+
+    fn slowest_lookup(&self) -> Option<(String, Duration)> {
+        self.0.slowest_lookup()
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.0.round_trip()
+    }
+
     async fn shutdown(&self) {
         self.0.shutdown().await;
     }

@@ -12,29 +12,63 @@ use super::{
     network::{Endpoint, Shared, lock},
 };
 use crate::{
-    runtime::{failpoint::failpoint, sleep, timeout},
+    runtime::{
+        BoxFuture, RecentDelay,
+        clock::{Clock as _, SystemClock},
+        failpoint::failpoint,
+        sleep, timeout,
+    },
     transport::{
         CallError, ConnectionClass, Handler, Method, Payload, Peer, Transport,
         call::{CallFailure, CallProgress, check_size, complete_call},
         error::{NoResponseReason, NotSentReason},
         framed,
         local_handshake::{LocalHandshake, no_listener, time_in_frame},
+        lookups::Lookups,
         request_future::RequestOutcome,
     },
 };
 
 /// The same as over TCP.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct SimTransport {
     shared: Arc<Shared>,
     endpoint: Arc<Endpoint>,
     listens: bool,
+    lookups: Arc<Lookups<String>>,
+    round_trip: Arc<RecentDelay>,
+}
+
+/// Makes a connection, in a task that outlives the call that needs it.
+struct Connector {
+    shared: Arc<Shared>,
+    endpoint: Arc<Endpoint>,
+    lookups: Arc<Lookups<String>>,
+    round_trip: Arc<RecentDelay>,
+}
+
+fn look_up(shared: &Arc<Shared>, asker: usize) -> BoxFuture<'static, io::Result<Vec<String>>> {
+    let shared = Arc::clone(shared);
+    Box::pin(async move {
+        let (delay, fails) = lock(&shared.dns).fate_of_query();
+        sleep(delay).await;
+        if fails {
+            return Err(io::Error::other("temporary failure in name resolution"));
+        }
+        lock(&shared.dns).answer(asker, shared.tracer.now())
+    })
 }
 
 impl SimTransport {
     pub(super) fn new(shared: &Arc<Shared>, endpoint: Arc<Endpoint>, listens: bool) -> Self {
-        Self { shared: Arc::clone(shared), endpoint, listens }
+        Self {
+            shared: Arc::clone(shared),
+            endpoint,
+            listens,
+            lookups: Arc::default(),
+            round_trip: Arc::default(),
+        }
     }
 
     /// The connection to a peer. Opens one if there is none.
@@ -43,8 +77,7 @@ impl SimTransport {
         to: &Peer,
         class: ConnectionClass,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
-        let pooled = self.endpoint.connection_to(&to.address, class);
-        let mut present = pooled.lock().await;
+        let mut present = self.endpoint.connection_to(&to.address, class).lock_owned().await;
         if let Some(connection) = present.as_ref().filter(|connection| connection.is_usable(&self.endpoint)) {
             return Ok(Arc::clone(connection));
         }
@@ -52,65 +85,20 @@ impl SimTransport {
         if let Some(old) = present.take().filter(|old| old.is_broken()) {
             self.shared.close_connection(&self.endpoint, old);
         }
-        let within = CONNECT_TIMEOUT;
-        let connected = timeout(within, self.connect(to, class)).await;
-        let connection = connected.unwrap_or(Err(NotSentReason::ConnectTimedOut { within }))?;
-        *present = Some(Arc::clone(&connection));
-        Ok(connection)
-    }
-
-    /// Connects to the first host behind the address that accepts.
-    async fn connect(&self, to: &Peer, class: ConnectionClass) -> Result<Arc<SimConnection>, NotSentReason> {
-        let unresolved = |error: io::Error| NotSentReason::Unresolved { detail: error.to_string() };
-        for host in self.resolve(&to.address).await.map_err(unresolved)? {
-            match self.connect_to_host(&host, class).await {
-                Err(NotSentReason::Unreachable { .. }) => {}
-                connected => return connected,
-            }
-        }
-        Err(no_listener())
-    }
-
-    async fn connect_to_host(
-        &self,
-        to: &str,
-        class: ConnectionClass,
-    ) -> Result<Arc<SimConnection>, NotSentReason> {
-        let shared = &self.shared;
-        let caller = self.endpoint.agent;
-        let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
-        let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
-        sleep(there.delay).await;
-        if shared.is_cut(caller, host_agent) || there.lost.is_some() || shared.has_no_power(to) {
-            return pending().await;
-        }
-        let host = shared.listening(to);
-        let handshake = match &host {
-            None => Err(no_listener()),
-            Some(host) => {
-                let (sender, receiver) = oneshot::channel();
-                let (caller, address) =
-                    (self.endpoint.identity.borrow().clone(), self.endpoint.address.clone());
-                let callee = Arc::clone(host);
-                host.spawn(async move {
-                    let Ok(handler) = callee.handler().await else { return };
-                    let handshake_result =
-                        LocalHandshake::run(&caller, &address, class, &callee.identity.borrow(), &*handler);
-                    let _ = sender.send(handshake_result);
-                });
-                match receiver.await {
-                    Ok(handshake_result) => handshake_result,
-                    Err(_) if host.lost_power() => return pending().await,
-                    Err(_) => Err(no_listener()),
-                }
-            }
+        let Self { shared, endpoint, lookups, round_trip, .. } = self;
+        let connector = Connector {
+            shared: shared.clone(),
+            endpoint: endpoint.clone(),
+            lookups: lookups.clone(),
+            round_trip: round_trip.clone(),
         };
-        sleep(back.delay).await;
-        if shared.is_cut(host_agent, caller) || back.lost.is_some() {
-            return pending().await;
-        }
-        let (handshake, Some(host)) = (handshake?, host) else { return Err(no_listener()) };
-        Ok(SimConnection::open(handshake, host, shared))
+        let (address, (sender, result)) = (to.address.clone(), oneshot::channel());
+        self.endpoint.spawn(async move {
+            let connected = connector.connect(&address, class).await;
+            *present = connected.as_ref().ok().cloned();
+            let _ = sender.send(connected);
+        });
+        result.await.unwrap_or(Err(NotSentReason::ShutDown))
     }
 
     async fn attempt(
@@ -160,6 +148,78 @@ impl SimTransport {
     }
 }
 
+impl Connector {
+    /// Connects to the first host behind the address that accepts.
+    async fn connect(
+        &self,
+        address: &str,
+        class: ConnectionClass,
+    ) -> Result<Arc<SimConnection>, NotSentReason> {
+        let hosts = match address {
+            DNS_NAME => {
+                self.lookups.for_connection(address, || look_up(&self.shared, self.endpoint.agent)).await
+            }
+            _ => Ok(vec![address.to_owned()]),
+        };
+        for host in hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })? {
+            match timeout(CONNECT_TIMEOUT, self.connect_to_host(&host, class)).await {
+                Ok(Err(NotSentReason::Unreachable { .. })) => {}
+                connected => {
+                    return connected
+                        .unwrap_or(Err(NotSentReason::ConnectTimedOut { within: CONNECT_TIMEOUT }));
+                }
+            }
+        }
+        Err(no_listener())
+    }
+
+    async fn connect_to_host(
+        &self,
+        to: &str,
+        class: ConnectionClass,
+    ) -> Result<Arc<SimConnection>, NotSentReason> {
+        let shared = &self.shared;
+        let caller = self.endpoint.agent;
+        let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
+        let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
+        let began = SystemClock.now();
+        sleep(there.delay).await;
+        if shared.is_cut(caller, host_agent) || there.lost.is_some() || shared.has_no_power(to) {
+            return pending().await;
+        }
+        let (host, waits_since) = (shared.listening(to), SystemClock.now());
+        let handshake = match &host {
+            None => Err(no_listener()),
+            Some(host) => {
+                let (sender, receiver) = oneshot::channel();
+                let (caller, address) =
+                    (self.endpoint.identity.borrow().clone(), self.endpoint.address.clone());
+                let callee = Arc::clone(host);
+                host.spawn(async move {
+                    let Ok(handler) = callee.handler().await else { return };
+                    let handshake_result =
+                        LocalHandshake::run(&caller, &address, class, &callee.identity.borrow(), &*handler);
+                    let _ = sender.send(handshake_result);
+                });
+                match receiver.await {
+                    Ok(handshake_result) => handshake_result,
+                    Err(_) if host.lost_power() => return pending().await,
+                    Err(_) => Err(no_listener()),
+                }
+            }
+        };
+        // As over TCP, the time for the handshake doesn't count.
+        let began = began + SystemClock.now().since(waits_since);
+        sleep(back.delay).await;
+        if shared.is_cut(host_agent, caller) || back.lost.is_some() {
+            return pending().await;
+        }
+        self.round_trip.note_since(began);
+        let (handshake, Some(host)) = (handshake?, host) else { return Err(no_listener()) };
+        Ok(SimConnection::open(handshake, host, shared))
+    }
+}
+
 #[async_trait]
 impl Transport for SimTransport {
     fn address(&self) -> Option<&str> {
@@ -191,12 +251,19 @@ impl Transport for SimTransport {
         if address != DNS_NAME {
             return Ok(vec![address.to_owned()]);
         }
-        let (delay, fails) = lock(&self.shared.dns).fate_of_query();
-        sleep(delay).await;
-        if fails {
-            return Err(io::Error::other("temporary failure in name resolution"));
-        }
-        lock(&self.shared.dns).answer(self.endpoint.agent, self.shared.tracer.now())
+        self.lookups.fresh(address, || look_up(&self.shared, self.endpoint.agent)).await
+    }
+
+    fn last_hosts(&self, address: &str) -> Option<Vec<String>> {
+        self.lookups.last_hosts(address)
+    }
+
+    fn slowest_lookup(&self) -> Option<(String, Duration)> {
+        self.lookups.slowest()
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.round_trip.get()
     }
 
     async fn shutdown(&self) {

@@ -1,8 +1,7 @@
 //! The size of the messages with log entries or parts of a snapshot. It follows the speed of the link.
 //!
-//! While the link carries such a message, heartbeats wait. So each message should be answered within two thirds of a
-//! heartbeat. That is a little more than the longest round trip of a cluster, and a little less than the time in which a
-//! heartbeat must be answered.
+//! While the link carries such a message, heartbeats wait. So the link should carry each message within two thirds of a
+//! heartbeat.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},

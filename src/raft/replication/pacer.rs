@@ -37,6 +37,7 @@ use crate::{
     raft::{
         log::Log,
         membership::AddressBook,
+        peers::Peers,
         types::{LogId, Types},
     },
     runtime::{self, injected_bug::injected, watch},
@@ -55,6 +56,7 @@ fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
 
 /// Creates a [`Pacer`] for each follower.
 pub(crate) struct PacerFactory {
+    pub(in crate::raft) peers: Peers,
     pub(crate) addresses: AddressBook,
     pub(crate) log: Log,
     pub(crate) urgent: watch::Receiver<UrgentCommits>,
@@ -67,6 +69,7 @@ impl PacerFactory {
     pub(crate) fn pacer(&self, peer: NodeId) -> Pacer {
         Pacer {
             peer,
+            peers: self.peers.clone(),
             addresses: self.addresses.clone(),
             log: self.log.clone(),
             urgent: self.urgent.clone(),
@@ -83,6 +86,7 @@ impl PacerFactory {
 /// See the module's documentation.
 pub(crate) struct Pacer {
     peer: NodeId,
+    peers: Peers,
     addresses: AddressBook,
     log: Log,
     urgent: watch::Receiver<UrgentCommits>,
@@ -142,7 +146,7 @@ impl Pacer {
         let response = send(request, within).await;
         match &response {
             Err(_) => self.message_size.adapt(None),
-            Ok(_) if is_full => self.message_size.adapt(Some(began.elapsed())),
+            Ok(_) if is_full => self.note_full_message(began.elapsed()),
             Ok(_) => {}
         }
         let last = rpc.entries.last().map(|entry| entry.log_id);
@@ -158,6 +162,11 @@ impl Pacer {
             _ => {}
         }
         response
+    }
+
+    /// A message of the present size was answered after this time. A smaller one wouldn't make the link or the disk faster.
+    pub(crate) fn note_full_message(&self, took: Duration) {
+        self.message_size.adapt(Some(took.saturating_sub(self.peers.latency(self.peer))));
     }
 
     /// The size of the next message. Parts of a snapshot have it, too.

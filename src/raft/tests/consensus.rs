@@ -160,9 +160,7 @@ fn settings_keep_their_safe_values() {
     for timing in [Timing::default(), Timing::fast_lan(), Timing::wan()] {
         let config = settings::openraft_config(&timing, Compaction::default()).unwrap();
         assert_eq!(config.enable_leader_restore, Some(false));
-        assert_eq!(config.enable_pre_vote, Some(true));
-        let election_max = u64::try_from(timing.election_timeout_max.as_millis()).unwrap();
-        assert!(config.quorum_loss_probe_interval.is_some_and(|ms| ms >= 2 * election_max));
+        assert!(!config.enable_tick, "openraft's own elections would ignore the probes of a leader");
         assert_eq!(config.allow_log_reversion, None, "a follower must never lose acknowledged entries");
     }
 }
@@ -179,8 +177,6 @@ async fn start_leader_without_elections(journal: Arc<dyn Journal>) -> (Consensus
     let (consensus, _) =
         start_node_with(journal, RecoveredState::default(), Compaction::default(), timing).await;
     let term = form_cluster(&consensus).await;
-    // openraft would elect the only voter at its next tick. The timeouts are for `leader_contact.rs`.
-    consensus.raft.runtime_config().elect(false);
     (consensus, term)
 }
 

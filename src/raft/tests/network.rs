@@ -19,6 +19,7 @@ use crate::{
         log::Log,
         membership::AddressBook,
         network::{Network, PeerClient, SnapshotChunk, SnapshotProgress},
+        peers::Peers,
         replication::{PacerFactory, UrgentCommits},
         types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Types, Vote, leader_of},
     },
@@ -79,6 +80,7 @@ where
     let transport = Arc::new(FakePeer { respond, sizes: Mutex::default() });
     let addresses = AddressBook::default();
     let pacers = PacerFactory {
+        peers: Peers::new(NodeId::from_bits(1), crate::Timing::default()),
         addresses: addresses.clone(),
         log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), usize::MAX).unwrap(),
         urgent: watch::channel(UrgentCommits::default()).1,
@@ -122,7 +124,7 @@ async fn entries_that_do_not_fit_into_a_message_are_sent_later() {
     let (client, peer) = peer(|_, _| Some(codec::encode(&AppendEntriesResponse::<Types>::Success))).await;
     let mut sent = 0;
     for _ in 0..10 {
-        match client.append(append_after(sent, 600), HEARTBEAT).await.unwrap() {
+        match client.append(append_after(sent, 600)).await.unwrap() {
             AppendEntriesResponse::PartialSuccess(Some(last)) => sent = last.index,
             AppendEntriesResponse::Success => break,
             other => panic!("{other:?}"),
@@ -137,7 +139,7 @@ async fn entries_that_do_not_fit_into_a_message_are_sent_later() {
 #[tokio::test]
 async fn a_peer_that_is_very_far_behind_gets_every_other_request() {
     let (client, peer) = peer(|_, _| Some(codec::encode(&AppendEntriesResponse::<Types>::Success))).await;
-    let append = async |committed| client.append(append_after(100, committed), HEARTBEAT).await.is_ok();
+    let append = async |committed| client.append(append_after(100, committed)).await.is_ok();
     assert!(append(1_100).await);
     assert!(!append(1_101).await);
     assert!(append(1_101).await);

@@ -166,7 +166,8 @@ impl ClientConnection {
             }
         });
         let reader = ResponseReader {
-            reader: FrameReader::new(reader, buffers, settings.callee_keepalive_interval),
+            reader: FrameReader::new(reader, buffers, settings.callee_keepalive_interval)
+                .with_silence_min(settings.silence_min),
             calls: Arc::clone(&calls),
             frames: frames.clone(),
             in_flight: Arc::clone(&in_flight),

@@ -25,7 +25,11 @@ use super::{
 };
 use crate::{
     config::split_address,
-    runtime::{Either, select2, sleep, timeout},
+    runtime::{
+        BoxFuture, Either,
+        clock::{Clock as _, SystemClock},
+        select2, sleep, timeout,
+    },
 };
 
 /// How long a host may be silent until the next one is tried as well. The shortest time that RFC 8305 recommends.
@@ -49,19 +53,40 @@ impl Resolver for SystemResolver {
 }
 
 impl TcpSettings {
-    /// The hosts of this address, of which there is at least one.
+    /// The hosts of this address, as the name service lists them now. There is at least one.
     pub(crate) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        let (host, port) = split_address(address)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not host:port"))?;
-        let within = self.connect_timeout;
-        let hosts = timeout(within, self.resolver.resolve(host, port)).await.unwrap_or_else(|_| {
-            Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {within:?}")))
-        })?;
-        if hosts.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        if has_name(address) {
+            self.lookups.fresh(address, || self.look_up(address)).await
+        } else {
+            self.look_up(address).await
         }
-        Ok(hosts)
     }
+
+    /// The same for a connection, for which an old answer is good enough.
+    async fn hosts_to_connect(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        if has_name(address) {
+            self.lookups.for_connection(address, || self.look_up(address)).await
+        } else {
+            self.look_up(address).await
+        }
+    }
+
+    fn look_up(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let (resolver, address) = (self.resolver.clone(), address.to_owned());
+        Box::pin(async move {
+            let (host, port) = split_address(&address)
+                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not host:port"))?;
+            let hosts = resolver.resolve(host, port).await?;
+            if hosts.is_empty() {
+                return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+            }
+            Ok(hosts)
+        })
+    }
+}
+
+fn has_name(address: &str) -> bool {
+    address.parse::<SocketAddr>().is_err()
 }
 
 /// A stream after the handshake.
@@ -79,7 +104,7 @@ pub(super) async fn connect(
     address: &str,
     class: ConnectionClass,
 ) -> Result<Connected, NotSentReason> {
-    let hosts = shared.settings.resolve(address).await;
+    let hosts = shared.settings.hosts_to_connect(address).await;
     let hosts = hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })?;
     let mut hosts = hosts.into_iter();
     let mut attempts = FuturesUnordered::new();
@@ -127,11 +152,13 @@ async fn connect_to(
         let detail = "it is on another machine, and this side has no certificates: configure TLS (tls(…), --tls-…), or permit plaintext (danger_plaintext(), --danger-plaintext)";
         return Err(unreachable(detail.to_owned()));
     }
-    let within = settings.connect_timeout;
+    let (within, began) = (settings.connect_timeout, SystemClock.now());
     let stream = timeout(within, TcpStream::connect(host)).await;
     let stream = stream.map_err(|_| NotSentReason::ConnectTimedOut { within })?;
     let stream = stream.and_then(|stream| set_nodelay(&stream).map(|()| stream));
     let stream = stream.map_err(|error| unreachable(error.to_string()))?;
+    // The other kernel answers this, also while its process is busy or stopped.
+    shared.round_trip.note_since(began);
 
     let identity = identity.borrow().clone();
     let within = settings.handshake_timeout;

@@ -25,7 +25,10 @@ use super::{
     client_connection::ClientConnection,
     connector::{Connected, connect},
 };
-use crate::runtime::{random_between, sleep, watch};
+use crate::{
+    runtime::{random_between, sleep, watch},
+    types,
+};
 
 /// The state of the connection to one peer.
 #[derive(Clone)]
@@ -242,7 +245,7 @@ impl PersistentConnection {
 
 /// The wait after a failure, if `failures` attempts have failed before it. Half of it is random.
 fn backoff(settings: &TcpSettings, failures: u32) -> Duration {
-    let longest = settings.backoff_min.saturating_mul(1 << failures.min(16)).min(settings.backoff_max);
+    let longest = types::backoff(settings.backoff_min, failures, settings.backoff_max);
     random_between(longest / 2, longest)
 }
 

@@ -125,8 +125,9 @@ async fn admit(
         let _stop_at_end = stop_at_end;
         let _ = framed::write_frames(writer, queue, buffers, write_timeout).await;
     });
-    let mut reader =
-        FrameReader::new(reader, buffers, keepalive).with_frame_bytes_max(slot.frame_bytes_max());
+    let mut reader = FrameReader::new(reader, buffers, keepalive)
+        .with_silence_min(shared.settings.silence_min)
+        .with_frame_bytes_max(slot.frame_bytes_max());
     let connection = ConnectionHandler {
         shared: Arc::clone(shared),
         handler,

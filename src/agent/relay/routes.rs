@@ -1,0 +1,230 @@
+//! [`Routes`]: which peers an agent reaches through a relay, and which agents it may ask to be one.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use tokio::sync::{Notify, futures::Notified};
+
+use crate::{
+    config::{is_loopback, split_address},
+    runtime::{self, lock},
+    transport::Peer,
+    types::limits::PEER_ADDRESSES_MAX,
+};
+
+/// A search asks this many agents.
+const RELAYS_PER_SEARCH: usize = 4;
+/// The number of agents that are remembered because they have answered.
+const ANSWERED_MAX: usize = 8;
+/// A relay is given up after this many searches without a call.
+const UNUSED_SEARCHES_MAX: u32 = 30;
+
+/// The way to a peer through a relay.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub(super) relay: Peer,
+    /// The newest format version that the relay and the peer know.
+    pub(super) version: u8,
+}
+
+/// See the module's documentation. The transports of an agent share it.
+#[derive(Default)]
+pub(crate) struct Routes {
+    state: Mutex<State>,
+    /// The number of relayed peers. Usually it is zero, and calls need no lock.
+    relayed: AtomicUsize,
+    route_found: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    voters: Vec<Peer>,
+    /// The latest first.
+    answered: VecDeque<String>,
+    /// The peers that were suspected, by address.
+    peers: BTreeMap<String, Suspect>,
+}
+
+#[derive(Default)]
+struct Suspect {
+    is_searched: bool,
+    route: Option<Route>,
+    unused_searches: u32,
+    /// The searches in a row that have found no way.
+    failures: u32,
+}
+
+/// The right to look for the way to one address. Its route ends with it.
+pub(super) struct SearchTurn {
+    routes: Arc<Routes>,
+    address: String,
+}
+
+fn is_on_loopback(address: &str) -> bool {
+    split_address(address).is_some_and(|(host, _)| is_loopback(host))
+}
+
+impl State {
+    /// The agents that may pass calls on to this peer.
+    fn relays(&self, to: &Peer) -> Vec<Peer> {
+        let is_voter = |address: &&String| self.voters.iter().any(|voter| voter.address == **address);
+        let answered = self.answered.iter().filter(|address| !is_voter(address));
+        let answered = answered.map(|address| Peer { address: address.clone(), node: None });
+        // On another machine, a loopback address leads to another agent.
+        let fits = |relay: &Peer| {
+            relay.address != to.address
+                && (relay.node.is_none() || relay.node != to.node)
+                && (!is_on_loopback(&to.address) || is_on_loopback(&relay.address))
+        };
+        self.voters.iter().cloned().chain(answered).filter(fits).collect()
+    }
+}
+
+impl Routes {
+    /// Sets the other voters. They relay from now on.
+    pub(crate) fn set_voters(&self, voters: Vec<Peer>) {
+        let mut state = lock(&self.state);
+        if state.voters != voters {
+            state.answered.clear();
+            state.voters = voters;
+        }
+    }
+
+    pub(super) fn note_answer(&self, address: &str) {
+        let answered = &mut lock(&self.state).answered;
+        answered.retain(|known| known != address);
+        answered.truncate(ANSWERED_MAX - 1);
+        answered.push_front(address.to_owned());
+    }
+
+    pub(super) fn has_relays(&self) -> bool {
+        self.relayed.load(Ordering::Acquire) > 0
+    }
+
+    /// The route for a call to this address. `None` if it goes directly.
+    pub(super) fn to(&self, address: &str) -> Option<Route> {
+        if !self.has_relays() {
+            return None;
+        }
+        let mut state = lock(&self.state);
+        let suspect = state.peers.get_mut(address)?;
+        suspect.unused_searches = 0;
+        suspect.route.clone()
+    }
+
+    /// Resolves when a peer that had no relay gets one after this call.
+    pub(super) fn next_route(&self) -> Notified<'_> {
+        self.route_found.notified()
+    }
+
+    /// The addresses that are reached through a relay, each with the address of that relay.
+    pub(crate) fn relayed(&self) -> Vec<(String, String)> {
+        let state = lock(&self.state);
+        let peers = state.peers.iter();
+        peers
+            .filter_map(|(to, suspect)| Some((to.clone(), suspect.route.as_ref()?.relay.address.clone())))
+            .collect()
+    }
+
+    /// `None` if a search for this peer is running, or if there is nobody to ask.
+    pub(super) fn begin_search(self: &Arc<Self>, peer: &Peer) -> Option<SearchTurn> {
+        let mut state = lock(&self.state);
+        let is_searched = state.peers.get(&peer.address).is_some_and(|suspect| suspect.is_searched);
+        if is_searched || state.relays(peer).is_empty() {
+            return None;
+        }
+        if state.peers.len() >= PEER_ADDRESSES_MAX {
+            state.peers.retain(|_, suspect| suspect.is_searched);
+        }
+        let suspect = state.peers.entry(peer.address.clone()).or_default();
+        (suspect.is_searched, suspect.unused_searches) = (true, 0);
+        Some(SearchTurn { routes: self.clone(), address: peer.address.clone() })
+    }
+}
+
+impl SearchTurn {
+    fn change<T>(&mut self, change: impl FnOnce(&mut Suspect) -> T) -> T {
+        change(lock(&self.routes.state).peers.entry(self.address.clone()).or_default())
+    }
+
+    /// The agents to ask: the present relay, and a few others.
+    pub(super) fn relays(&mut self, to: &Peer) -> Vec<Peer> {
+        let present = self.change(|suspect| suspect.route.as_ref().map(|route| route.relay.clone()));
+        let mut relays = lock(&self.routes.state).relays(to);
+        let first = runtime::random_u64() % relays.len().max(1) as u64;
+        relays.rotate_left(usize::try_from(first).unwrap_or(0));
+        relays.sort_by_key(|relay| Some(relay) != present.as_ref());
+        relays.truncate(RELAYS_PER_SEARCH);
+        relays
+    }
+
+    pub(super) fn set(&mut self, route: Option<Route>) {
+        let is_relayed = route.is_some();
+        match (self.change(|suspect| std::mem::replace(&mut suspect.route, route)), is_relayed) {
+            (None, true) => {
+                self.routes.relayed.fetch_add(1, Ordering::AcqRel);
+                self.routes.route_found.notify_waiters();
+            }
+            (Some(_), false) => drop(self.routes.relayed.fetch_sub(1, Ordering::AcqRel)),
+            _ => {}
+        }
+    }
+
+    /// Counts a search that has found a relay. Returns whether calls have taken it lately.
+    pub(super) fn is_used(&mut self) -> bool {
+        self.change(|suspect| {
+            suspect.unused_searches += 1;
+            suspect.unused_searches <= UNUSED_SEARCHES_MAX
+        })
+    }
+
+    /// Counts another search. Returns the number of failures in a row.
+    pub(super) fn count_failures(&mut self, has_failed: bool) -> u32 {
+        self.change(|suspect| {
+            suspect.failures = if has_failed { suspect.failures.saturating_add(1) } else { 0 };
+            suspect.failures
+        })
+    }
+}
+
+impl Drop for SearchTurn {
+    fn drop(&mut self) {
+        self.set(None);
+        self.change(|suspect| suspect.is_searched = false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer(address: &str) -> Peer {
+        Peer { address: address.to_owned(), node: None }
+    }
+
+    #[test]
+    fn loopback_address_is_relayed_only_on_this_machine() {
+        let routes = Arc::new(Routes::default());
+        routes.set_voters(vec![peer("10.0.0.2:1"), peer("127.0.0.1:2")]);
+        assert!(routes.begin_search(&peer("127.0.0.1:2")).is_none());
+        let to = peer("127.0.0.1:3");
+        assert_eq!(routes.begin_search(&to).unwrap().relays(&to), [peer("127.0.0.1:2")]);
+    }
+
+    #[test]
+    fn each_address_has_one_search_whose_route_ends_with_it() {
+        let (routes, to) = (Arc::new(Routes::default()), peer("10.0.0.3:1"));
+        routes.note_answer("10.0.0.2:1");
+        let mut turn = routes.begin_search(&to).unwrap();
+        assert!(routes.begin_search(&to).is_none());
+        turn.set(Some(Route { relay: peer("10.0.0.2:1"), version: 4 }));
+        assert_eq!(routes.relayed(), [(to.address.clone(), "10.0.0.2:1".to_owned())]);
+        drop(turn);
+        assert!(routes.to(&to.address).is_none() && routes.begin_search(&to).is_some());
+    }
+}

@@ -41,6 +41,13 @@
 //! | `leasehold_queue_waiters` | the waiters for names with this prefix |
 //! | `leasehold_longest_wait_seconds` | how long one of them has waited, as far as this agent's requests for metrics have seen |
 //!
+//! These name the [parts that are slow](crate::Agent::slowdowns), and are 0 for one that has recovered. `agent` has the part.
+//!
+//! | gauge | labels | meaning |
+//! | --- | --- | --- |
+//! | `leasehold_slow_seconds` | `agent`, `kind`, `target` | how long a `disk` takes for a write, a `link` to the target for a round trip, or a `lookup` of the target |
+//! | `leasehold_cut_link` | `agent`, `target` | 1 while the agent reaches the target only through another one |
+//!
 //! Alert on `unanswered` renewals that continue, on a term that keeps growing, and on leases that end by
 //! `renewal_timeout`.
 //!
@@ -179,6 +186,19 @@ pub(crate) fn record_queues(prefix: &str, waiters: usize, longest_wait: Duration
     let prefix = prefix.to_owned();
     ::metrics::gauge!("leasehold_queue_waiters", "prefix" => prefix.clone()).set(waiters as f64);
     ::metrics::gauge!("leasehold_longest_wait_seconds", "prefix" => prefix).set(longest_wait.as_secs_f64());
+}
+
+/// Reports a part that is slow, or was.
+#[cfg(feature = "http")]
+pub(crate) fn record_slowdown(slowdown: &crate::rpc::Slowdown, is_present: bool) {
+    let (agent, target) = (slowdown.agent().to_owned(), slowdown.target().unwrap_or_default().to_owned());
+    let gauge = match slowdown.delay() {
+        Some(_) => {
+            ::metrics::gauge!("leasehold_slow_seconds", "agent" => agent, "kind" => slowdown.kind(), "target" => target)
+        }
+        None => ::metrics::gauge!("leasehold_cut_link", "agent" => agent, "target" => target),
+    };
+    gauge.set(if is_present { slowdown.delay().map_or(1.0, |delay| delay.as_secs_f64()) } else { 0.0 });
 }
 
 /// Reports the state of this agent. `certificate_expires` is in seconds since 1970.

@@ -29,7 +29,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The leader changes often"
-          description: "Check the disks, the load and the network of the agents, or use a slower --profile."
+          description: "`leasehold status` names the disks and links that are slow."
+      - alert: LeaseholdSlowPart
+        expr: max by (agent, kind, target) (leasehold_slow_seconds) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A {{ $labels.kind }} of {{ $labels.agent }} {{ $labels.target }} takes {{ $value | humanizeDuration }}"
+          description: "The cluster goes on, more slowly or without that agent. `leasehold status` says what to check."
+      - alert: LeaseholdCutLink
+        expr: leasehold_cut_link > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.agent }} reaches {{ $labels.target }} only through another agent"
+          description: "Check routes and firewalls. The cluster may not survive the failure of that agent."
       - alert: LeaseholdAgentBehind
         expr: leasehold_behind > 1000
         for: 5m

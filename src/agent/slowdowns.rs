@@ -6,8 +6,7 @@ use super::context::NodeContext;
 use crate::{
     raft::DiskDelay,
     rpc::Slowdown,
-    runtime::clock::{Clock as _, SystemClock},
-    types::Moment,
+    runtime::Stopwatch,
 };
 
 /// A write or a round trip is slow if it takes this many heartbeats. So the timing says what is normal.
@@ -72,8 +71,8 @@ struct Known {
     /// As it was logged.
     slowdown: Slowdown,
     is_logged: bool,
-    first_seen: Moment,
-    last_seen: Moment,
+    first_seen: Stopwatch,
+    last_seen: Stopwatch,
 }
 
 fn hangs(slowdown: &Slowdown) -> bool {
@@ -82,10 +81,10 @@ fn hangs(slowdown: &Slowdown) -> bool {
 
 impl SlowdownLog {
     pub(super) fn update(&mut self, found: Vec<Slowdown>) {
-        let now = SystemClock.now();
+        let now = Stopwatch::start();
         self.0.retain(|known| {
             let is_over = !found.iter().any(|it| it.is_same_part(&known.slowdown))
-                && (!known.is_logged || now.since(known.last_seen) >= FORGOTTEN_AFTER);
+                && (!known.is_logged || known.last_seen.elapsed() >= FORGOTTEN_AFTER);
             if is_over && known.is_logged {
                 let (agent, target) = (known.slowdown.agent(), known.slowdown.target());
                 tracing::info!(part = known.slowdown.kind(), agent, target, "a part is no longer slow");
@@ -99,7 +98,7 @@ impl SlowdownLog {
             };
             known.last_seen = now;
             let is_worse = hangs(&slowdown) && !hangs(&known.slowdown);
-            if is_worse || !known.is_logged && now.since(known.first_seen) >= LOGGED_AFTER {
+            if is_worse || !known.is_logged && known.first_seen.elapsed() >= LOGGED_AFTER {
                 tracing::warn!("{slowdown}");
                 (known.slowdown, known.is_logged) = (slowdown, true);
             }

@@ -7,7 +7,7 @@
 //! An agent can be silent although the connection is not broken, for example after a SIGSTOP. So when an answer is overdue, the
 //! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after an
 //! eighth. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
-//! the client waits for twice the usual answer if that is longer, and returns to an agent whose late answer was the first.
+//! the client waits for twice the usual answer if that is longer, and moves on only when the next agent has answered first.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
@@ -293,12 +293,12 @@ impl FailoverClient {
         });
     }
 
-    /// Sends the request to one agent.
+    /// Sends the request to one agent. If that is not the `current` one, and answers first, it takes its place.
     async fn attempt(
         &self,
         connection: &ClusterConnection,
         request: &Request,
-        at: &str,
+        (at, current): (&str, &str),
         left: Duration,
     ) -> Result<Response, RequestError> {
         let timeout = match request.wait_time() {
@@ -313,7 +313,7 @@ impl FailoverClient {
         };
         let result = self.answer_times.measure(request, response).await;
         match &result {
-            Ok(_) if request.needs_leader() => drop(self.hosts.send_if_modified(|hosts| hosts.return_to(at))),
+            Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
             Ok(_) | Err(RequestError::Refused(_)) => {}
             Err(failure) => self.move_on(at, failure),
         }
@@ -324,7 +324,7 @@ impl FailoverClient {
     async fn wait_until_missed(&self, request: &Request, at: &str, suspicion: Duration) {
         if request.wait_time().is_none() {
             runtime::sleep(suspicion).await;
-            return self.move_on(at, &RequestError::Unknown(format!("no answer within {suspicion:?}")));
+            return self.agent_failed.notify_one();
         }
         // This request waits for an event, so it could take long to notice a silent agent by itself.
         let mut hosts = self.hosts.subscribe();
@@ -335,6 +335,8 @@ impl FailoverClient {
 
     async fn ask_with_failover(&self, request: &Request, timeout: Duration) -> FinalResponse {
         let (mut retries, mut attempts) = (RetryState::new(self.clock.now(), timeout), Attempts::default());
+        // The agent before the next one, while an earlier copy has no answer.
+        let mut missed_at: Option<String> = None;
         let mut failures = 0;
         let mut connection = self.connection();
         if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
@@ -358,13 +360,20 @@ impl FailoverClient {
                 // It has no effect, and would keep a place at the agent that this client has left.
                 attempts = Attempts::default();
             }
-            let at = self.hosts.borrow().current().to_owned();
+            let (at, current) = {
+                let hosts = self.hosts.borrow();
+                let at = missed_at.take().and_then(|missed| hosts.after(&missed)).unwrap_or(hosts.current());
+                (at.to_owned(), hosts.current().to_owned())
+            };
             let (updated, over, address) = (retries.updated(request), connection.clone(), at.clone());
             attempts.start(async move {
-                self.attempt(&over, updated.as_deref().unwrap_or(request), &address, left).await
+                self.attempt(&over, updated.as_deref().unwrap_or(request), (&address, &current), left).await
             });
             let missed = self.wait_until_missed(request, &at, self.suspicion(request, timeout, left));
             let mut waited = attempts.wait(&mut retries, missed).await;
+            if request.wait_time().is_none() && attempts.has_open() {
+                missed_at = Some(at);
+            }
             failures += usize::from(matches!(waited, Waited::Failed));
             // Pause only after each address was tried once.
             let agents = self.hosts.borrow().count();

@@ -87,11 +87,17 @@ impl Hosts {
         moves
     }
 
-    /// Makes this agent the current one, because it has answered first. Returns whether another one was.
-    pub(super) fn return_to(&mut self, address: &str) -> bool {
-        let other = self.all.iter().position(|host| host == address).filter(|at| *at != self.current);
-        self.current = other.unwrap_or(self.current);
-        other.is_some()
+    /// The agent to ask after this one.
+    pub(super) fn after(&self, address: &str) -> Option<&str> {
+        let at = self.all.iter().position(|host| host == address)?;
+        Some(&self.all[(at + 1) % self.all.len()])
+    }
+
+    /// Moves to the `faster` agent, unless another request has already moved on from the `silent` one. Returns whether it did.
+    pub(super) fn replace(&mut self, silent: &str, faster: &str) -> bool {
+        let new = self.all.iter().position(|host| host == faster).filter(|_| self.current() == silent);
+        self.current = new.unwrap_or(self.current);
+        new.is_some()
     }
 
     /// Takes the result of a new lookup. Known agents keep their order, so that none is passed over again and again. Returns

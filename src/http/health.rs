@@ -16,7 +16,7 @@ use futures_util::FutureExt as _;
 use super::{Problem, Shared};
 use crate::{
     metrics,
-    rpc::{MemberRole, StatusReport},
+    rpc::{MemberRole, Slowdown, StatusReport},
     runtime::{self, clock},
 };
 
@@ -27,10 +27,10 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// memory and forms a new one, runs.
 pub(super) async fn livez(State(shared): State<Arc<Shared>>) -> Response {
     let stopped = shared.agent.stopped().now_or_never();
-    answer(stopped.map(|reason| format!("the agent has stopped: {reason}")))
+    answer(stopped.map(|reason| format!("the agent has stopped: {reason}")), &[])
 }
 
-/// Whether the agent can serve.
+/// Whether the agent can serve. It can with a slow part, also with its own disk hanging.
 pub(super) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
     let expires = shared.agent.security().certificate_expires();
     let has_expired = expires.is_some_and(|expires| expires < clock::wall_now().timestamp());
@@ -41,7 +41,7 @@ pub(super) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
             .to_owned(),
         false => fault,
     });
-    answer(fault)
+    answer(fault, &shared.agent.slowdowns())
 }
 
 /// Why the agent can't serve. `None` if it is [healthy](StatusReport::is_healthy).
@@ -58,10 +58,11 @@ fn find_fault(status: &StatusReport) -> Option<String> {
     })
 }
 
-fn answer(fault: Option<String>) -> Response {
+fn answer(fault: Option<String>, slowdowns: &[Slowdown]) -> Response {
+    let slow: String = slowdowns.iter().map(|slowdown| format!("{slowdown}\n")).collect();
     match fault {
-        None => "ok\n".into_response(),
-        Some(fault) => (StatusCode::SERVICE_UNAVAILABLE, format!("{fault}\n")).into_response(),
+        None => format!("ok\n{slow}").into_response(),
+        Some(fault) => (StatusCode::SERVICE_UNAVAILABLE, format!("{fault}\n{slow}")).into_response(),
     }
 }
 
@@ -86,10 +87,21 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Result<Respons
         disk_usage,
         shared.agent.security().certificate_expires(),
     );
+    shared.report_slowdowns();
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], render()).into_response())
 }
 
 impl Shared {
+    /// A gauge can't be removed, so those of the parts that have recovered become zero.
+    fn report_slowdowns(&self) {
+        let mut reported = runtime::lock(&self.slowdowns);
+        let present = self.agent.slowdowns();
+        let recovered = reported.iter().filter(|old| !present.iter().any(|new| new.is_same_part(old)));
+        recovered.for_each(|slowdown| metrics::record_slowdown(slowdown, false));
+        present.iter().for_each(|slowdown| metrics::record_slowdown(slowdown, true));
+        *reported = present;
+    }
+
     /// The members that the leader has not heard for a while. Only for the leader, which needs no network to answer.
     async fn count_silent_members(&self, status: &StatusReport) -> usize {
         let members = runtime::timeout(MEMBERS_TIMEOUT, self.agent.members()).await;

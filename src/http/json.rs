@@ -9,7 +9,7 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
 
 use crate::{
-    rpc::{Change, ChangeKind, LeaveReason, MemberReport, PastEvent, PastEventKind, StatusReport},
+    rpc::{Change, ChangeKind, LeaveReason, MemberReport, PastEvent, PastEventKind, Slowdown, StatusReport},
     state_machine::{EndReason, HolderInfo, NameReport, RunInfo, WaiterInfo},
     types::{Mode, Name, SetInfo, floor_ms},
 };
@@ -49,6 +49,18 @@ pub fn status(status: &StatusReport) -> Value {
         "durable": status.durable,
         "stopped": status.stopped,
         "ttl_ms": milliseconds(status.timing.ttl),
+    })
+}
+
+/// A disk, link or lookup that is slow.
+#[must_use]
+pub fn slowdown(slowdown: &Slowdown) -> Value {
+    json!({
+        "kind": slowdown.kind(),
+        "agent": slowdown.agent(),
+        "target": slowdown.target(),
+        "delay_ms": slowdown.delay().map(milliseconds),
+        "detail": slowdown.to_string(),
     })
 }
 

@@ -109,6 +109,8 @@ struct Shared {
     work: Semaphore,
     watches: Arc<Semaphore>,
     queues: Mutex<QueueHistory>,
+    /// Those in the last metrics.
+    slowdowns: Mutex<Vec<crate::rpc::Slowdown>>,
     /// To measure the data directory takes open files, so one request does it at a time.
     measuring_disk: Semaphore,
 }
@@ -172,6 +174,7 @@ impl HttpApi {
             work: Semaphore::new(HTTP_WORK_UNITS as usize),
             watches: Arc::new(Semaphore::new(HTTP_WATCHES_MAX)),
             queues: Mutex::default(),
+            slowdowns: Mutex::default(),
             measuring_disk: Semaphore::new(1),
         });
         let checked = add_routes(Router::new(), checked_routes())

@@ -75,7 +75,9 @@ pub(super) async fn openapi(State(shared): State<Arc<Shared>>) -> impl IntoRespo
 }
 
 pub(super) async fn status(State(shared): State<Arc<Shared>>) -> Json<Value> {
-    Json(json::status(&shared.agent.status()))
+    let mut status = json::status(&shared.agent.status());
+    status["slowdowns"] = shared.agent.slowdowns().iter().map(json::slowdown).collect();
+    Json(status)
 }
 
 pub(super) async fn members(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Problem> {

@@ -11,7 +11,7 @@ use crate::{
     rpc::{Request, RequestError, Response},
     runtime::{
         self, BoxFuture, Either, RecentDelay,
-        clock::{Clock as _, SystemClock},
+        Stopwatch,
     },
     types::backoff,
 };
@@ -54,10 +54,10 @@ impl AnswerTimes {
         request: &Request,
         attempt: impl Future<Output = AttemptResult>,
     ) -> AttemptResult {
-        let began = SystemClock.now();
+        let began = Stopwatch::start();
         let result = attempt.await;
         if result.is_ok() && request.wait_time().is_none() {
-            self.of(request).note_since(began);
+            self.of(request).note(began.elapsed());
         }
         result
     }

@@ -36,3 +36,6 @@ pub(crate) fn record_status(
     _: Option<i64>,
 ) {
 }
+
+#[cfg(feature = "http")]
+pub(crate) fn record_slowdown(_: &crate::rpc::Slowdown, _: bool) {}

@@ -34,12 +34,13 @@ pub(crate) mod injected_bug;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
+mod stopwatch;
 mod tasks;
 mod tokio_runtime;
 #[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
-pub(crate) use self::{recent_delay::RecentDelay, tasks::Tasks};
+pub(crate) use self::{recent_delay::RecentDelay, stopwatch::Stopwatch, tasks::Tasks};
 
 #[cfg(feature = "chaos")]
 pub(crate) use self::dispatch::*;

@@ -2,33 +2,29 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use super::{
-    clock::{Clock as _, SystemClock},
-    lock,
-};
-use crate::types::{DelayEstimate, Moment};
+use super::{Stopwatch, lock};
+use crate::types::DelayEstimate;
 
 /// An estimate is forgotten when it has had no sample for this long.
 const MEMORY: Duration = Duration::from_secs(30);
 
 /// How long something has taken lately. Zero if nothing is known.
 #[derive(Debug, Default)]
-pub(crate) struct RecentDelay(Mutex<Option<(DelayEstimate, Moment)>>);
+pub(crate) struct RecentDelay(Mutex<Option<(DelayEstimate, Stopwatch)>>);
 
 impl RecentDelay {
     pub(crate) fn get(&self) -> Duration {
-        recent(*lock(&self.0), SystemClock.now()).get()
+        recent(*lock(&self.0)).get()
     }
 
-    /// Notes something that began at this reading of the system's clock, and has ended now.
-    pub(crate) fn note_since(&self, began: Moment) {
-        let (mut state, now) = (lock(&self.0), SystemClock.now());
-        let mut estimate = recent(*state, now);
-        estimate.note(now.since(began));
-        *state = Some((estimate, now));
+    pub(crate) fn note(&self, sample: Duration) {
+        let mut state = lock(&self.0);
+        let mut estimate = recent(*state);
+        estimate.note(sample);
+        *state = Some((estimate, Stopwatch::start()));
     }
 }
 
-fn recent(state: Option<(DelayEstimate, Moment)>, now: Moment) -> DelayEstimate {
-    state.filter(|(_, noted)| now.since(*noted) < MEMORY).map(|(estimate, _)| estimate).unwrap_or_default()
+fn recent(state: Option<(DelayEstimate, Stopwatch)>) -> DelayEstimate {
+    state.filter(|(_, noted)| noted.elapsed() < MEMORY).map(|(estimate, _)| estimate).unwrap_or_default()
 }

@@ -19,10 +19,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{
     runtime::{
         self, BoxFuture, Spawner,
-        clock::{Clock as _, SystemClock},
+        Stopwatch,
         lock,
     },
-    types::{Moment, limits::PEER_ADDRESSES_MAX},
+    types::limits::PEER_ADDRESSES_MAX,
 };
 
 /// A lookup is given up after this time. glibc's own limit is 10 s for each name server.
@@ -47,14 +47,14 @@ pub(crate) struct Lookups<H> {
 #[derive(Debug)]
 struct Name<H> {
     /// The starts of the running lookups, by their numbers.
-    running: BTreeMap<u64, Moment>,
+    running: BTreeMap<u64, Stopwatch>,
     last_number: u64,
     /// The latest lookup that has ended. The result of an earlier one is ignored.
     last_ended: u64,
     callers: Vec<oneshot::Sender<io::Result<Vec<H>>>>,
     last_hosts: Option<Vec<H>>,
     /// The duration and the end of the last lookup that had an answer.
-    last_time: Option<(Duration, Moment)>,
+    last_time: Option<(Duration, Stopwatch)>,
 }
 
 impl<H> Default for Name<H> {
@@ -65,17 +65,17 @@ impl<H> Default for Name<H> {
 }
 
 impl<H> Name<H> {
-    fn needs_lookup(&self, now: Moment) -> bool {
+    fn needs_lookup(&self) -> bool {
         let usual = self.last_time.map(|(took, _)| took).unwrap_or_default();
         let newest = self.running.range(self.last_ended + 1..).next_back();
         newest.is_none_or(|(_, began)| {
-            self.running.len() < RUNNING_MAX && now.since(*began) >= SUSPICION_MIN.max(2 * usual)
+            self.running.len() < RUNNING_MAX && began.elapsed() >= SUSPICION_MIN.max(2 * usual)
         })
     }
 
-    fn delay(&self, now: Moment) -> Duration {
-        let last = self.last_time.filter(|(_, ended)| now.since(*ended) < MEMORY).map(|(took, _)| took);
-        let oldest = self.running.range(self.last_ended + 1..).next().map(|(_, began)| now.since(*began));
+    fn delay(&self) -> Duration {
+        let last = self.last_time.filter(|(_, ended)| ended.elapsed() < MEMORY).map(|(took, _)| took);
+        let oldest = self.running.range(self.last_ended + 1..).next().map(|(_, began)| began.elapsed());
         last.max(oldest).unwrap_or_default()
     }
 }
@@ -90,14 +90,14 @@ struct Running<H: Clone> {
 
 impl<H: Clone> Drop for Running<H> {
     fn drop(&mut self) {
-        let (mut names, now) = (lock(&self.names), SystemClock.now());
+        let mut names = lock(&self.names);
         let Some(name) = names.get_mut(&self.address) else { return };
         let Some(began) = name.running.remove(&self.number).filter(|_| self.number > name.last_ended) else {
             return;
         };
         name.last_ended = self.number;
         if let Ok(hosts) = &self.result {
-            (name.last_hosts, name.last_time) = (Some(hosts.clone()), Some((now.since(began), now)));
+            (name.last_hosts, name.last_time) = (Some(hosts.clone()), Some((began.elapsed(), Stopwatch::start())));
         }
         for caller in name.callers.drain(..) {
             let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
@@ -138,23 +138,25 @@ impl<H: Clone + Send + 'static> Lookups<H> {
                 });
                 drop(running);
             };
-            Spawner::current().spawn(async move { runtime::select2(stop.cancelled(), task).await; });
+            Spawner::current().spawn(async move {
+                runtime::select2(stop.cancelled(), task).await;
+            });
         }
         result.await.unwrap_or_else(|_| Err(interrupted()))
     }
 
     /// Returns the number of a lookup that the caller must start.
     fn add_caller(&self, address: &str, caller: oneshot::Sender<io::Result<Vec<H>>>) -> Option<u64> {
-        let (mut names, now) = (lock(&self.names), SystemClock.now());
+        let mut names = lock(&self.names);
         if names.len() >= PEER_ADDRESSES_MAX && !names.contains_key(address) {
             names.retain(|_, name| !name.running.is_empty());
         }
         let name = names.entry(address.to_owned()).or_default();
         name.callers.retain(|caller| !caller.is_closed());
         name.callers.push(caller);
-        name.needs_lookup(now).then(|| {
+        name.needs_lookup().then(|| {
             name.last_number += 1;
-            name.running.insert(name.last_number, now);
+            name.running.insert(name.last_number, Stopwatch::start());
             name.last_number
         })
     }
@@ -179,8 +181,8 @@ impl<H: Clone + Send + 'static> Lookups<H> {
 
     /// The address whose lookups have taken longest lately, and that time. A running one counts with its time so far.
     pub(crate) fn slowest(&self) -> Option<(String, Duration)> {
-        let (names, now) = (lock(&self.names), SystemClock.now());
-        let delays = names.iter().map(|(address, name)| (address, name.delay(now)));
+        let names = lock(&self.names);
+        let delays = names.iter().map(|(address, name)| (address, name.delay()));
         delays.max_by_key(|(_, delay)| *delay).map(|(address, delay)| (address.clone(), delay))
     }
 }

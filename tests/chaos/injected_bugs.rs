@@ -15,7 +15,9 @@ use leasehold::{
     },
 };
 
-use crate::{MS, S, batching, deployment, fleet, redeployment, schedules, sets, shards, slow_links, swarm};
+use crate::{
+    MS, S, batching, deployment, fleet, redeployment, schedules, sets, shards, slow_links, slow_parts, swarm,
+};
 
 /// Each bug must be found with this many seeds.
 pub(crate) const SEEDS_MAX: u64 = 200;
@@ -100,6 +102,10 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if bug == InjectedBug::ShardGivenAwayEarly {
         // This panics when a shard has two owners, or is taken away early.
         shards::run(seed, is_injected.then_some(bug));
+        return Ok(());
+    }
+    if slow_parts::BUGS.contains(&bug) {
+        slow_parts::run(seed, bug, is_injected);
         return Ok(());
     }
     if sets::BUGS.contains(&bug) {

@@ -20,6 +20,7 @@
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
 //! | `lasting.rs` | leases stay and grants go on while faults last |
+//! | `slow_parts.rs` | a slow or cut link, a hung disk and a slow leader, one at a time |
 //! | `sets.rs` | they also hold for sets, subtrees and any one of several names |
 //! | `linearizability.rs` | calls are linearizable, checked by porcupine |
 //! | `failpoints.rs` | agents can crash at every failpoint |
@@ -61,6 +62,7 @@ mod sets;
 mod shards;
 mod shrink;
 mod slow_links;
+mod slow_parts;
 mod swarm;
 
 const MS: Duration = Duration::from_millis(1);

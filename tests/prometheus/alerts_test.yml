@@ -9,6 +9,8 @@ tests:
       - { series: 'leasehold_silent_members{agent="a"}', values: 0x10 2x10 }
       - { series: 'leasehold_term{agent="a"}', values: 1x10 2+1x10 }
       - { series: 'leasehold_behind{agent="a"}', values: 0x10 5000x10 }
+      - { series: 'leasehold_slow_seconds{agent="a",kind="disk"}', values: 0x10 2x10 }
+      - { series: 'leasehold_cut_link{agent="a",target="b"}', values: 0x10 1x10 }
       - { series: 'leasehold_memory_used_bytes{agent="a"}', values: 70x10 90x10 }
       - { series: 'leasehold_memory_budget_bytes{agent="a"}', values: 100x21 }
       - { series: 'leasehold_disk_used_bytes{agent="a"}', values: 1000000x21 }
@@ -34,6 +36,8 @@ tests:
           - { labels: '{alertname="LeaseholdMemberSilent"}', value: 1 }
           - { labels: '{alertname="LeaseholdFrequentElections"}', value: 1 }
           - { labels: '{alertname="LeaseholdAgentBehind"}', value: 1 }
+          - { labels: '{alertname="LeaseholdSlowPart"}', value: 1 }
+          - { labels: '{alertname="LeaseholdCutLink"}', value: 1 }
           - { labels: '{alertname="LeaseholdMemoryLow"}', value: 1 }
           - { labels: '{alertname="LeaseholdDiskFull"}', value: 1 }
           - { labels: '{alertname="LeaseholdCertificateExpires"}', value: 1 }

@@ -20,6 +20,8 @@ use crate::{
 pub(crate) const DISCOVER: &str = "LEASEHOLD_DISCOVER";
 /// How long a query looks for an agent that answers.
 pub(crate) const QUERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Slow lookups and links may add this much to the time for connecting.
+const SLOW_NETWORK_ALLOWANCE: Duration = Duration::from_secs(30);
 
 /// A client for a query, which doesn't wait for long.
 pub(crate) async fn connect(args: &ConnectArgs, name: Option<&str>) -> Result<Client, CliError> {
@@ -107,7 +109,7 @@ impl Connector {
         if *plaintext {
             builder = builder.danger_plaintext();
         }
-        Some(builder.agents(addresses))
+        Some(builder.agents(addresses).allow_for_slow_network(SLOW_NETWORK_ALLOWANCE))
     }
 
     /// Limits how long each attempt waits for an agent of `--local` in another network.

@@ -23,9 +23,9 @@ use crate::{
 };
 
 /// Every agent refuses this method at once.
-pub(super) const PING: Method = Method(7);
+pub(crate) const PING: Method = Method(7);
 /// A [`RelayedCall`]. Only members can send it.
-const RELAY: Method = Method(19);
+pub(crate) const RELAY: Method = Method(19);
 
 /// A call that a relay makes for the sender.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

@@ -22,11 +22,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::sync::OwnedSemaphorePermit;
 
+pub(super) use self::message::PING;
 #[cfg(test)]
-pub(super) use self::message::{Relayed, RelayedCall};
+pub(super) use self::message::{RELAY, Relayed, RelayedCall};
 pub(crate) use self::routes::Routes;
 use self::{
-    message::{PING, RelayHandler, call_through, may_relay},
+    message::{RelayHandler, call_through, may_relay},
     routes::Route,
 };
 use crate::{
@@ -35,7 +36,7 @@ use crate::{
     rpc::{BOOTSTRAP, REQUEST},
     runtime::{
         self, Either, Tasks,
-        clock::{Clock as _, SystemClock},
+        Stopwatch,
         watch,
     },
     transport::{
@@ -96,7 +97,7 @@ fn is_silence(error: &CallError) -> bool {
 
 /// Pings the peer directly, and through each of the relays.
 async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Found {
-    let (class, began) = (ConnectionClass::Control, SystemClock.now());
+    let (class, began) = (ConnectionClass::Control, Stopwatch::start());
     let within = MEASURED_DELAY_MAX + 4 * transport.round_trip().min(MEASURED_DELAY_MAX);
     // No agent knows this method, and its refusal is the answer.
     let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), within);
@@ -114,7 +115,7 @@ async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Fo
         Either::Second(None) if direct.as_mut().await => return Found::Direct,
         Either::Second(None) => None,
         Either::Second(route) => {
-            let allowance = SystemClock.now().since(began) + DIRECT_ALLOWANCE;
+            let allowance = began.elapsed() + DIRECT_ALLOWANCE;
             if runtime::timeout(allowance, direct).await == Ok(true) {
                 return Found::Direct;
             }

@@ -1,11 +1,12 @@
 //! Compares the messages of the bootstrap and the numbers of all methods with their golden values.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse, FleetPlan},
+    agent::relay::{self, Relayed, RelayedCall},
     raft::{self, Member},
-    rpc::{BOOTSTRAP, LEADER_REQUEST, REQUEST, code},
+    rpc::{BOOTSTRAP, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST, Slowdown, code},
     testing::golden,
     types::{ClusterId, NodeId},
 };
@@ -115,10 +116,47 @@ fn bootstrap_responses_have_their_golden_encoding() {
 
 #[test]
 fn methods_and_codes_keep_their_numbers() {
-    use raft::network::{APPEND, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE};
+    use raft::network::{APPEND, PRE_VOTE, PROBE, SNAPSHOT, TRANSFER, VOTE};
     let methods = [APPEND, VOTE, PRE_VOTE, TRANSFER, SNAPSHOT, LEADER_REQUEST, REQUEST, BOOTSTRAP];
     assert_eq!(methods.map(|method| method.0), [1, 2, 3, 4, 5, 16, 17, 18]);
+    assert_eq!([PROBE, relay::PING, relay::RELAY, QUERY].map(|method| method.0), [6, 7, 19, 20]);
     let codes =
         [code::MALFORMED, code::NO_SUCH_METHOD, code::NOT_PERMITTED, code::NOT_SERVING, code::CONSENSUS];
     assert_eq!(codes, [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn relayed_calls_have_their_golden_encodings() {
+    let (address, node) = ("127.0.0.1:7102".to_owned(), Some(NodeId::from_bits(2)));
+    let call =
+        RelayedCall { address, node, method: 1, payload: "abc".into(), within: Duration::from_millis(1_500) };
+    golden::check_decoder::<RelayedCall>(&[golden::check("relay/call", &call)]);
+    let goldens = [
+        ("response", Relayed::Response("abc".into())),
+        ("refused", Relayed::Refused { code: 2, text: "why".to_owned() }),
+        ("not_sent", Relayed::NotSent("why".to_owned())),
+        ("unknown", Relayed::Unknown("why".to_owned())),
+    ]
+    .map(|(name, result)| golden::check(&format!("relay/{name}"), &(result, 4u8)));
+    golden::check_all_variants::<Relayed>(&goldens);
+    golden::check_decoder::<(Relayed, u8)>(&goldens);
+}
+
+#[test]
+fn queries_have_their_golden_encodings() {
+    let queries = [("slowdowns", Query::Slowdowns), ("lease", Query::Lease(crate::LeaseId::from_bits(7)))];
+    golden::check_all_variants::<Query>(
+        &queries.map(|(name, query)| golden::check(&format!("query/{name}"), &query)),
+    );
+    let (text, delay) = (str::to_owned, Duration::from_millis(700));
+    let slowdowns = vec![
+        Slowdown::Disk { agent: text("a"), delay, hangs: true },
+        Slowdown::Link { agent: text("a"), peer: text("b"), delay },
+        Slowdown::CutLink { agent: text("a"), peer: text("b"), relay: text("c") },
+        Slowdown::Lookup { agent: text("a"), name: text("app:7100"), delay },
+    ];
+    let replies = [("slowdowns", QueryReply::Slowdowns(slowdowns)), ("lease", QueryReply::Lease(Ok(None)))];
+    let goldens = replies.map(|(name, reply)| golden::check(&format!("query/{name}_reply"), &reply));
+    golden::check_all_variants::<QueryReply>(&goldens);
+    golden::check_decoder::<QueryReply>(&goldens);
 }

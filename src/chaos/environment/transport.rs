@@ -14,7 +14,7 @@ use super::{
 use crate::{
     runtime::{
         BoxFuture, RecentDelay,
-        clock::{Clock as _, SystemClock},
+        Stopwatch,
         failpoint::failpoint,
         sleep, timeout,
     },
@@ -182,12 +182,12 @@ impl Connector {
         let caller = self.endpoint.agent;
         let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
         let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
-        let began = SystemClock.now();
+        let began = Stopwatch::start();
         sleep(there.delay).await;
         if shared.is_cut(caller, host_agent) || there.lost.is_some() || shared.has_no_power(to) {
             return pending().await;
         }
-        let (host, waits_since) = (shared.listening(to), SystemClock.now());
+        let (host, waits_since) = (shared.listening(to), Stopwatch::start());
         let handshake = match &host {
             None => Err(no_listener()),
             Some(host) => {
@@ -209,12 +209,12 @@ impl Connector {
             }
         };
         // As over TCP, the time for the handshake doesn't count.
-        let began = began + SystemClock.now().since(waits_since);
+        let handshake_time = waits_since.elapsed();
         sleep(back.delay).await;
         if shared.is_cut(host_agent, caller) || back.lost.is_some() {
             return pending().await;
         }
-        self.round_trip.note_since(began);
+        self.round_trip.note(began.elapsed().saturating_sub(handshake_time));
         let (handshake, Some(host)) = (handshake?, host) else { return Err(no_listener()) };
         Ok(SimConnection::open(handshake, host, shared))
     }

@@ -105,12 +105,18 @@ function showFault(text) {
   if ($("fault").textContent !== text) $("fault").textContent = text;
 }
 
+function showSlowdowns(slowdowns) {
+  $("slowdowns").hidden = !slowdowns.length;
+  $("slowdowns").replaceChildren(...slowdowns.map(({ detail }) => Object.assign(document.createElement("li"), { textContent: shown(detail) })));
+}
+
 async function load() {
   const [ready, status] = await Promise.all([fetch(`${BASE}readyz`), get("v1/status")]);
   $("health").textContent = ready.ok ? "● ready" : "● not ready";
   $("health").className = ready.ok ? "good" : "bad";
   $("summary").textContent = `${shown(status.agent)} (${status.role}), leases: ${status.leases}, waiting: ${status.waiters}, `
     + `term ${status.term}`;
+  showSlowdowns(status.slowdowns ?? []);
   const prefix = $("filter").value, after = windows.at(-1), details = opened;
   // All agents answer, also without a majority.
   const past = await get("v1/history", { prefix, within_ms: $("period").value });

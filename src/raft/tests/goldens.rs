@@ -244,3 +244,25 @@ fn log_with_damaged_records_is_refused_without_a_panic() {
         let _ = open(RecoveredState { entries: vec![(LARGE, bytes)], ..valid.clone() });
     });
 }
+
+#[test]
+fn probes_have_their_golden_encodings() {
+    use crate::raft::{
+        DiskDelay,
+        probe::{LeaderState, Probe, ProbeReply},
+    };
+    let ms = std::time::Duration::from_millis;
+    let leader = NodeId::from_bits(1);
+    let state = LeaderState {
+        leader,
+        term: 7,
+        has_quorum: true,
+        committed: 300,
+        round_trip: ms(700),
+        is_slow: false,
+    };
+    golden::check_decoder::<Probe>(&[golden::check("raft/probe", &Some(state))]);
+    let disk = DiskDelay { last_write: ms(350), stalled_for: ms(20) };
+    let reply = ProbeReply { term: 7, disk, commit_time: Some(ms(2)) };
+    golden::check_decoder::<ProbeReply>(&[golden::check("raft/probe_reply", &reply)]);
+}

@@ -27,7 +27,7 @@ use crate::{
     config::split_address,
     runtime::{
         BoxFuture, Either,
-        clock::{Clock as _, SystemClock},
+        Stopwatch,
         select2, sleep, timeout,
     },
 };
@@ -152,13 +152,13 @@ async fn connect_to(
         let detail = "it is on another machine, and this side has no certificates: configure TLS (tls(…), --tls-…), or permit plaintext (danger_plaintext(), --danger-plaintext)";
         return Err(unreachable(detail.to_owned()));
     }
-    let (within, began) = (settings.connect_timeout, SystemClock.now());
+    let (within, began) = (settings.connect_timeout, Stopwatch::start());
     let stream = timeout(within, TcpStream::connect(host)).await;
     let stream = stream.map_err(|_| NotSentReason::ConnectTimedOut { within })?;
     let stream = stream.and_then(|stream| set_nodelay(&stream).map(|()| stream));
     let stream = stream.map_err(|error| unreachable(error.to_string()))?;
     // The other kernel answers this, also while its process is busy or stopped.
-    shared.round_trip.note_since(began);
+    shared.round_trip.note(began.elapsed());
 
     let identity = identity.borrow().clone();
     let within = settings.handshake_timeout;

@@ -24,6 +24,7 @@ mod query;
 mod revoke;
 pub(crate) mod run;
 pub(crate) mod secret;
+mod status;
 mod watch;
 
 use std::process::ExitCode;
@@ -63,7 +64,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Secret(args) => secret::secret(&args)?,
         Command::Ticket(args) => secret::ticket(&args)?,
         Command::Init(args) => init::init(args).await?,
-        Command::Status(args) => query::status(args).await?,
+        Command::Status(args) => status::status(args).await?,
         Command::Holder(args) => query::holder(args).await?,
         Command::IsCurrent(args) => return is_current::is_current(args).await,
         Command::Leases(args) => query::leases(args).await?,

@@ -38,7 +38,10 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
         let remaining = args.wait.map_or(Duration::MAX, |wait| wait.saturating_sub(elapsed));
         let within = CONNECT_TIMEOUT.saturating_mul(connector.address_count()).min(remaining);
         connector.limit_local_wait(within);
-        match connector.connect(|builder| builder.connect_within(within)).await {
+        match connector
+            .connect(|builder| builder.connect_within(within).allow_for_slow_network(remaining - within))
+            .await
+        {
             Ok(client) => {
                 // In whole seconds, because an error shows the rest.
                 let elapsed = Duration::from_secs(SystemClock.now().since(start).as_secs());

@@ -1,0 +1,304 @@
+//! `status`: the agents of a cluster, and what is wrong with them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use chrono::{DateTime, Datelike as _, Utc};
+use futures_util::future::{join, join_all};
+use leasehold::{
+    Client, Clock as _, ReadError, StatusReport, SystemClock, http::json, limits::TLS_EXPIRY_WARNING,
+    look_alike::escape, members::Slowdown,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    args::QueryArgs,
+    connect::Connector,
+    error::{CliError, NO_MAJORITY},
+    output::{self, Table},
+    runtime,
+};
+
+/// `status` takes at most about this long, also if agents are silent. A cluster with long timeouts or slow links gets more time.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
+/// The time for finding the first agent. The rest is for the others.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// A new connection with TLS and its first answer take this many round trips, and one more is spare.
+const ROUND_TRIPS: u32 = 5;
+
+/// What an agent has answered.
+struct Answer {
+    status: StatusReport,
+    /// The expiry of the certificate that it presented.
+    expiry: Option<DateTime<Utc>>,
+    slowdowns: Vec<Slowdown>,
+}
+
+type StatusResult = Result<Answer, ReadError>;
+
+/// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy.
+pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
+    let start = SystemClock.now();
+    let connector = Connector::new(&args.connect, None)?;
+    let client = connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await?;
+    // A cluster with longer timeouts has a slower network.
+    let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
+    let remaining = || {
+        let left = within.saturating_sub(SystemClock.now().since(start));
+        left.max(client.timing().election_timeout_min) + ROUND_TRIPS * client.round_trip()
+    };
+    let silent = || ReadError::Unavailable {
+        detail: format!(
+            "no answer within {} ms; check that the agent runs, and the network to it",
+            json::milliseconds(within + ROUND_TRIPS * client.round_trip())
+        ),
+    };
+    let mut asked: BTreeSet<String> = client.hosts().into_iter().collect();
+    let first = runtime::timeout(remaining(), client.status()).await.ok_or_else(silent)??;
+    let addresses: BTreeSet<String> =
+        first.members.into_iter().map(|member| member.address).chain(asked.iter().cloned()).collect();
+    let requests = addresses.into_iter().map(async |address| {
+        let answer = runtime::timeout(remaining(), ask(&client, &address)).await;
+        (address, answer.unwrap_or_else(|| Err(silent())))
+    });
+    let mut results = join_all(requests).await;
+    client.close().await;
+    remove_aliases(&mut results, &mut asked);
+    if args.json {
+        output::print_json_lines(results.iter().map(|(address, result)| status_json(address, result)))?;
+    } else {
+        status_table(&results).print()?;
+        describe_cluster(&results).map_or(Ok(()), |line| output::print_line(&line))?;
+        find_problems(&results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))?;
+    }
+    check_health(&asked, &results)
+}
+
+async fn ask(client: &Client, address: &str) -> StatusResult {
+    let (status, slowdowns) = join(client.status_of(address), client.slowdowns_of(address)).await;
+    let expiry = client.certificate_of(address).map(|certificate| certificate.expires);
+    // An agent of another cluster tells only its status.
+    Ok(Answer { status: status?, expiry, slowdowns: slowdowns.unwrap_or_default() })
+}
+
+fn statuses(results: &[(String, StatusResult)]) -> impl Iterator<Item = (&String, &StatusReport)> {
+    results.iter().filter_map(|(address, result)| Some((address, &result.as_ref().ok()?.status)))
+}
+
+/// Keeps one result for each agent: that at its own address, which counts as asked if a name for it was.
+fn remove_aliases(results: &mut Vec<(String, StatusResult)>, asked: &mut BTreeSet<String>) {
+    let mut aliases = BTreeSet::new();
+    for (address, status) in statuses(results) {
+        let same = statuses(results)
+            .filter(|(_, other)| (other.cluster, other.node) == (status.cluster, status.node));
+        let kept = same.map(|(at, _)| at).min_by_key(|at| **at != status.address).unwrap_or(address);
+        if kept != address {
+            aliases.insert(address.clone());
+            asked.extend(asked.contains(address).then(|| kept.clone()));
+        }
+    }
+    results.retain(|(address, _)| !aliases.contains(address));
+}
+
+/// Whether the agent belongs to a majority. One that hears a leader of release 0.1.1 may not know that this one has lost it.
+fn has_quorum(status: &StatusReport, results: &[(String, StatusResult)]) -> bool {
+    let mut leaders = statuses(results).filter(|(_, other)| Some(other.node) == status.leader);
+    status.has_quorum && leaders.all(|(_, leader)| leader.has_quorum)
+}
+
+/// Whether this agent lacks a majority, and its cluster has one.
+fn is_cut_off(status: &StatusReport, results: &[(String, StatusResult)]) -> bool {
+    let works = |other: &StatusReport| {
+        other.cluster == status.cluster && other.is_healthy() && has_quorum(other, results)
+    };
+    status.stopped.is_none() && !status.has_quorum && statuses(results).any(|(_, other)| works(other))
+}
+
+fn describe_cut_off(status: &StatusReport) -> String {
+    format!(
+        "{} at {} has no contact to the majority, which works without it; check the network between them",
+        status.agent, status.address
+    )
+}
+
+/// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs.
+fn check_health(
+    asked_addresses: &BTreeSet<String>,
+    results: &[(String, StatusResult)],
+) -> Result<(), CliError> {
+    let statuses = || statuses(results);
+    let has_quorum = |status| has_quorum(status, results);
+    let asked: Vec<&StatusReport> = statuses()
+        .filter(|(address, _)| asked_addresses.contains(*address))
+        .map(|(_, status)| status)
+        .collect();
+    // An agent of another cluster may have taken over the address of a lost member. That is no reason to fail.
+    let other_cluster = asked.iter().find_map(|status| {
+        let is_later = |other: &StatusReport| other.cluster.generation() > status.cluster.generation();
+        let mut others = statuses().filter(|(_, other)| other.cluster != status.cluster);
+        Some((
+            status,
+            others.find(|(address, other)| asked_addresses.contains(*address) || is_later(other))?.1,
+        ))
+    });
+    if let Some((one, other)) = other_cluster {
+        let describe = |status: &StatusReport| {
+            format!("{} (generation {})", status.cluster, status.cluster.generation())
+        };
+        return Err(CliError::new(format!(
+            "agent {} belongs to cluster {}, but agent {} to {}; if the cluster was recovered by force, stop the agents of the earlier generation at once; otherwise, give only addresses of one cluster",
+            one.agent,
+            describe(one),
+            other.agent,
+            describe(other),
+        )));
+    }
+    if asked.iter().any(|status| status.is_healthy() && has_quorum(status)) {
+        return Ok(());
+    }
+    Err(CliError::new(match asked.iter().find(|status| status.stopped.is_none() && has_quorum(status)) {
+        _ if asked.is_empty() => "no agent answered; check that the agents run and can be reached".to_owned(),
+        Some(status) => {
+            format!("agent {} lacks {} log entries; wait until it has caught up", status.agent, status.behind)
+        }
+        None => match asked.iter().find(|status| is_cut_off(status, results)) {
+            Some(status) => describe_cut_off(status),
+            None => NO_MAJORITY.to_owned(),
+        },
+    }))
+}
+
+/// The role of an agent, or why it has none now.
+fn describe_role(status: &StatusReport) -> String {
+    match status {
+        StatusReport { stopped: Some(_), .. } => "stopped".to_owned(),
+        StatusReport { has_quorum: false, .. } => "no majority".to_owned(),
+        StatusReport { role, .. } => role.to_string(),
+    }
+}
+
+/// A size in KiB or MiB, rounded to one decimal place.
+fn format_size(bytes: u64) -> String {
+    let (unit, name) = if bytes < 1 << 20 { (1 << 10, "KiB") } else { (1 << 20, "MiB") };
+    let tenths = (u128::from(bytes) * 10 + unit / 2) / unit;
+    match (tenths / 10, tenths % 10) {
+        (whole, 0) => format!("{whole} {name}"),
+        (whole, tenths) => format!("{whole}.{tenths} {name}"),
+    }
+}
+
+fn status_table(results: &[(String, StatusResult)]) -> Table {
+    let has_tls = results.iter().any(|(_, result)| matches!(result, Ok(Answer { expiry: Some(_), .. })));
+    let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "BEHIND", "STORAGE", "VERSION", "CERT UNTIL"]);
+    for (address, result) in results {
+        match result {
+            Ok(Answer { status, expiry, .. }) => table.add_row([
+                status.agent.to_string(),
+                address.clone(),
+                describe_role(status),
+                status.behind.to_string(),
+                if status.durable { "disk" } else { "memory" }.to_owned(),
+                status.version.clone(),
+                expiry.map_or_else(
+                    || if has_tls { "unknown" } else { "none" }.to_owned(),
+                    // A certificate from a secret has the last date that X.509 can express.
+                    |time| {
+                        if time.year() < 9999 {
+                            output::format_date(time).to_string()
+                        } else {
+                            "no end".to_owned()
+                        }
+                    },
+                ),
+            ]),
+            Err(_) => table.add_row(["?".to_owned(), address.clone(), "no answer".to_owned()]),
+        }
+    }
+    table
+}
+
+/// The state that all agents share, according to the one that has applied most.
+fn describe_cluster(results: &[(String, StatusResult)]) -> Option<String> {
+    let (_, status) = statuses(results).max_by_key(|(_, status)| (status.has_quorum, status.applied))?;
+    Some(format!(
+        "cluster {}, term {}\nleases: {}, waiters: {}, memory: {} of {}",
+        status.cluster,
+        status.term,
+        status.leases,
+        status.waiters,
+        format_size(status.memory_used),
+        format_size(status.memory_budget)
+    ))
+}
+
+/// The problems of single agents, and their remedies.
+fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (address, result) in results {
+        match result {
+            Err(ReadError::Unavailable { detail }) => {
+                problems.push(format!("{address} doesn't answer: {detail}"))
+            }
+            Err(error) => problems.push(format!("{address}: {error}")),
+            Ok(Answer { status, expiry, .. }) => {
+                let agent = &status.agent;
+                problems.extend(is_cut_off(status, results).then(|| describe_cut_off(status)));
+                if let Some(reason) = &status.stopped {
+                    problems
+                        .push(format!("{agent} has stopped ({reason}); fix the cause, and start it again"));
+                }
+                let remaining =
+                    expiry.map(|expiry| (expiry - runtime::wall_clock()).to_std().unwrap_or_default());
+                if let Some(remaining) = remaining.filter(|remaining| *remaining < TLS_EXPIRY_WARNING) {
+                    problems.push(format!(
+                        "the certificate of {agent} expires in {}; issue a new one with `leasehold certs issue {agent} \
+                         --dir DIR --replace`, and copy it to the agent",
+                        output::format_span(remaining)
+                    ));
+                }
+            }
+        }
+    }
+    // Both ends report a link, and the leader reports the disks of others.
+    let mut slow: Vec<&Slowdown> = Vec::new();
+    for slowdown in results.iter().flat_map(|(_, result)| result).flat_map(|answer| &answer.slowdowns) {
+        if !slow.iter().any(|known| known.is_same_part(slowdown)) {
+            slow.push(slowdown);
+        }
+    }
+    problems.extend(slow.iter().map(|slowdown| escape(&slowdown.to_string()).to_string()));
+    problems
+}
+
+fn status_json(address: &str, result: &StatusResult) -> Value {
+    match result {
+        Ok(Answer { status, expiry, slowdowns }) => {
+            let mut json = json::status(status);
+            json["slowdowns"] = slowdowns.iter().map(json::slowdown).collect();
+            json["address"] = address.into();
+            json["reachable"] = true.into();
+            json["certificate_expires"] = expiry.map(json::time).into();
+            json
+        }
+        Err(error) => json!({ "address": address, "reachable": false, "detail": error.to_string() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_rounded_to_the_nearest_tenth() {
+        for (bytes, text) in [
+            (0, "0 KiB"),
+            (1_030, "1 KiB"),
+            (1_536, "1.5 KiB"),
+            (1 << 20, "1 MiB"),
+            ((1 << 20) + 60_000, "1.1 MiB"),
+            (256 << 20, "256 MiB"),
+            (u64::MAX, "17592186044416 MiB"),
+        ] {
+            assert_eq!(format_size(bytes), text);
+        }
+    }
+}

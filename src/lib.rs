@@ -1,34 +1,13 @@
-// The README defines these links, too, for readers on GitHub. In this documentation they lead to its own pages, because
+// The README defines its links for readers of the repository. In this documentation they lead to its own pages, because
 // the first definition of a link counts.
-//! [limits]: crate::guide::leases#limits
-//! [ai-agents]: https://docs.rs/crate/leasehold/latest/source/docs/ai-agents.md
-//! [architecture]: https://docs.rs/crate/leasehold/latest/source/ARCHITECTURE.md
-//! [changelog]: https://docs.rs/crate/leasehold/latest/source/CHANGELOG.md
-//! [contributing]: https://docs.rs/crate/leasehold/latest/source/CONTRIBUTING.md
-//! [security]: https://docs.rs/crate/leasehold/latest/source/SECURITY.md
-//! [decisions]: https://docs.rs/crate/leasehold/latest/source/docs/decisions.md
-//! [testing]: https://docs.rs/crate/leasehold/latest/source/docs/testing.md
-//! [timeline]: https://docs.rs/crate/leasehold/latest/source/docs/timeline.svg
-//! [apache]: https://docs.rs/crate/leasehold/latest/source/LICENSE-APACHE
-//! [mit]: https://docs.rs/crate/leasehold/latest/source/LICENSE-MIT
-//! [`Agent`]: crate::Agent
-//! [`Client`]: crate::Client
-//! [`Access`]: crate::Access
-//! [`Election`]: crate::Election
-//!
 #![doc = include_str!("manual_links.md")]
 #![doc = include_str!("../README.md")]
 //!
-//! ## Features
+//! ## Files in the repository
 //!
-//! | feature | adds |
-//! | --- | --- |
-//! | `tls` | TLS with certificates for agents and clients: `AgentBuilder::tls`, `ClientBuilder::tls` |
-//! | `http` | the module `http`: an HTTP interface for leases, health checks and metrics |
-//! | `metrics` | metrics through the crate `metrics`; the module `metrics` lists them |
-//! | `chaos` | the module `chaos`: simulates clusters with injected faults, to test your program |
-//! | `dynamodb`, `etcd`, `postgres`, `redis`, `zookeeper` | write leases from these systems: [`StoreLease`] |
-//! | `conformance` | the module `conformance`: the tests that every write-lease provider must pass |
+//! This documentation has the [user guide](guide) and the [operations guide](operations). The other files that they link to are
+//! only in the repository: `ARCHITECTURE.md`, `CHANGELOG.md`, `CONTRIBUTING.md`, `SECURITY.md`, the licences, the other pages in
+//! `docs/`, and the folders `bindings/python/` and `deploy/`.
 //!
 //! ## Settings and errors
 //!
@@ -154,12 +133,12 @@ macro_rules! pages {
     )*};
 }
 
-#[doc = include_str!("manual_links.md")]
-#[doc = include_str!("../docs/guide.md")]
+/// The pages of the manual for programs that use leasehold. The [front page](crate#documentation) has the index.
 pub mod guide {
     pages! {
         fencing: "fencing.md",
         http: "http.md",
+        install: "install.md",
         leases: "leases.md",
         one_machine: "one-machine.md",
         other_systems: "other-systems.md",
@@ -170,8 +149,7 @@ pub mod guide {
     }
 }
 
-#[doc = include_str!("manual_links.md")]
-#[doc = include_str!("../docs/operations.md")]
+/// The pages of the manual for operators. The [front page](crate#documentation) has the index.
 pub mod operations {
     pages! {
         clocks: "clocks.md",
@@ -179,6 +157,7 @@ pub mod operations {
         containers: "containers.md",
         deployment: "deployment.md",
         fleet: "fleet.md",
+        founders: "founders.md",
         kubernetes: "kubernetes.md",
         membership: "membership.md",
         migrate_format_3: "migrate-format-3.md",
@@ -187,6 +166,7 @@ pub mod operations {
         quotas: "quotas.md",
         recovery: "recovery.md",
         run: "run.md",
+        timing: "timing.md",
         tls: "tls.md",
         troubleshooting: "troubleshooting.md",
         upgrades: "upgrades.md",

@@ -1,4 +1,20 @@
 //! All rules hold with random faults while clients take sets, subtrees and any one of several names.
+//!
+//! The names are from a small tree, so that most requests overlap. Clients wait or don't, give up, revoke leases, and ask
+//! whether tokens are current. Beside them, programs wait without a limit, for a set or for plain names in one order. A run
+//! has 13 seconds of faults, and three to five founders.
+//!
+//! | rule | must hold for overlapping leases |
+//! | --- | --- |
+//! | L1, L5 | no name has two holders that exclude each other, whichever sets or subtrees cover it |
+//! | L2 | tokens increase over all names |
+//! | L3 | the log grants what the client asked for and believes it holds, and nothing else; `holder` and `is_current` are linearizable |
+//! | L6 | a request passes a waiter only as the queue rule allows, and a plain request does pass the sets that wait for it; the entry that removes a waiter's last obstacle grants it; every program finishes |
+//! | L10 | the watcher of a name or a prefix sees each set that covers one of its names |
+//!
+//! The checkers have their own code for overlap and for the queue rule, in `src/chaos/history/sets.rs` and
+//! `src/chaos/check/queues.rs`. With 100 seeds or more, the test fails if one of its coverage goals was missed, such as a
+//! name that passes a waiting set.
 
 use std::{
     collections::BTreeMap,

@@ -184,7 +184,7 @@ def test_the_pods_form_a_cluster_pass_their_probes_and_show_the_page(namespace):
     assert {agent["agent"] for agent in agents(first)} == {pod["metadata"]["name"] for pod in pods}
     token = take_lease(first)
 
-    forwarded = documented("kubernetes.md", "The page").split(":")[-1]
+    forwarded = documented("kubernetes.md", "The dashboard").split(":")[-1]
     with port_forward(first, int(forwarded)) as port:
         for path, text in [("/", "<html"), ("/v1/members", "leasehold-2"), ("/v1/history?name=orders", str(token))]:
             status, body = get(HTTPConnection("localhost", port, timeout=TIMEOUT_S), path)

@@ -5,7 +5,10 @@ use std::path::Path;
 use crate::source_files::{find_word, read_files, repository_root};
 
 /// Names that look like those of this repository, but belong to other projects.
-const EXTERNAL: &[&str] = &["apply_batch", "clientv3/concurrency", "target/release"];
+const EXTERNAL: &[&str] = &["apply_batch", "clientv3/concurrency"];
+
+/// Documents that also have the names of earlier releases.
+const WITH_OLD_NAMES: &[&str] = &["CHANGELOG.md", "docs/migrate-format-3.md"];
 
 /// A Markdown file without its fenced blocks.
 struct Document {
@@ -16,7 +19,16 @@ struct Document {
 fn documents() -> Vec<Document> {
     let mut documents = Vec::new();
     for (path, text) in read_files(
-        &["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs"],
+        &[
+            "README.md",
+            "ARCHITECTURE.md",
+            "CHANGELOG.md",
+            "CONTRIBUTING.md",
+            "SECURITY.md",
+            "docs",
+            "benches/README.md",
+            "fuzz/README.md",
+        ],
         &[".md"],
     ) {
         let mut is_fenced = false;
@@ -87,8 +99,7 @@ fn names_in_documents_exist() {
                     name.strip_prefix("LEASEHOLD_").is_some_and(|it| code.contains(&format!("\"{it}\"")))
                 };
                 let is_unknown = |name: &str| find_word(&code, name).next().is_none() && !is_variable(name);
-                // The changelog also has the names of earlier releases.
-                path != "CHANGELOG.md" && names.inspect(|_| count += 1).any(is_unknown)
+                !WITH_OLD_NAMES.contains(&&*path) && names.inspect(|_| count += 1).any(is_unknown)
             };
             if is_missing {
                 missing.push(format!("{path}: {span}"));
@@ -121,7 +132,7 @@ fn link_definitions(prose: &str) -> impl Iterator<Item = (&str, &str)> {
 
 #[test]
 fn links_are_not_broken() {
-    let (root, code, documents) = (repository_root(), code(), documents());
+    let (root, documents) = (repository_root(), documents());
     let mut broken = Vec::new();
     let mut count = 0;
     for Document { path, prose } in &documents {
@@ -129,16 +140,9 @@ fn links_are_not_broken() {
         for link in inline_links(prose).chain(definitions.iter().map(|(_, link)| *link)) {
             count += 1;
             let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let is_good = if let Some(item) =
-                target.strip_prefix("https://docs.rs/leasehold/latest/leasehold/")
-            {
-                // Such as "struct.Lease.html" and "method.check".
-                [item, anchor]
-                    .iter()
-                    .filter_map(|part| part.split('.').nth(1))
-                    .all(|name| find_word(&code, name).next().is_some())
-            } else if target.contains("://") {
-                true
+            let is_good = if target.contains("://") {
+                // The project is not published, so it has no page on any site.
+                !target.contains("leasehold")
             } else {
                 let folder = Path::new(path).parent().unwrap();
                 let file = if target.is_empty() { root.join(path) } else { root.join(folder).join(target) };
@@ -167,6 +171,17 @@ fn links_are_not_broken() {
     assert!(count > 50, "only {count} links were found: the search is broken");
 }
 
+#[test]
+fn index_of_the_readme_has_every_page() {
+    let index = table_rows("README.md", "## Documentation").concat().concat();
+    let paths = documents().into_iter().map(|document| document.path);
+    let pages: Vec<String> =
+        paths.filter_map(|path| Some(path.strip_prefix("docs/")?.strip_suffix(".md")?.to_owned())).collect();
+    let missing: Vec<_> = pages.iter().filter(|page| !index.contains(&format!("][{page}]"))).collect();
+    assert!(missing.is_empty(), "add these pages to the index in README.md: {missing:?}");
+    assert!(pages.len() > 15, "only {} pages were found: the search is broken", pages.len());
+}
+
 /// Each of the rules in ARCHITECTURE.md has an argument and names a test that exists.
 #[test]
 fn every_rule_has_an_argument_and_a_test() {
@@ -193,19 +208,17 @@ fn every_rule_has_an_argument_and_a_test() {
 fn links_work_in_rustdoc() {
     let read = |path: &str| std::fs::read_to_string(repository_root().join(path)).unwrap();
     let (lib, manual_links) = (read("src/lib.rs"), read("src/manual_links.md"));
-    let (file, readme_links) = ("src/manual_links.md", format!("{lib}{manual_links}"));
+    let file = "src/manual_links.md";
     let is_file = |link: &str| !link.starts_with('#') && !link.contains("://") && !link.ends_with(".png");
     let (mut faults, mut count) = (Vec::new(), 0);
     for Document { path, prose } in documents() {
-        let overrides = match path.strip_prefix("docs/") {
-            Some(page) if lib.contains(&format!("{page}\"")) => &manual_links,
-            None if path == "README.md" => &readme_links,
-            Some(_) if read(&path).contains("```rust") => {
+        let is_included = path.strip_prefix("docs/").is_some_and(|page| lib.contains(&format!("\"{page}\"")));
+        if !is_included && path != "README.md" {
+            if path.starts_with("docs/") && read(&path).contains("```rust") {
                 faults.push(format!("{path}: no test runs its examples; add the page to src/lib.rs"));
-                continue;
             }
-            _ => continue,
-        };
+            continue;
+        }
         count += 1;
         for link in inline_links(&prose).filter(|link| is_file(link)) {
             faults.push(format!(
@@ -213,7 +226,7 @@ fn links_work_in_rustdoc() {
             ));
         }
         for (label, _) in link_definitions(&prose).filter(|(_, link)| is_file(link)) {
-            if !overrides.contains(&format!("[{label}]: ")) {
+            if !manual_links.contains(&format!("[{label}]: ")) {
                 faults.push(format!("{path}: define [{label}] in {file}, too"));
             }
         }

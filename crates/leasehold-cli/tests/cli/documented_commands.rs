@@ -287,7 +287,7 @@ fn first_example_of_the_readme_works_until_its_last_replica_ends() {
             kill $replica
             wait $replica
         done"#;
-    let commands = blocks(&repository().join("README.md")).remove(0).commands;
+    let commands = marked_commands(&repository().join("README.md"));
     assert_eq!(commands.iter().filter(|command| command.starts_with("leasehold agent ")).count(), 3);
     let mut script =
         format!("set -e; trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{}{ENDING}", commands.join("\n"));

@@ -1,4 +1,4 @@
-//! On the first day, one of three machines is broken: the steps in `docs/deployment.md`.
+//! On the first day, one of three machines is broken: the steps in `docs/founders.md`.
 
 use rustix::process::Signal;
 

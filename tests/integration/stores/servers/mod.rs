@@ -4,6 +4,21 @@
 //! under way.
 //!
 //! The file of each system tests the settings that its servers have in practice. `own_server.rs` starts such servers.
+//!
+//! | system | tested with |
+//! | --- | --- |
+//! | Redis | each eviction policy, passwords, ACLs, and a cluster that moves a lease between two nodes |
+//! | PostgreSQL | roles with their own schemas, the statements of release 0.1.0 as a second writer, PgBouncer, each TLS mode, channel binding |
+//! | etcd | three members, of which one falls silent or is killed; authentication |
+//! | ZooKeeper | a missing chroot, ACLs, and two addresses of one server, of which one falls silent |
+//! | DynamoDB | a proxy, `credential_process`, and missing settings and tables |
+//!
+//! DynamoDB is moto, which `.ci/dynamodb_server.py` gives one request at a time. Moto checks no keys, so a small server in the
+//! test gives DynamoDB's answers for wrong keys and for throttling. Each client has an endpoint on this machine, and none asks
+//! a metadata service.
+//!
+//! In the test with processes, 8 of them share a lease and write to one file, while they are killed, paused and cut off. No process may
+//! write after a later holder while its own guard is valid.
 
 #[cfg(feature = "dynamodb")]
 pub(super) mod dynamodb;

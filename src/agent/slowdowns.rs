@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use super::context::NodeContext;
-use crate::{
-    raft::DiskDelay,
-    rpc::Slowdown,
-    runtime::Stopwatch,
-};
+use crate::{raft::DiskDelay, rpc::Slowdown, runtime::Stopwatch};
 
 /// A write or a round trip is slow if it takes this many heartbeats. So the timing says what is normal.
 const SLOW_WRITE_HEARTBEATS: u32 = 3;

@@ -9,10 +9,7 @@ use super::{requester::FinalResponse, retry::RetryState};
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     rpc::{Request, RequestError, Response},
-    runtime::{
-        self, BoxFuture, Either, RecentDelay,
-        Stopwatch,
-    },
+    runtime::{self, BoxFuture, Either, RecentDelay, Stopwatch},
     types::backoff,
 };
 

@@ -12,7 +12,10 @@ use super::Instant;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Instant);
 
-#[cfg_attr(not(feature = "chaos"), expect(clippy::disallowed_methods, reason = "the library reads the clock for timers here"))]
+#[cfg_attr(
+    not(feature = "chaos"),
+    expect(clippy::disallowed_methods, reason = "the library reads the clock for timers here")
+)]
 impl Stopwatch {
     pub(crate) fn start() -> Self {
         Self(Instant::now())

@@ -280,7 +280,7 @@ pub(super) enum ReadEvent {
     LargeFrameBegins {
         bytes: usize,
     },
-    /// A keepalive interval has passed. If nothing arrived in it, a ping is due.
+    /// A keepalive interval has passed. If it is the first in which nothing arrived, a ping is due.
     KeepaliveTick {
         received_nothing: bool,
     },
@@ -337,7 +337,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// A shorter silence doesn't end the connection, however many pings were sent in it.
+    /// A shorter silence doesn't end the connection.
     pub(super) fn with_silence_min(self, silence_min: Duration) -> Self {
         Self { silence_min, ..self }
     }
@@ -414,7 +414,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     if self.silent_ticks > 1 && silence >= self.silence_min {
                         return Err(ReadError::Silent { silence });
                     }
-                    return Ok(ReadEvent::KeepaliveTick { received_nothing });
+                    return Ok(ReadEvent::KeepaliveTick { received_nothing: self.silent_ticks == 1 });
                 }
             }
         }

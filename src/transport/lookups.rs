@@ -17,11 +17,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    runtime::{
-        self, BoxFuture, Spawner,
-        Stopwatch,
-        lock,
-    },
+    runtime::{self, BoxFuture, Spawner, Stopwatch, lock},
     types::limits::PEER_ADDRESSES_MAX,
 };
 
@@ -97,7 +93,8 @@ impl<H: Clone> Drop for Running<H> {
         };
         name.last_ended = self.number;
         if let Ok(hosts) = &self.result {
-            (name.last_hosts, name.last_time) = (Some(hosts.clone()), Some((began.elapsed(), Stopwatch::start())));
+            (name.last_hosts, name.last_time) =
+                (Some(hosts.clone()), Some((began.elapsed(), Stopwatch::start())));
         }
         for caller in name.callers.drain(..) {
             let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());

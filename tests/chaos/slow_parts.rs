@@ -46,7 +46,9 @@ where
 {
     let began = sim.now();
     let running = pin!(sim.spawn_on(agent, program(sim.ready(agent).await)));
-    let Either::Left((result, _)) = select(running, pin!(sim.sleep(30 * S))).await else { panic!("it doesn't end") };
+    let Either::Left((result, _)) = select(running, pin!(sim.sleep(30 * S))).await else {
+        panic!("it doesn't end")
+    };
     result.unwrap();
     sim.now() - began
 }

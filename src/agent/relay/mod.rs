@@ -34,11 +34,7 @@ use crate::{
     codec,
     config::timers::MEASURED_DELAY_MAX,
     rpc::{BOOTSTRAP, REQUEST},
-    runtime::{
-        self, Either, Tasks,
-        Stopwatch,
-        watch,
-    },
+    runtime::{self, Either, Stopwatch, Tasks, watch},
     transport::{
         CallError, Caller, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer,
         Transport, error::NoResponseReason,

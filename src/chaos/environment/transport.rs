@@ -12,12 +12,7 @@ use super::{
     network::{Endpoint, Shared, lock},
 };
 use crate::{
-    runtime::{
-        BoxFuture, RecentDelay,
-        Stopwatch,
-        failpoint::failpoint,
-        sleep, timeout,
-    },
+    runtime::{BoxFuture, RecentDelay, Stopwatch, failpoint::failpoint, sleep, timeout},
     transport::{
         CallError, ConnectionClass, Handler, Method, Payload, Peer, Transport,
         call::{CallFailure, CallProgress, check_size, complete_call},

@@ -25,11 +25,7 @@ use super::{
 };
 use crate::{
     config::split_address,
-    runtime::{
-        BoxFuture, Either,
-        Stopwatch,
-        select2, sleep, timeout,
-    },
+    runtime::{BoxFuture, Either, Stopwatch, select2, sleep, timeout},
 };
 
 /// How long a host may be silent until the next one is tried as well. The shortest time that RFC 8305 recommends.

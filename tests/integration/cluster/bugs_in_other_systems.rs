@@ -47,13 +47,14 @@ async fn waiter_never_gets_an_expired_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_can_be_renewed_after_a_lost_response() {
     let mut cluster = Cluster::start_in_process(3).await;
-    let (leader, holder) = (cluster.leader().await, cluster.followers().await[0]);
+    let holder = cluster.followers().await[0];
+    let others = [1, 2].map(|step| cluster.addresses[(holder + step) % 3].clone());
     let lease = cluster.agents[holder].lease("x").ttl(4 * TTL).without_renewal().acquire().await.unwrap();
     for _ in 0..3 {
-        // Requests arrive, but responses don't.
-        cluster.network().cut(&cluster.addresses[leader], &cluster.addresses[holder]);
+        // Requests arrive, but responses don't, not even through a relay.
+        others.iter().for_each(|other| cluster.network().cut(other, &cluster.addresses[holder]));
         assert!(lease.renew().await.is_err(), "the renewal succeeded without a response");
-        cluster.network().heal(&cluster.addresses[leader], &cluster.addresses[holder]);
+        others.iter().for_each(|other| cluster.network().heal(other, &cluster.addresses[holder]));
         let renewal = async {
             while lease.renew().await.is_err() {
                 lease.check().unwrap();

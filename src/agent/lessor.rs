@@ -65,6 +65,7 @@ pub(crate) struct Lessor {
     replica: Arc<Replica>,
     clock: Arc<dyn Clock>,
     drift: Drift,
+    heartbeat: Duration,
     /// The timeout for applying a committed entry, and for a transfer of the leadership.
     commit_timeout: Duration,
     /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
@@ -90,6 +91,7 @@ impl Lessor {
             replica,
             clock: settings.clock.clone(),
             drift: settings.timing.clock_drift_max,
+            heartbeat: settings.timing.heartbeat,
             commit_timeout: settings.attempt_timeout(),
             expiry_slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
             deadlines,
@@ -221,9 +223,16 @@ impl Lessor {
                 }
                 std::mem::take(&mut confirmations.callers)
             };
-            let proof = self.consensus.confirm_leadership().await;
-            for caller in callers {
-                let _ = caller.send(proof.clone());
+            let consensus = self.consensus.clone();
+            let mut confirmation = Box::pin(async move {
+                let proof = consensus.confirm_leadership().await;
+                for caller in callers {
+                    let _ = caller.send(proof.clone());
+                }
+            });
+            // Over slow links, the next callers would wait for two round trips.
+            if runtime::timeout(self.heartbeat, confirmation.as_mut()).await.is_err() {
+                self.tasks.spawn(confirmation);
             }
         }
     }

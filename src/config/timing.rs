@@ -19,24 +19,21 @@ use crate::{
 /// | `ttl` | 10 s | 10 s | 30 s |
 /// | `clock_drift_max` | 1 % | 1 % | 1 % |
 /// | `memory_ttl_max` | 10 s | 10 s | 30 s |
-/// | longest round trip, including the disk | 60 ms | 30 ms | 300 ms |
 ///
-/// An answer to a heartbeat must arrive within three quarters of `heartbeat`. If most answers are slower, the
-/// cluster has no stable leader and grants nothing.
+/// These are the shortest times. Over slow links and with slow disks, the agents add what they measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     /// The interval between two heartbeats of the leader. Default 100 ms.
     ///
-    /// Hazard: if it is close to `election_timeout_min`, one lost packet causes an election. If round trips
-    /// take longer than three quarters of it, the cluster has no stable leader.
+    /// Hazard: if it is close to `election_timeout_min`, one lost packet causes an election.
     pub heartbeat: Duration,
     /// The shortest time after which an agent repeats an election. Default 400 ms. The first one starts after
     /// `election_timeout_max` and half of this time without a heartbeat.
     ///
-    /// Hazard: if the disk can stall for longer, healthy leaders are replaced. This costs availability, but
-    /// not safety. An `fdatasync` of 270 ms has been measured.
+    /// Hazard: if the leader's process can pause for longer, healthy leaders are replaced. This costs availability, but
+    /// not safety.
     pub election_timeout_min: Duration,
-    /// The longest such time, and openraft's leader lease. Default 550 ms.
+    /// The longest such time, and the time for which a follower protects a silent leader. Default 550 ms.
     ///
     /// Hazard: a large value delays the replacement of a leader that is cut off.
     /// If only the leader's process has ended, nothing waits for this time.
@@ -78,10 +75,9 @@ const ONE_PERCENT: Drift = match Drift::from_ppm(10_000) {
 };
 
 impl Timing {
-    /// For agents in one network segment, with disks whose `fdatasync` takes less than 50 ms. A silent leader
-    /// is replaced in about 0.3 s.
+    /// For agents in one network segment. A silent leader is replaced in about 0.3 s.
     ///
-    /// Hazard: a slower disk causes elections.
+    /// Hazard: a leader that pauses for that long is replaced, too.
     #[must_use]
     pub fn fast_lan() -> Self {
         Self {
@@ -92,7 +88,7 @@ impl Timing {
         }
     }
 
-    /// For agents in different places, with round trips of up to 300 ms.
+    /// For agents in different places: fewer heartbeats, and a longer ttl.
     #[must_use]
     pub fn wan() -> Self {
         Self {

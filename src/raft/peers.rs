@@ -260,9 +260,10 @@ impl Peers {
         age(self.following(term, peer).contact) >= self.0.timing.election_timeout_max + self.round_trip(peer)
     }
 
-    /// The time since the member last had contact, and a disk that works.
+    /// The time since the member last had contact, and a disk that works. One round trip doesn't count: over a slow link, TCP may
+    /// deliver the answers in bursts.
     pub(super) fn working_age(&self, term: u64, peer: NodeId) -> Option<Duration> {
-        self.following(term, peer).working.map(|at| at.elapsed())
+        self.following(term, peer).working.map(|at| at.elapsed().saturating_sub(self.round_trip(peer)))
     }
 
     /// Applies `value` to the other voters. This node has zero.

@@ -229,7 +229,7 @@ pub(crate) enum Profile {
     Default,
     /// One network segment and fast disks: about 0.3 s
     FastLan,
-    /// Round trips of up to 300 ms
+    /// For agents far apart: fewer heartbeats, and a longer ttl
     Wan,
 }
 

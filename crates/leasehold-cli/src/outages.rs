@@ -11,6 +11,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Any name will do, held or not.
 const PROBED_NAME: &str = "leasehold";
+const SLOW: &str = "it has a majority, but answers slowly; `leasehold status` names the parts that are slow";
 
 /// Reports once that the cluster can't serve, and once that it can again.
 pub(crate) async fn report_outages(client: &Client, report: impl Fn(&str)) -> Infallible {
@@ -23,8 +24,11 @@ pub(crate) async fn report_outages(client: &Client, report: impl Fn(&str)) -> In
             is_reported = is_down;
             if !is_down {
                 report("the cluster answers again");
-            } else if let Some(Ok(_)) = runtime::timeout(STATUS_TIMEOUT, client.status()).await {
-                report(&format!("waiting for the cluster: {NO_MAJORITY}"));
+            } else if let Some(Ok(status)) = runtime::timeout(STATUS_TIMEOUT, client.status()).await {
+                report(&format!(
+                    "waiting for the cluster: {}",
+                    if status.has_quorum { SLOW } else { NO_MAJORITY }
+                ));
             } else {
                 report("waiting for the cluster: no agent answers");
             }

@@ -98,7 +98,7 @@ class Agent(Cluster):
     - `missing_founders`: the founders whose machines are missing at the first start.
     - `join`: instead of `discover` and `founders`, the addresses of members of a cluster that already runs.
     - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
-    - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for round trips of up to 300 ms.
+    - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for agents that are far apart.
     - `ttl`: the default ttl of this agent's leases, in seconds.
     - `memory_ttl_max`: as `ttl_max`, but the limit holds only without data directories. The default is 10 seconds.
     - `learner_only`: whether the agent never votes.

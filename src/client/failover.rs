@@ -22,7 +22,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -38,8 +38,8 @@ use crate::{
     config::Timing,
     expiry::holder::LossReason,
     lease::{
-        AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
-        attempt_timeout, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
+        AnswerTimes, Attempts, FinalResponse, RenewalRoom, Renewer, Requester, RetryState, UsualAnswers,
+        Waited, attempt_timeout, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
     },
     rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
@@ -73,6 +73,7 @@ pub(super) struct FailoverClient {
     /// Notified when an agent has failed.
     agent_failed: Notify,
     answer_times: AnswerTimes,
+    room: RenewalRoom,
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
@@ -97,6 +98,7 @@ impl FailoverClient {
             hosts: watch::Sender::new(hosts),
             agent_failed: Notify::new(),
             answer_times: AnswerTimes::default(),
+            room: RenewalRoom::default(),
             clock,
             tasks,
             lease_tasks: Tasks::new(),
@@ -301,6 +303,7 @@ impl FailoverClient {
         (at, current): (&str, &str),
         left: Duration,
     ) -> Result<Response, RequestError> {
+        let (_place, left) = self.room.enter(request, left).await?;
         let timeout = match request.wait_time() {
             Some(wait_time) => left.min(wait_time + SUSPICION_MAX.max(2 * self.usual_answers().other)),
             None => attempt_timeout(left),
@@ -337,6 +340,8 @@ impl FailoverClient {
         let (mut retries, mut attempts) = (RetryState::new(self.clock.now(), timeout), Attempts::default());
         // The agent before the next one, while an earlier copy has no answer.
         let mut missed_at: Option<String> = None;
+        // Each open attempt owns its address.
+        let mut sent_to: Vec<Weak<str>> = Vec::new();
         let mut failures = 0;
         let mut connection = self.connection();
         if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
@@ -365,11 +370,20 @@ impl FailoverClient {
                 let at = missed_at.take().and_then(|missed| hosts.after(&missed)).unwrap_or(hosts.current());
                 (at.to_owned(), hosts.current().to_owned())
             };
-            let (updated, over, address) = (retries.updated(request), connection.clone(), at.clone());
-            attempts.start(async move {
-                self.attempt(&over, updated.as_deref().unwrap_or(request), (&address, &current), left).await
-            });
-            let missed = self.wait_until_missed(request, &at, self.suspicion(request, timeout, left));
+            // A change may wait for disks, and two copies of it at one agent would only wait together.
+            sent_to.retain(|address| address.strong_count() > 0);
+            let is_there = |address: &Weak<str>| address.upgrade().is_some_and(|address| *address == *at);
+            if !request.changes_log() || !sent_to.iter().any(is_there) {
+                let (updated, over) = (retries.updated(request), connection.clone());
+                let address = Arc::<str>::from(at.as_str());
+                sent_to.push(Arc::downgrade(&address));
+                attempts.start(async move {
+                    self.attempt(&over, updated.as_deref().unwrap_or(request), (&address, &current), left)
+                        .await
+                });
+            }
+            let missed =
+                self.wait_until_missed(request, &at, self.suspicion(request, timeout, left).min(left));
             let mut waited = attempts.wait(&mut retries, missed).await;
             if request.wait_time().is_none() && attempts.has_open() {
                 missed_at = Some(at);

@@ -313,7 +313,7 @@ impl Shared {
 
     /// Renews the lease id, and then looks up what it has.
     async fn renew_lease(&self, node: &dyn Requester, id: LeaseId) -> Result<RenewedLease, Problem> {
-        let _work = self.admit_work(1).await?;
+        let _work = self.renewals.acquire().await.map_err(Problem::unavailable)?;
         let renewed_at = node.clock().now();
         if let RenewResult::Rejected(rejection) =
             Call::renew_one(id).send(node, LEADER_TIMEOUT).await.result?

@@ -107,6 +107,8 @@ struct Shared {
     node: NodeId,
     /// Limits the requests that the agent works on at the same time, by their costs.
     work: Semaphore,
+    /// The same for renewals, which must not wait behind changes.
+    renewals: Semaphore,
     watches: Arc<Semaphore>,
     queues: Mutex<QueueHistory>,
     /// Those in the last metrics.
@@ -172,6 +174,7 @@ impl HttpApi {
             metrics: self.metrics,
             node: NodeId::from_bits(runtime::random_u64()),
             work: Semaphore::new(HTTP_WORK_UNITS as usize),
+            renewals: Semaphore::new(HTTP_WORK_UNITS as usize),
             watches: Arc::new(Semaphore::new(HTTP_WATCHES_MAX)),
             queues: Mutex::default(),
             slowdowns: Mutex::default(),

@@ -23,6 +23,7 @@ mod election;
 mod error;
 mod fence;
 mod pending_releases;
+mod renewal_room;
 mod renewal_schedule;
 mod renewer;
 mod request_batches;
@@ -50,6 +51,7 @@ pub(crate) use self::{
     acquire::LeaseContext,
     attempts::{AnswerTimes, Attempts, UsualAnswers, Waited, attempt_timeout},
     call_batcher::CallBatcher,
+    renewal_room::RenewalRoom,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
     retry::{

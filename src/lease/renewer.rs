@@ -543,7 +543,9 @@ impl Renewer {
                 RenewResult::Extended => {
                     late += usize::from(entry.is_late());
                     entry.handle_renewal(sent);
-                    if is_in_message || matches!(entry.next, NextRenewal::Due(_)) {
+                    // Just before its deadline, a lease has no next renewal.
+                    let is_lease = matches!(entry.subject, Subject::Lease { .. });
+                    if is_in_message || is_lease && !matches!(entry.next, NextRenewal::Sent(_)) {
                         state.reschedule(*id);
                     }
                 }

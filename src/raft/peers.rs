@@ -240,7 +240,10 @@ impl Peers {
     /// The time that the member needs for log entries, however few they are.
     pub(super) fn latency(&self, peer: NodeId) -> Duration {
         let member = self.measurements(peer);
-        member.fastest_round_trip.unwrap_or_default() + member.delay().unwrap_or_default().disk.expected()
+        member
+            .fastest_round_trip
+            .unwrap_or_default()
+            .saturating_add(member.delay().unwrap_or_default().disk.expected())
     }
 
     /// After this time without an answer, log entries are sent again.

@@ -24,6 +24,7 @@ use crate::{
     },
     transport::{
         CallError, Caller, ConnectionClass, Handler, Method, Payload, Peer, RequestRefusal, Role, Transport,
+        Work,
         call::{CallProgress, complete_call},
     },
     types::Moment,
@@ -258,8 +259,8 @@ impl Transport for FaultyTransport {
         result
     }
 
-    async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
-        self.tcp.admit_work(caller, units).await
+    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
+        self.tcp.admit_work(caller, work).await
     }
 
     fn connection_failure(&self, address: &str) -> Option<String> {

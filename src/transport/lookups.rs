@@ -3,8 +3,8 @@
 //! A lookup can take longer than any call waits: with a dead first name server, glibc asks the second one after 5 s. So it runs in
 //! a task of its own, which all callers share.
 //!
-//! The last answer for each name is kept, but only to make connections, whose handshake shows whom they have reached. No cluster is
-//! formed or forgotten by it.
+//! The last answer for each name is kept, but only to connect to an agent of the caller's own cluster, which the handshake
+//! shows. So no cluster is formed, joined or forgotten by it.
 
 use std::{
     collections::BTreeMap,
@@ -158,16 +158,18 @@ impl<H: Clone + Send + 'static> Lookups<H> {
         })
     }
 
-    /// The hosts to connect to: those of a quick lookup, or else the last ones.
+    /// The hosts to connect to: those of a quick lookup, or else the last ones. Also returns whether they are the last ones.
     pub(crate) async fn for_connection(
         &self,
         address: &str,
         look_up: impl FnOnce() -> BoxFuture<'static, io::Result<Vec<H>>>,
-    ) -> io::Result<Vec<H>> {
-        let Some(last) = self.last_hosts(address) else { return self.fresh(address, look_up).await };
+    ) -> io::Result<(Vec<H>, bool)> {
+        let Some(last) = self.last_hosts(address) else {
+            return Ok((self.fresh(address, look_up).await?, false));
+        };
         match runtime::timeout(FRESH_ANSWER_WAIT, self.fresh(address, look_up)).await {
-            Ok(Ok(hosts)) => Ok(hosts),
-            Ok(Err(_)) | Err(runtime::TimedOut) => Ok(last),
+            Ok(Ok(hosts)) => Ok((hosts, false)),
+            Ok(Err(_)) | Err(runtime::TimedOut) => Ok((last, true)),
         }
     }
 
@@ -216,9 +218,9 @@ mod tests {
         assert!(lookups.for_connection("a:1", fails).await.is_err());
         assert_eq!(lookups.fresh("a:1", || async { Ok(vec![1]) }.boxed()).await.unwrap(), [1]);
         assert!(lookups.fresh("a:1", fails).await.is_err());
-        assert_eq!(lookups.for_connection("a:1", fails).await.unwrap(), [1]);
+        assert_eq!(lookups.for_connection("a:1", fails).await.unwrap(), (vec![1], true));
         let (_never, look_up) = scripted();
-        assert_eq!(lookups.for_connection("a:1", look_up).await.unwrap(), [1]);
+        assert_eq!(lookups.for_connection("a:1", look_up).await.unwrap(), (vec![1], true));
         assert!(lookups.slowest().is_some_and(|(address, delay)| address == "a:1" && !delay.is_zero()));
     }
 }

@@ -139,6 +139,14 @@ impl ConnectionClass {
     }
 }
 
+/// The cost of a request, in units. A change, or a query for one name, costs one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Work {
+    /// These have room of their own, because changes keep theirs for as long as the disks stall.
+    Renewal(u32),
+    Other(u32),
+}
+
 /// The agent that a call is for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Peer {
@@ -289,10 +297,10 @@ pub(crate) trait Transport: Send + Sync + 'static {
         let _ = peer;
     }
 
-    /// Waits until this side may work on a request of this caller that costs `units`. The work counts until the
+    /// Waits until this side may work on a request of this caller. The work counts until the
     /// returned permit is dropped. `None` if the caller has no limit, as inside the same process. Cancel-safe.
-    async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
-        let _ = (caller, units);
+    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
+        let _ = (caller, work);
         None
     }
 

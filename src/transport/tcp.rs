@@ -43,7 +43,7 @@ use self::{
     persistent_connection::PersistentConnection,
 };
 use super::{
-    Caller, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport,
+    Caller, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport, Work,
     call::{CallProgress, check_size, complete_call},
     error::{BindError, CallError},
     lookups::Lookups,
@@ -306,8 +306,8 @@ impl Transport for TcpTransport {
         self.shared.round_trip.get()
     }
 
-    async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
-        self.shared.limiter.admit_work(caller, units).await
+    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
+        self.shared.limiter.admit_work(caller, work).await
     }
 
     #[cfg(feature = "tls")]

@@ -236,3 +236,23 @@ async fn restart_and_shutdown_do_not_wait_for_a_stalled_disk() {
     assert!(timeout(SHORT, restarted.acquire("b")).await.is_err());
     timeout(PATIENCE, cluster.shutdown()).await.unwrap();
 }
+
+/// More than the work that an agent does for one client, and more than the places of its connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_keeps_its_lease_while_its_changes_wait_for_stalled_disks() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = cluster.client("busy").await.unwrap();
+    let held = client.lease("held").ttl(2 * SHORT).acquire().await.unwrap();
+    let names: Vec<String> = (0..600).map(|number| format!("dropped/{number}")).collect();
+    let acquire = |name: &String| client.lease(name).ttl(LONG).acquire();
+    let dropped = futures_util::future::try_join_all(names.iter().map(acquire)).await.unwrap();
+    (0..3).for_each(|index| cluster.stall_disk(index).unwrap());
+    drop(dropped);
+    let mut again = pin!(futures_util::future::try_join_all(names.iter().map(acquire)));
+    assert!(timeout(3 * SHORT, again.as_mut()).await.is_err());
+    assert_eq!(held.check(), Ok(()));
+    cluster.heal();
+    assert_eq!(timeout(PATIENCE, again).await.unwrap().unwrap().len(), names.len());
+    client.close().await;
+    cluster.shutdown().await;
+}

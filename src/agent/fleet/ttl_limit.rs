@@ -91,7 +91,9 @@ impl TtlLimit {
                 continue;
             };
             let is_enforced = member.ttl_max_ms > 0 && membership.is_committed;
-            let is_current = self.consensus.has_quorum() && self.consensus.unapplied_entries() == 0;
+            let is_current = self.consensus.has_quorum()
+                && self.consensus.unapplied_entries() == 0
+                && self.consensus.replica_lag().is_zero();
             clean_looks =
                 if is_enforced && longest <= ttl_max { clean_looks + u32::from(is_current) } else { 0 };
             let reason = match () {

@@ -316,8 +316,14 @@ impl DirectoryCheck {
             lock().0.push(answer);
         };
         let mut all = pin!(futures_util::future::join_all(addresses.into_iter().map(ask)));
-        let within = answer_time(&settings.timing) + crate::lease::slow_link_allowance(transport);
-        if runtime::timeout(within, all.as_mut()).await.is_err() && lock().0.is_empty() {
+        let answer_time = async {
+            runtime::sleep(answer_time(&settings.timing)).await;
+            // Now the first connections have measured the links.
+            runtime::sleep(crate::lease::slow_link_allowance(transport)).await;
+        };
+        let is_late =
+            matches!(runtime::select2(all.as_mut(), answer_time).await, runtime::Either::Second(()));
+        if is_late && lock().0.is_empty() {
             all.await;
         }
         std::mem::take(&mut *lock())

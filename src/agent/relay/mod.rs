@@ -37,7 +37,7 @@ use crate::{
     runtime::{self, Either, Stopwatch, Tasks, watch},
     transport::{
         CallError, Caller, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer,
-        Transport, error::NoResponseReason,
+        Transport, Work, error::NoResponseReason,
     },
     types::backoff,
 };
@@ -216,8 +216,8 @@ impl Transport for RelayingTransport {
         self.direct.round_trip() * if self.routes.has_relays() { 2 } else { 1 }
     }
 
-    async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
-        self.direct.admit_work(caller, units).await
+    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
+        self.direct.admit_work(caller, work).await
     }
 
     #[cfg(feature = "tls")]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     agent::context::NodeContext,
     codec,
-    lease::{CallBatcher, classify_call_error},
+    lease::{CallBatcher, RenewalRoom, classify_call_error},
     raft::Consensus,
     rpc::{BatchedRequest, Call, LEADER_REQUEST, Request, RequestError, Response},
     runtime::Tasks,
@@ -28,13 +28,14 @@ pub(super) struct Forwarder {
     /// Counts the acquires and releases on their way: each has a clone, which it also drops if it is cancelled.
     in_flight: Arc<()>,
     batcher: CallBatcher<BatchedRequest, Outcome>,
+    room: RenewalRoom,
 }
 
 impl Forwarder {
     pub(super) fn new(context: &NodeContext) -> Arc<Self> {
         let NodeContext { node_id: node, consensus, transport, tasks, .. } = context.clone();
         let (in_flight, batcher) = (Arc::new(()), CallBatcher::new(BATCHED_REQUESTS_MAX));
-        Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher })
+        Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher, room: RenewalRoom::default() })
     }
 
     /// Sends a request to this leader. A batch goes to the leader of its first request. If that is another one by now, the
@@ -88,6 +89,7 @@ impl Forwarder {
         leader: NodeId,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
+        let (_place, timeout) = self.room.enter(request, timeout).await?;
         let address = self.consensus.address_of(leader).ok_or(RequestError::NotLeader { leader: None })?;
         let peer = Peer { address, node: Some(leader) };
         let encode_for =

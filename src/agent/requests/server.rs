@@ -1,6 +1,9 @@
 //! [`AgentServer`]: decodes the requests that arrive from the network, checks their callers, and passes them to the node's parts.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -26,7 +29,7 @@ use crate::{
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
-    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
+    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport, Work},
     types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
 };
 
@@ -120,16 +123,18 @@ fn require_member(caller: &Caller) -> Result<(), RequestRefusal> {
 
 /// The cost of a request, for [`Transport::admit_work`](crate::transport::Transport::admit_work). Waiting for an event
 /// costs nothing.
-fn cost(request: &Request) -> u32 {
+fn cost(request: &Request) -> Work {
     match request {
-        Request::AwaitGrant { .. } | Request::Watch { .. } => 0,
+        Request::AwaitGrant { .. } | Request::Watch { .. } => Work::Other(0),
         Request::Leases { .. }
         | Request::Waiters { .. }
         | Request::NameReport { .. }
-        | Request::History { .. } => LIST_COST,
-        Request::Acquire(acquire) => 1 + (acquire.names().count() / NAMES_PER_COST) as u32,
-        Request::Renew { leases } => u32::try_from(1 + leases.len() / RENEWALS_PER_COST).unwrap_or(u32::MAX),
-        _ => 1,
+        | Request::History { .. } => Work::Other(LIST_COST),
+        Request::Acquire(acquire) => Work::Other(1 + (acquire.names().count() / NAMES_PER_COST) as u32),
+        Request::Renew { leases } => {
+            Work::Renewal(u32::try_from(1 + leases.len() / RENEWALS_PER_COST).unwrap_or(u32::MAX))
+        }
+        _ => Work::Other(1),
     }
 }
 
@@ -216,8 +221,10 @@ impl AgentServer {
     async fn answer_directory_check(&self, asked: &DirectoryState) -> Option<DirectoryEvidence> {
         let running = self.serving.get().map(|serving| {
             let router = serving.node.router();
-            let within =
-                directory_check::quorum_timeout(&router.timing()) + 3 * serving.node.consensus().round_trip();
+            // A later answer could come too late to stop an old copy. One that knows that it is a copy waits for a quorum anyway.
+            let allowance =
+                if asked.is_copy { 3 * serving.node.consensus().round_trip() } else { Duration::ZERO };
+            let within = directory_check::quorum_timeout(&router.timing()) + allowance;
             (serving.node.consensus(), async move { router.leader().catch_up(within).await.is_ok() })
         });
         self.directory_check.answer(running, asked).await

@@ -150,10 +150,13 @@ impl Connector {
         address: &str,
         class: ConnectionClass,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
+        let look_up = || look_up(&self.shared, self.endpoint.agent);
+        let has_cluster = self.endpoint.identity.borrow().cluster.is_some();
         let hosts = match address {
-            DNS_NAME => {
-                self.lookups.for_connection(address, || look_up(&self.shared, self.endpoint.agent)).await
+            DNS_NAME if has_cluster => {
+                self.lookups.for_connection(address, look_up).await.map(|(hosts, _)| hosts)
             }
+            DNS_NAME => self.lookups.fresh(address, look_up).await,
             _ => Ok(vec![address.to_owned()]),
         };
         for host in hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })? {

@@ -34,12 +34,13 @@ use super::super::{
 use crate::{
     config::Quotas,
     runtime,
+    transport::Work,
     types::{AgentName, Moment, Role},
 };
 
 /// The unit in which the bytes of responses are counted. Each response takes at least one.
 const RESPONSE_UNIT_BYTES: usize = 1_024;
-/// The work that the clients with one name can cause at once. A change, or a query for one name, costs one unit.
+/// The work that the clients with one name can cause at once, with renewals and with other requests each.
 const WORK_UNITS: u32 = 64;
 
 /// A spare connection is closed after this time, so that no client keeps it.
@@ -96,6 +97,7 @@ struct PeerState {
     connections: usize,
     quotas: ClientQuotas,
     work: Arc<Semaphore>,
+    renewals: Arc<Semaphore>,
 }
 
 /// The quotas for requests in flight and for responses that were not read.
@@ -216,6 +218,7 @@ impl ConnectionLimiter {
             connections: 0,
             quotas: ClientQuotas::new(self.quotas.requests_per_peer, self.quotas.response_bytes_per_peer),
             work: Arc::new(Semaphore::new(WORK_UNITS as usize)),
+            renewals: Arc::new(Semaphore::new(WORK_UNITS as usize)),
         });
         peer.connections += 1;
         let client_quotas = (!is_member).then(|| peer.quotas.clone());
@@ -251,12 +254,17 @@ impl ConnectionLimiter {
 
     /// Waits until the agent may work on a request of this caller with this cost. The work counts until the returned
     /// permit is dropped. `None` for a member, which has no limit. Cancel-safe.
-    pub(super) async fn admit_work(&self, caller: &Caller, units: u32) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
+        let (Work::Renewal(units) | Work::Other(units)) = work;
         if caller.role == Role::Member || units == 0 {
             return None;
         }
-        let work = self.lock().peers.get(&peer_key(caller))?.work.clone();
-        work.acquire_many_owned(units.min(WORK_UNITS)).await.ok()
+        let room = {
+            let state = self.lock();
+            let peer = state.peers.get(&peer_key(caller))?;
+            if matches!(work, Work::Renewal(_)) { peer.renewals.clone() } else { peer.work.clone() }
+        };
+        room.acquire_many_owned(units.min(WORK_UNITS)).await.ok()
     }
 }
 

@@ -58,15 +58,6 @@ impl TcpSettings {
         }
     }
 
-    /// The same for a connection, for which an old answer is good enough.
-    async fn hosts_to_connect(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        if has_name(address) {
-            self.lookups.for_connection(address, || self.look_up(address)).await
-        } else {
-            self.look_up(address).await
-        }
-    }
-
     fn look_up(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let (resolver, address) = (self.resolver.clone(), address.to_owned());
         Box::pin(async move {
@@ -100,8 +91,32 @@ pub(super) async fn connect(
     address: &str,
     class: ConnectionClass,
 ) -> Result<Connected, NotSentReason> {
-    let hosts = shared.settings.hosts_to_connect(address).await;
-    let hosts = hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })?;
+    let settings = &shared.settings;
+    let unresolved = |error: io::Error| NotSentReason::Unresolved { detail: error.to_string() };
+    let cluster = shared.identity.borrow().cluster;
+    if cluster.is_some() && has_name(address) {
+        let found = settings.lookups.for_connection(address, || settings.look_up(address)).await;
+        let (hosts, are_old) = found.map_err(unresolved)?;
+        match connect_to_any(shared, address, hosts, class).await {
+            // Whoever has the old address now says nothing about the name.
+            Ok(connected) if are_old && connected.callee.cluster != cluster => {}
+            Err(reason) if are_old && !is_silence(&reason) => {}
+            result => return result,
+        }
+    }
+    connect_to_any(shared, address, settings.resolve(address).await.map_err(unresolved)?, class).await
+}
+
+fn is_silence(reason: &NotSentReason) -> bool {
+    matches!(reason, NotSentReason::Unreachable { .. } | NotSentReason::ConnectTimedOut { .. })
+}
+
+async fn connect_to_any(
+    shared: &TcpContext,
+    address: &str,
+    hosts: Vec<SocketAddr>,
+    class: ConnectionClass,
+) -> Result<Connected, NotSentReason> {
     let mut hosts = hosts.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut failure = None;
@@ -117,12 +132,6 @@ pub(super) async fn connect(
             }
             Either::First(Some(Err(reason))) => {
                 // The reason of a host that answered says more than the silence of others.
-                let is_silence = |reason: &NotSentReason| {
-                    matches!(
-                        reason,
-                        NotSentReason::Unreachable { .. } | NotSentReason::ConnectTimedOut { .. }
-                    )
-                };
                 failure = Some(failure.filter(|first| !is_silence(first)).unwrap_or(reason));
             }
             Either::First(None) => {

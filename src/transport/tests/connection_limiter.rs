@@ -147,16 +147,17 @@ fn work_of_a_flooding_client_delays_only_that_client() {
         .map(|(role, name)| caller(role, name));
     let _slots =
         [&one, &other, &member].map(|caller| limiter.admit_connection(caller, Room::Plenty).unwrap());
-    let first = limiter.admit_work(&one, PAGE_UNITS).now_or_never().unwrap();
-    let _second = limiter.admit_work(&one, PAGE_UNITS).now_or_never().unwrap();
-    assert!(limiter.admit_work(&one, 1).now_or_never().is_none());
+    let first = limiter.admit_work(&one, Work::Other(PAGE_UNITS)).now_or_never().unwrap();
+    let _second = limiter.admit_work(&one, Work::Other(PAGE_UNITS)).now_or_never().unwrap();
+    assert!(limiter.admit_work(&one, Work::Other(1)).now_or_never().is_none());
     // A reader with this name has its own quota.
-    assert!(limiter.admit_work(&caller(Role::Reader, "one"), 1).now_or_never().is_some());
-    assert!(limiter.admit_work(&one, 0).now_or_never().is_some());
-    assert!(limiter.admit_work(&other, 1).now_or_never().unwrap().is_some());
-    assert!(limiter.admit_work(&member, 1).now_or_never().unwrap().is_none());
+    assert!(limiter.admit_work(&caller(Role::Reader, "one"), Work::Other(1)).now_or_never().is_some());
+    assert!(limiter.admit_work(&one, Work::Renewal(1)).now_or_never().unwrap().is_some());
+    assert!(limiter.admit_work(&one, Work::Other(0)).now_or_never().is_some());
+    assert!(limiter.admit_work(&other, Work::Other(1)).now_or_never().unwrap().is_some());
+    assert!(limiter.admit_work(&member, Work::Other(1)).now_or_never().unwrap().is_none());
     drop(first);
-    assert!(limiter.admit_work(&one, 1).now_or_never().unwrap().is_some());
+    assert!(limiter.admit_work(&one, Work::Other(1)).now_or_never().unwrap().is_some());
 }
 
 #[test]
@@ -164,7 +165,7 @@ fn most_expensive_request_is_admitted() {
     let limiter = ConnectionLimiter::new(quotas());
     let client = caller(Role::Client, "client");
     let _slot = limiter.admit_connection(&client, Room::Plenty).unwrap();
-    assert!(limiter.admit_work(&client, u32::MAX).now_or_never().unwrap().is_some());
+    assert!(limiter.admit_work(&client, Work::Other(u32::MAX)).now_or_never().unwrap().is_some());
 }
 
 #[test]

@@ -162,6 +162,9 @@ fn check_health(
         }
         None => match asked.iter().find(|status| is_cut_off(status, results)) {
             Some(status) => describe_cut_off(status),
+            None if results.iter().any(|(_, result)| result.is_err()) => {
+                format!("unless only this host is cut off from the agents that don't answer, {NO_MAJORITY}")
+            }
             None => NO_MAJORITY.to_owned(),
         },
     }))

@@ -61,7 +61,8 @@ fn faster_voter(consensus: &Consensus) -> Option<(NodeId, Duration)> {
     let own = consensus.commit_time()?;
     let commit_time = |voter| Some((voter, consensus.peer_delay(voter)?.commit_time?));
     let fastest = consensus.other_voters().into_iter().filter_map(commit_time).min_by_key(|(_, time)| *time);
-    fastest.filter(|(_, theirs)| theirs.saturating_mul(FACTOR) <= own)
+    // Among voters that are all slow, an election costs more than the difference between them.
+    fastest.filter(|(_, theirs)| !consensus.is_slow_commit(*theirs) && theirs.saturating_mul(FACTOR) <= own)
 }
 
 /// Commits an entry, and looks again when the voters have reported how long it took them.

@@ -5,8 +5,8 @@
 //! also looks its DNS names up again (`hosts.rs`).
 //!
 //! An agent can be silent although the connection is not broken, for example after a SIGSTOP. So when an answer is overdue, the
-//! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after an
-//! eighth. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
+//! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after a
+//! twelfth of the ttl. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
 //! the client waits for twice the usual answer if that is longer, and moves on only when the next agent has answered first.
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
@@ -35,14 +35,14 @@ use super::{
     hosts::{self, Hosts},
 };
 use crate::{
-    config::Timing,
+    config::{Timing, timers::ANSWER_TIME_MAX},
     expiry::holder::LossReason,
     lease::{
         AnswerTimes, Attempts, FinalResponse, RenewalRoom, Renewer, Requester, RetryState, UsualAnswers,
-        Waited, attempt_timeout, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
+        Waited, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
     },
     rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
-    runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
+    runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, watch},
     transport::CallError,
     types::{AgentName, LeaseId, NodeId},
 };
@@ -270,17 +270,14 @@ impl FailoverClient {
         }
     }
 
-    /// The time after which the answer to the next attempt is missed.
-    fn suspicion(&self, request: &Request, timeout: Duration, remaining: Duration) -> Duration {
-        let is_renewal = matches!(request, Request::Renew { .. });
+    /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
+    fn suspicion(&self, request: &Request, patience: Duration, remaining: Duration) -> Duration {
         let least = match self.hosts.borrow().count() {
             1 => ONLY_SUSPICION_MAX,
-            _ if is_renewal => (timeout / 8).clamp(SUSPICION_MIN, SUSPICION_MAX),
-            _ => (remaining / 2).max(timeout / 4).clamp(SUSPICION_MIN, SUSPICION_MAX),
+            _ => patience.clamp(SUSPICION_MIN, SUSPICION_MAX),
         };
-        let suspicion = self.answer_times.suspicion(request, least, 0);
         // Whatever answers have taken, another agent must get its chance.
-        suspicion.min(least.max(remaining / 2))
+        self.answer_times.suspicion(request, least, 0).min(least.max(remaining / 2)).min(remaining)
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
@@ -301,12 +298,12 @@ impl FailoverClient {
         connection: &ClusterConnection,
         request: &Request,
         (at, current): (&str, &str),
-        left: Duration,
+        (left, suspicion): (Duration, Duration),
     ) -> Result<Response, RequestError> {
         let (_place, left) = self.room.enter(request, left).await?;
         let timeout = match request.wait_time() {
             Some(wait_time) => left.min(wait_time + SUSPICION_MAX.max(2 * self.usual_answers().other)),
-            None => attempt_timeout(left),
+            None => left.min(ANSWER_TIME_MAX),
         };
         let response = async {
             match self.ask_over(connection, at, request, timeout).await {
@@ -314,10 +311,13 @@ impl FailoverClient {
                 response => Ok(response),
             }
         };
+        let began = Stopwatch::start();
         let result = self.answer_times.measure(request, response).await;
         match &result {
             Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
             Ok(_) | Err(RequestError::Refused(_)) => {}
+            // Others were asked long ago, and the agent may have recovered since.
+            Err(_) if request.wait_time().is_none() && began.elapsed() > suspicion => {}
             Err(failure) => self.move_on(at, failure),
         }
         result
@@ -336,7 +336,12 @@ impl FailoverClient {
         }
     }
 
-    async fn ask_with_failover(&self, request: &Request, timeout: Duration) -> FinalResponse {
+    async fn ask_with_failover(
+        &self,
+        request: &Request,
+        timeout: Duration,
+        patience: Option<Duration>,
+    ) -> FinalResponse {
         let (mut retries, mut attempts) = (RetryState::new(self.clock.now(), timeout), Attempts::default());
         // The agent before the next one, while an earlier copy has no answer.
         let mut missed_at: Option<String> = None;
@@ -370,6 +375,7 @@ impl FailoverClient {
                 let at = missed_at.take().and_then(|missed| hosts.after(&missed)).unwrap_or(hosts.current());
                 (at.to_owned(), hosts.current().to_owned())
             };
+            let suspicion = self.suspicion(request, patience.unwrap_or((left / 2).max(timeout / 4)), left);
             // A change may wait for disks, and two copies of it at one agent would only wait together.
             sent_to.retain(|address| address.strong_count() > 0);
             let is_there = |address: &Weak<str>| address.upgrade().is_some_and(|address| *address == *at);
@@ -378,12 +384,16 @@ impl FailoverClient {
                 let address = Arc::<str>::from(at.as_str());
                 sent_to.push(Arc::downgrade(&address));
                 attempts.start(async move {
-                    self.attempt(&over, updated.as_deref().unwrap_or(request), (&address, &current), left)
-                        .await
+                    self.attempt(
+                        &over,
+                        updated.as_deref().unwrap_or(request),
+                        (&address, &current),
+                        (left, suspicion),
+                    )
+                    .await
                 });
             }
-            let missed =
-                self.wait_until_missed(request, &at, self.suspicion(request, timeout, left).min(left));
+            let missed = self.wait_until_missed(request, &at, suspicion);
             let mut waited = attempts.wait(&mut retries, missed).await;
             if request.wait_time().is_none() && attempts.has_open() {
                 missed_at = Some(at);
@@ -398,6 +408,29 @@ impl FailoverClient {
             if let Waited::Answered(response) = waited {
                 return retries.finish(response);
             }
+        }
+    }
+
+    async fn ask_unless_closed(
+        &self,
+        request: &Request,
+        timeout: Duration,
+        patience: Option<Duration>,
+    ) -> FinalResponse {
+        let stopped = || {
+            let failure = RequestError::Stopped("the client was closed".to_owned());
+            FinalResponse::new(Response::Failed(failure), true)
+        };
+        // A closing client still releases its leases.
+        let is_release = matches!(request, Request::Release { .. } | Request::Cancel { .. });
+        if self.closing.load(Ordering::Acquire) && !is_release {
+            return stopped();
+        }
+        match runtime::select2(self.tasks.stopping(), self.ask_with_failover(request, timeout, patience))
+            .await
+        {
+            Either::First(()) => stopped(),
+            Either::Second(response) => response,
         }
     }
 
@@ -433,8 +466,12 @@ impl FailoverClient {
 
     async fn release_all(&self, leases: Vec<LeaseId>) {
         let releases = leases.into_iter().map(|lease_id| async move {
-            self.ask_with_failover(&Request::Release { lease_id, exit_code: None }, self.release_timeout())
-                .await
+            self.ask_with_failover(
+                &Request::Release { lease_id, exit_code: None },
+                self.release_timeout(),
+                None,
+            )
+            .await
         });
         futures_util::future::join_all(releases).await;
     }
@@ -493,21 +530,16 @@ impl Requester for FailoverClient {
     }
 
     fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
-        Box::pin(async move {
-            let stopped = || {
-                let failure = RequestError::Stopped("the client was closed".to_owned());
-                FinalResponse::new(Response::Failed(failure), true)
-            };
-            // A closing client still releases its leases.
-            let is_release = matches!(request, Request::Release { .. } | Request::Cancel { .. });
-            if self.closing.load(Ordering::Acquire) && !is_release {
-                return stopped();
-            }
-            match runtime::select2(self.tasks.stopping(), self.ask_with_failover(request, timeout)).await {
-                Either::First(()) => stopped(),
-                Either::Second(response) => response,
-            }
-        })
+        Box::pin(self.ask_unless_closed(request, timeout, None))
+    }
+
+    fn ask_urgently<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Duration,
+        patience: Duration,
+    ) -> BoxFuture<'a, FinalResponse> {
+        Box::pin(self.ask_unless_closed(request, timeout, Some(patience)))
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {

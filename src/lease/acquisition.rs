@@ -364,9 +364,9 @@ impl Acquisition {
 
     /// Whether the deadline of a lease may count from `sent`, the clock before the request was sent. If `sent` is in the
     /// future, the clock went back since, and the deadline would be too late (rule L1).
-    fn can_count_from(&self, sent: Moment) -> bool {
+    fn can_count_from(&self, sent: Moment, age_max: Duration) -> bool {
         let now = self.now();
-        sent <= now && now.since(sent) < self.ttl / 3
+        sent <= now && now.since(sent) < age_max
     }
 
     /// Returns a granted lease. It counts from `sent`, the clock before the acquire, if that is known and recent.
@@ -376,7 +376,8 @@ impl Acquisition {
         sent: Option<Moment>,
         cancel: CancelOnDrop,
     ) -> Result<Attempt, AcquireError> {
-        match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent)) {
+        match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent, self.ttl / 3))
+        {
             Some(sent) => Ok(Attempt::Granted(self.create_lease(grant, sent, cancel))),
             None => Box::pin(self.confirm(grant, cancel)).await,
         }
@@ -407,29 +408,31 @@ impl Acquisition {
     /// Renews the granted lease once. The deadline of the holder counts from this renewal.
     async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
         injected!(NoConfirmingRenewal => return Ok(Attempt::Granted(self.create_lease(grant, self.now(), cancel))));
-        let mut late_answers = 0;
+        let (mut late_answers, mut age_max) = (0, self.ttl / 3);
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
             }
-            let timeout = match self.remaining_up_to(CONFIRM_TIMEOUT.max(self.ttl / 3)) {
+            let timeout = match self.remaining_up_to(CONFIRM_TIMEOUT.max(self.ttl * 2 / 3)) {
                 Ok(timeout) => timeout,
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
             let sent = self.now();
             let answer = Call::renew_one(grant.id).send(&*self.context.requester, timeout).await;
             match answer.result {
-                Ok(RenewResult::Extended) if self.can_count_from(sent) => {
+                Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => {
                     return Ok(Attempt::Granted(self.create_lease(grant, sent, cancel)));
                 }
                 // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
                 // gets the lease meanwhile.
                 Ok(RenewResult::Extended) => {
                     late_answers += 1;
+                    // If answers are always this slow, the next renewal fits into the other half.
+                    age_max = if self.policy.auto_renew { self.ttl / 2 } else { age_max };
                     if late_answers == LATE_ANSWERS_MAX {
                         let ttl = self.ttl;
                         let detail = format!(
-                            "each renewal took longer than a third of the ttl of {ttl:?}; choose a longer ttl"
+                            "each renewal took longer than {age_max:.1?} of the ttl of {ttl:?}; choose a longer ttl"
                         );
                         let reason = self.error_of(RequestError::Unavailable(detail));
                         return Err(self.give_up(cancel, reason).await);

@@ -7,7 +7,6 @@ use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use super::{requester::FinalResponse, retry::RetryState};
 use crate::{
-    config::timers::ANSWER_TIME_MAX,
     rpc::{Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, RecentDelay, Stopwatch},
     types::backoff,
@@ -65,11 +64,6 @@ impl AnswerTimes {
 pub(crate) struct UsualAnswers {
     pub(crate) change: Duration,
     pub(crate) other: Duration,
-}
-
-/// The timeout of an attempt that has this much time left. Whole seconds, because only calls with one timeout share a message.
-pub(crate) fn attempt_timeout(left: Duration) -> Duration {
-    if left.as_secs() < 2 { left } else { Duration::from_secs(left.as_secs()).min(ANSWER_TIME_MAX) }
 }
 
 /// The end of [`Attempts::wait`].

@@ -49,7 +49,7 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     acquire::LeaseContext,
-    attempts::{AnswerTimes, Attempts, UsualAnswers, Waited, attempt_timeout},
+    attempts::{AnswerTimes, Attempts, UsualAnswers, Waited},
     call_batcher::CallBatcher,
     renewal_room::RenewalRoom,
     renewer::Renewer,

@@ -22,8 +22,9 @@ const OVERFLOW: Duration = Duration::from_micros(1);
 struct Group {
     /// Never empty.
     ids: Vec<LeaseId>,
-    /// The shortest ttl of all renewals that have ever joined the group.
+    /// The shortest and the longest ttl of all renewals that have ever joined the group.
     shortest_ttl: Duration,
+    longest_ttl: Duration,
 }
 
 /// The lease ids to renew with one message.
@@ -32,6 +33,8 @@ pub(super) struct DueRenewals {
     pub(super) ids: Vec<LeaseId>,
     /// No lease or waiter in the message has a shorter ttl.
     pub(super) shortest_ttl: Duration,
+    /// Nor a longer one than this.
+    pub(super) longest_ttl: Duration,
 }
 
 /// See the module's documentation.
@@ -58,12 +61,14 @@ impl RenewalSchedule {
             due =
                 if group.ids.len() < GROUP_MAX { *latest } else { at.max(*latest + Duration::from_nanos(1)) };
         }
-        let group = self
-            .groups
-            .entry(due)
-            .or_insert_with(|| Group { ids: self.spare.pop().unwrap_or_default(), shortest_ttl: ttl });
+        let group = self.groups.entry(due).or_insert_with(|| Group {
+            ids: self.spare.pop().unwrap_or_default(),
+            shortest_ttl: ttl,
+            longest_ttl: ttl,
+        });
         group.ids.push(id);
         group.shortest_ttl = group.shortest_ttl.min(ttl);
+        group.longest_ttl = group.longest_ttl.max(ttl);
         due
     }
 
@@ -83,7 +88,8 @@ impl RenewalSchedule {
         if self.first().is_none_or(|at| at > now) {
             return None;
         }
-        let mut due = DueRenewals { ids: Vec::new(), shortest_ttl: Duration::MAX };
+        let mut due =
+            DueRenewals { ids: Vec::new(), shortest_ttl: Duration::MAX, longest_ttl: Duration::ZERO };
         while let Some(mut first) = self.groups.first_entry() {
             let room = max.saturating_sub(due.ids.len());
             if room == 0 || *first.key() > now + first.get().shortest_ttl / EARLY_PER_TTL {
@@ -91,6 +97,7 @@ impl RenewalSchedule {
             }
             let group = first.get_mut();
             due.shortest_ttl = due.shortest_ttl.min(group.shortest_ttl);
+            due.longest_ttl = due.longest_ttl.max(group.longest_ttl);
             let stay = group.ids.len().saturating_sub(room);
             due.ids.extend(group.ids.drain(stay..));
             if group.ids.is_empty() {
@@ -207,7 +214,7 @@ mod tests {
                     prop_assert!((1..=3).contains(&taken.ids.len()));
                     for id in taken.ids {
                         let (due, _, ttl) = added.remove(&id).unwrap();
-                        prop_assert!(taken.shortest_ttl <= ttl && due <= now + ttl / EARLY_PER_TTL);
+                        prop_assert!((taken.shortest_ttl..=taken.longest_ttl).contains(&ttl) && due <= now + ttl / EARLY_PER_TTL);
                     }
                 }
                 prop_assert_eq!(schedule.first(), added.values().map(|(due, ..)| *due).min());

@@ -5,7 +5,6 @@
 //! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
 use std::{
-    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -486,16 +485,16 @@ impl Renewer {
     }
 
     async fn send(&self, requester: Arc<dyn Requester>, message: u64, due: DueRenewals) {
-        let DueRenewals { ids, shortest_ttl } = due;
+        let DueRenewals { ids, shortest_ttl, longest_ttl } = due;
         if ids.is_empty() {
             return;
         }
         let least = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         let suspicion = (2 * requester.usual_answers().other).min(shortest_ttl / RENEWALS_PER_TTL).max(least);
-        // After this time, the lease has ended, or a later message has renewed it.
-        let timeout = (shortest_ttl - shortest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(suspicion);
+        // A slow answer may be too late for the shortest lease, and still save the others.
+        let timeout = (longest_ttl - longest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(suspicion);
         let (call, sent) = (Call::renew(ids.clone()), self.clock.now());
-        let mut answer = pin!(call.send(&*requester, timeout));
+        let mut answer = requester.ask_urgently(call.request(), timeout, least / 2);
         let (answer, is_late) = match runtime::timeout(suspicion, answer.as_mut()).await {
             Ok(answer) => (answer, false),
             Err(runtime::TimedOut) => {
@@ -504,7 +503,7 @@ impl Renewer {
             }
         };
         injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + suspicion } else { sent });
-        match answer.result {
+        match call.reply(answer.response) {
             Ok(results) if results.len() == ids.len() => self.handle_results(message, &ids, results, sent),
             _ if is_late => {}
             other => {

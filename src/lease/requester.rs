@@ -105,6 +105,18 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// After dropping the future, it is not sent again. A copy that is on its way may still take effect.
     fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse>;
 
+    /// The same for a request that is urgent long before its timeout. Where several agents can be asked, the next one is after
+    /// `patience`.
+    fn ask_urgently<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Duration,
+        patience: Duration,
+    ) -> BoxFuture<'a, FinalResponse> {
+        let _ = patience;
+        self.ask(request, timeout)
+    }
+
     /// Spawns a task. When the requester stops, it first waits a limited time for this task.
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>);
 

@@ -124,7 +124,12 @@ impl Consensus {
 
     /// Whether this leader is so slow that the other voters should measure their own [commit time](Self::commit_time).
     pub(crate) fn commits_slowly(&self) -> bool {
-        self.commit_time().is_some_and(|time| time >= self.timing.heartbeat * SLOW_COMMIT_HEARTBEATS)
+        self.commit_time().is_some_and(|time| self.is_slow_commit(time))
+    }
+
+    /// Whether a voter with this [commit time](Self::commit_time) would be a slow leader.
+    pub(crate) fn is_slow_commit(&self, commit_time: Duration) -> bool {
+        commit_time >= self.timing.heartbeat * SLOW_COMMIT_HEARTBEATS
     }
 
     /// The time since an earlier leader handed over, as far as this node has seen it.

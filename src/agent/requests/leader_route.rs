@@ -9,8 +9,8 @@ use std::{future::pending, sync::Arc, time::Duration};
 use super::{forwarder::Forwarder, leader_handler::LeaderHandler};
 use crate::{
     agent::context::NodeContext,
-    config::Timing,
-    lease::{AnswerTimes, Attempts, FinalResponse, RetryState, UsualAnswers, Waited, attempt_timeout},
+    config::{Timing, timers::ANSWER_TIME_MAX},
+    lease::{AnswerTimes, Attempts, FinalResponse, RetryState, UsualAnswers, Waited},
     raft::{Consensus, LeaderInfo, Replica},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, clock::Clock},
@@ -31,6 +31,13 @@ pub(crate) struct LeaderRoute {
     replica: Arc<Replica>,
     handler: LeaderHandler,
     forwarder: Arc<Forwarder>,
+}
+
+/// The timeout of an attempt that has this much time left. Only acquires and releases with one timeout share a message, so
+/// theirs are whole seconds.
+fn attempt_timeout(request: &Request, left: Duration) -> Duration {
+    let may_share = matches!(request, Request::Acquire(_) | Request::Release { .. }) && left.as_secs() >= 2;
+    (if may_share { Duration::from_secs(left.as_secs()) } else { left }).min(ANSWER_TIME_MAX)
 }
 
 impl LeaderRoute {
@@ -68,7 +75,7 @@ impl LeaderRoute {
         let mut missed = 0;
         while let Some(left) = retries.remaining(now) {
             let (leader, updated) = (self.consensus.leadership().leader, retries.updated(request));
-            let within = attempt_timeout(left);
+            let within = attempt_timeout(request, left);
             attempts.start(async move {
                 let attempt = self.ask_once(updated.as_deref().unwrap_or(request), leader, within);
                 self.answer_times.measure(request, attempt).await

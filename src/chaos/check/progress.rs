@@ -32,9 +32,11 @@ impl LastingFaults {
     }
 
     /// The longest time until a free name is granted. It may need a renewal, too.
+    ///
+    /// Its batch waits for the one before. Each takes up to three syncs: one that is running, the leader's, and a follower's.
     #[must_use]
     pub fn grant_max(&self) -> Duration {
-        2 * self.renewal_max() + 4 * self.sync + self.stall + self.lookup
+        2 * self.renewal_max() + 6 * self.sync + self.stall + self.lookup
     }
 }
 

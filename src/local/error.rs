@@ -38,7 +38,7 @@ pub enum LocalError {
     },
     /// A process runs the agent, and doesn't answer.
     #[error(
-        "the agent of the local cluster in {} doesn't answer; if the process that has the file `server.lock` there open is suspended, resume or end it",
+        "the agent of the local cluster in {} doesn't answer; if the process that has the file `server.lock` there open is suspended, resume or end it; in a sandbox, check that the loopback interface is up",
         path.display()
     )]
     #[non_exhaustive]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use leasehold::{Client, Name, PastEventKind, RunInfo};
 
-use crate::{output, runtime};
+use crate::runtime;
 
 /// A tick is one of its own if it is early by less than this part of the period. The next run is due after 90 %, and hosts belong
 /// to one tick for 50 %. The rest is for a gap of exactly half a period.
@@ -39,8 +39,7 @@ pub(super) async fn message(
     let is_usual = ticks_between(run.started, tick, refusals.map(|event| event.time), period) >= USUAL_FROM;
     (!is_usual).then(|| {
         format!(
-            "this run is skipped: {name:?} {run}, and --once-per allows the next run only from {}; if the schedule has a shorter gap, as when summer time begins, give --once-per the shortest gap, or schedule the job in UTC",
-            output::format_time(run.next)
+            "this run is skipped: {name:?} {run}; if the schedule has a shorter gap, as when summer time begins, give --once-per the shortest gap, or schedule the job in UTC"
         )
     })
 }

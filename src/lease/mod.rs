@@ -38,7 +38,7 @@ use std::{
     future::Future,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicI32, Ordering},
     },
     time::Duration,
 };
@@ -91,8 +91,8 @@ pub struct Lease {
     state: Arc<LeaseState>,
     /// False after the lease was released or transferred.
     needs_release: AtomicBool,
-    /// Whether it was released with an exit code other than 0.
-    has_failed: AtomicBool,
+    /// That of its release, or 0.
+    exit_code: AtomicI32,
     policy: RenewalPolicy,
 }
 
@@ -152,8 +152,8 @@ impl Lease {
             state.end(LossReason::ClusterLost);
         }
         crate::metrics::add_held_leases(1.0);
-        let (needs_release, has_failed) = (AtomicBool::new(true), AtomicBool::new(false));
-        let lease = Self { context, grant, state, needs_release, has_failed, policy };
+        let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
+        let lease = Self { context, grant, state, needs_release, exit_code, policy };
         if !is_accepted {
             // The agent or client stops, and has already released its other leases.
             lease.release_in_background();
@@ -165,8 +165,8 @@ impl Lease {
         &self.state
     }
 
-    fn has_failed(&self) -> bool {
-        self.has_failed.load(Ordering::Acquire)
+    fn exit_code(&self) -> i32 {
+        self.exit_code.load(Ordering::Acquire)
     }
 
     fn loss(&self, reason: LossReason) -> LeaseLost {
@@ -306,7 +306,7 @@ impl Lease {
 
     /// The same as [`release`](Self::release), with the result of a job that runs once per period
     /// ([`LeaseRequest::once_per`]). 0 means success, as for `release`. A [shard](crate::shards::Shard) has failed with any other
-    /// code. For other leases, the exit code has no effect.
+    /// code, except that `i32::MIN` counts as dropping it. For other leases, the exit code has no effect.
     ///
     /// # Errors
     /// See [`release`](Self::release).
@@ -384,7 +384,7 @@ impl Lease {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return None;
         }
-        self.has_failed.store(exit_code.is_some_and(|code| code != 0), Ordering::Release);
+        self.exit_code.store(exit_code.unwrap_or(0), Ordering::Release);
         // Before the request is sent. After that, another agent may hold the name (rule L1).
         let was_valid = self.state.end(LossReason::Released);
         let was_in_renewer = self.context.renewer.remove(&self.grant.id);

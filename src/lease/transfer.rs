@@ -8,7 +8,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicI32, Ordering},
 };
 
 use super::{Lease, LeaseState};
@@ -115,7 +115,7 @@ impl Lease {
             grant: self.grant.clone(),
             state: self.state.clone(),
             needs_release: AtomicBool::new(false),
-            has_failed: AtomicBool::new(false),
+            exit_code: AtomicI32::new(0),
             policy: self.policy,
         }
     }

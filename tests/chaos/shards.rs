@@ -1,9 +1,10 @@
 //! Workers divide the shards of a group while they come, go, crash and are cut off.
 //!
 //! `workers.rs` has their programs, and checks at each start that the shard has no other owner. `bad_workers.rs` has programs
-//! that crash or fail, and `situations.rs` single situations.
+//! that crash or fail, `dropped_shards.rs` programs that drop shards, and `situations.rs` single situations.
 
 mod bad_workers;
+mod dropped_shards;
 mod situations;
 mod workers;
 

@@ -81,12 +81,17 @@ def fail_before_finally(shard: Shard) -> None:
         shard.release()
 
 
-@pytest.mark.parametrize("fail", [fail_in_block, fail_before_finally])
+@pytest.mark.parametrize(("fail", "attempts"), [(fail_in_block, 3), (fail_before_finally, 4)])
 def test_shard_that_keeps_failing_goes_to_another_worker_with_a_warning(
-    client: Client, other: Client, name: str, fail: Callable[[Shard], None], caplog: pytest.LogCaptureFixture
+    client: Client,
+    other: Client,
+    name: str,
+    fail: Callable[[Shard], None],
+    attempts: int,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     with client.shards(name, 1, ttl=LONG, grace_period=0) as broken, other.shards(name, 1, ttl=LONG) as spare:
-        for shard in itertools.islice(broken, 3):
+        for shard in itertools.islice(broken, attempts):
             with suppress(OSError):
                 fail(shard)
         with next(spare) as moved:

@@ -4,6 +4,9 @@
 //! another worker gets it. When a pause has passed, it withdraws the report, and the assignment may bring the shard back. Each
 //! failure doubles the pause.
 //!
+//! A program may also end each shard after a batch, and must then get it again after a second. So an end without a clear error counts
+//! as a failure only if another worker is there to take the shard, and seems to do better.
+//!
 //! A worker whose whole share has gone to others in this way is *failing*. It takes only one shard after each pause, its *trial*,
 //! because each attempt interrupts a worker at which the shard works. When a trial lasts, it withdraws all reports.
 
@@ -32,7 +35,7 @@ const TRIAL_MARGIN: Duration = Duration::from_secs(2);
 pub(super) struct Failures {
     report: FailureReport,
     rows: BTreeMap<u32, Row>,
-    /// The last lease on each shard, if the program has released it without a recall and without an error.
+    /// The last lease on each shard, if the program has ended it without a recall and without a clear error.
     released: BTreeMap<u32, Token>,
     /// When the program got the trial.
     trial_began: Option<Moment>,
@@ -54,7 +57,9 @@ pub(super) enum Outcome {
     Interrupted,
     /// The program has released the lease with this token.
     Released(Token),
-    /// The program has dropped the shard, or released it with an error.
+    /// The program has dropped it, which may mean an error.
+    Dropped(Token),
+    /// The program has released it with an error, or has panicked.
     Failed,
 }
 
@@ -66,8 +71,12 @@ pub(super) trait Surroundings {
     fn failures_of_others(&self, shard: u32) -> usize;
     /// Whether there is another worker that isn't failing, and all workers read reports.
     fn has_substitute(&self) -> bool;
-    /// Whether another worker has a shard with a smaller token than this, and this worker has none.
-    fn only_others_keep_shards_since(&self, token: Token) -> bool;
+    /// Whether this worker has a shard with a smaller token than this.
+    fn keeps_a_shard_since(&self, token: Token) -> bool;
+    /// Whether another worker has one.
+    fn others_keep_a_shard_since(&self, token: Token) -> bool;
+    /// Whether there are more workers than shards.
+    fn has_spare_worker(&self) -> bool;
 }
 
 /// The pause after this number of failures in a row.
@@ -124,14 +133,22 @@ impl Failures {
         let has_failed = match outcome {
             Outcome::Interrupted => false,
             Outcome::Failed => true,
-            // A program may release each shard after a batch. But if only this worker does, it catches an error that the others don't have.
-            Outcome::Released(token) => {
-                let last = self.released.insert(shard, token);
-                last.is_some_and(|last| others.only_others_keep_shards_since(last))
+            Outcome::Released(token) | Outcome::Dropped(token) => {
+                let last = self.released.insert(shard, token).filter(|_| others.has_substitute());
+                last.is_some_and(|last| {
+                    let others_keep = others.others_keep_a_shard_since(last);
+                    // If only this worker keeps no shard, it catches an error that the others don't have.
+                    let ends_all = others_keep && !others.keeps_a_shard_since(last);
+                    // A substitute that drops the shard, too, goes on with it. So it always has a worker.
+                    let is_suspect = matches!(outcome, Outcome::Dropped(_))
+                        && (others_keep || others.has_spare_worker())
+                        && others.failures_of_others(shard) == 0;
+                    ends_all || is_suspect
+                })
             }
         };
         if !has_failed || lasted >= WORKED_AFTER {
-            if matches!(outcome, Outcome::Released(_)) || lasted >= WORKED_AFTER {
+            if matches!(outcome, Outcome::Released(_) | Outcome::Dropped(_)) || lasted >= WORKED_AFTER {
                 self.rows.remove(&shard);
                 if is_trial {
                     self.report = FailureReport::default();

@@ -1,6 +1,6 @@
 //! [`Shard`]: a lease that its worker may be asked to give back.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, thread};
 
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
@@ -11,14 +11,20 @@ use crate::{
     runtime,
 };
 
+/// The exit code of a shard that is dropped, after an error or after a batch. The Python package uses it, too.
+pub(super) const DROPPED: i32 = i32::MIN;
+/// The exit code of a shard that is dropped by a panic.
+const PANICKED: i32 = 101;
+
 /// A shard that this worker owns: its index and its lease. Returned by [`ShardWorker::next`](crate::shards::ShardWorker::next).
 ///
 /// Work on it until it is [`recalled`](Self::recalled). Then finish within the
 /// [grace period](crate::shards::ShardRequest::grace_period), and release it. The next owner starts only after that.
 ///
-/// *Dropping* a shard releases it in the background, also for clones of its [`lease`](Self::lease). If it was not recalled, it has
-/// *failed*, as after `?` or a panic. The worker gets it again after a second, but a shard that keeps failing goes to another worker,
-/// with [growing pauses](crate::guide::shards#when-a-shard-fails). To give a shard back early without a failure, release it.
+/// *Dropping* a shard releases it in the background, also for clones of its [`lease`](Self::lease). If it was not recalled, the group
+/// assigns it again after a second, usually to the same worker. If the program keeps dropping it, as after `?`, while other workers
+/// keep their shards, it goes to another worker. After a panic, or a [release with an exit code](Lease::release_with_exit_code), it
+/// has [failed](crate::guide::shards#when-a-shard-fails) for certain.
 pub struct Shard {
     index: u32,
     lease: Arc<Lease>,
@@ -66,8 +72,9 @@ impl Shard {
 
 impl Drop for Shard {
     fn drop(&mut self) {
+        let exit_code = if thread::panicking() { PANICKED } else { DROPPED };
         // The first poll ends the lease, and begins the release in the background.
-        drop(self.lease.release_with((!self.is_recalled()).into()).now_or_never());
+        drop(self.lease.release_with(if self.is_recalled() { 0 } else { exit_code }).now_or_never());
     }
 }
 

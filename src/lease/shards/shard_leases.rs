@@ -14,6 +14,7 @@ use super::{
     failure_log::log_change,
     failures::{Failures, Outcome, Surroundings as _, substitute_pause},
     group::GroupName,
+    shard::DROPPED,
     view::OwnView,
 };
 use crate::{
@@ -238,10 +239,11 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
     }
     let is_released = lease.check().is_err_and(|lost| lost.reason == LossReason::Released);
-    let outcome = match (is_released && !recall.is_cancelled() && context.has_status, lease.has_failed()) {
+    let outcome = match (is_released && !recall.is_cancelled() && context.has_status, lease.exit_code()) {
         (false, _) => Outcome::Interrupted,
-        (true, false) => Outcome::Released(lease.token()),
-        (true, true) => Outcome::Failed,
+        (true, 0) => Outcome::Released(lease.token()),
+        (true, DROPPED) => Outcome::Dropped(lease.token()),
+        (true, _) => Outcome::Failed,
     };
     let ended = now(context);
     if let Err(error) = lease.release_shared().await {

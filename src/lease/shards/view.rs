@@ -147,6 +147,7 @@ impl GroupView {
 pub(super) struct OwnView<'a> {
     view: &'a GroupView,
     roster: Roster<'a>,
+    count: u32,
     id: u64,
     /// The smallest tokens of the shards of this worker, and of those of the others.
     oldest: OnceCell<[Option<Token>; 2]>,
@@ -154,7 +155,16 @@ pub(super) struct OwnView<'a> {
 
 impl<'a> OwnView<'a> {
     pub(super) fn new(view: &'a GroupView, group: &Group, id: u64) -> Self {
-        Self { view, roster: Roster::new(&view.presences, group.count()), id, oldest: OnceCell::new() }
+        let count = group.count();
+        Self { view, roster: Roster::new(&view.presences, count), count, id, oldest: OnceCell::new() }
+    }
+
+    fn oldest(&self) -> &[Option<Token>; 2] {
+        let oldest = |is_own| {
+            let leases = self.view.leases_of_workers().filter(|(.., id)| (*id == self.id) == is_own);
+            leases.map(|(_, token, _)| token).min()
+        };
+        self.oldest.get_or_init(|| [true, false].map(oldest))
     }
 
     /// Whether the shard has failed at all other workers that aren't failing.
@@ -177,13 +187,16 @@ impl Surroundings for OwnView<'_> {
         !self.roster.has_old_rules && self.roster.reports_of_others(self.id).next().is_some()
     }
 
-    fn only_others_keep_shards_since(&self, token: Token) -> bool {
-        let oldest = |is_own| {
-            let leases = self.view.leases_of_workers().filter(|(.., id)| (*id == self.id) == is_own);
-            leases.map(|(_, token, _)| token).min()
-        };
-        let oldest = self.oldest.get_or_init(|| [true, false].map(oldest));
-        oldest.map(|oldest| oldest.is_some_and(|oldest| oldest < token)) == [false, true]
+    fn keeps_a_shard_since(&self, token: Token) -> bool {
+        self.oldest()[0].is_some_and(|oldest| oldest < token)
+    }
+
+    fn others_keep_a_shard_since(&self, token: Token) -> bool {
+        self.oldest()[1].is_some_and(|oldest| oldest < token)
+    }
+
+    fn has_spare_worker(&self) -> bool {
+        self.roster.entries.len() > self.count as usize
     }
 }
 

@@ -49,8 +49,11 @@ fn only_workers_with_one_count_join_at_the_same_moment() {
                 }
             }
             // A worker has two presences while it answers a younger one.
-            sim.sleep(S).await;
-            assert_eq!(sim.ready(0).await.inspect("orders/shards/workers").await.unwrap().holder_count, 3);
+            let (agent, began) = (sim.ready(0).await, sim.now());
+            while agent.inspect("orders/shards/workers").await.unwrap().holder_count != 3 {
+                assert!(sim.now() - began < S, "{:?}", agent.inspect("orders/shards/workers").await);
+                sim.sleep(MS).await;
+            }
         });
     }
 }

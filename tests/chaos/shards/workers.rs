@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::select;
+use futures_util::{FutureExt as _, future::select};
 use leasehold::{
     ClusterHandle, Lease, LossReason, Token,
     chaos::Sim,
@@ -171,6 +171,8 @@ impl Workers {
                 self.assert_is_only_owner(owner);
                 if self.fault.borrow().as_ref().is_some_and(|fails| fails(owner)) {
                     self.failures.borrow_mut().push((self.sim.now(), owner));
+                    // The first poll begins the release.
+                    shard.lease().release_with_exit_code(1).now_or_never();
                     continue;
                 }
                 self.tenures.borrow_mut().push((owner, shard.lease().clone()));

@@ -174,6 +174,22 @@ async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
 }
 
 #[tokio::test]
+async fn shard_whose_task_keeps_panicking_is_reported_also_by_a_single_worker() {
+    let (mut cluster, agent) = start(|builder| builder).await;
+    let worker = agent.shards("orders", 1).join().await.unwrap();
+    for _ in 0..3 {
+        let shard = with_timeout("the shard", worker.next()).await.unwrap().unwrap();
+        tokio::spawn(async move { panic!("no database for {shard:?}") }).await.unwrap_err();
+    }
+    wait_until("the report", || {
+        let presence = agent.holder_local("orders/shards/workers").unwrap().unwrap();
+        String::from_utf8_lossy(&presence.metadata).contains(r#""failed":"0""#)
+    })
+    .await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn request_of_a_workers_program_passes_a_subtree_that_waits_for_the_worker() {
     let (mut cluster, agent) = start(|builder| builder).await;
     let _worker = agent.shards("orders", 1).program("job").join().await.unwrap();

@@ -19,6 +19,8 @@ from ._reports import Worker
 from ._watch import _Stream
 
 _U32_MAX = 2**32 - 1
+_DROPPED = -(2**31)
+"""The exit code that counts as dropping a shard in Rust: it may mean an error."""
 
 
 def shard_of(key: str | bytes, count: int) -> int:
@@ -39,8 +41,9 @@ class Shard(Lease):
     """The lease on one shard. Work until `recalled` is set, save the progress, and then release it, as `with` does.
 
     A shard that is released without a recall comes again from the worker, with a new token. It has *failed* if its
-    block ends with an exception, or if it is released with another exit code than 0 or while an exception is handled.
-    A shard that keeps failing goes to another worker, with growing pauses.
+    block ends with an exception, or if it is released with another exit code than 0. A shard that keeps failing goes
+    to another worker, with growing pauses. So does one that only this worker keeps releasing while it handles an
+    exception.
     """
 
     def __init__(self, worker: ShardWorker, native: _native.Lease) -> None:
@@ -60,8 +63,9 @@ class Shard(Lease):
         return Recalled(self._native)
 
     def _begin_release(self, exit_code: int) -> _native.Call[None]:
-        # As in `try: … finally: shard.release()`.
-        return super()._begin_release(exit_code or int(sys.exc_info()[1] is not None))
+        # The exception may be an error before a `finally`, or the end of a batch, as with `queue.Empty`.
+        is_handling = sys.exc_info()[1] is not None
+        return super()._begin_release(exit_code or (_DROPPED if is_handling else 0))
 
     def __repr__(self) -> str:
         return f"<leasehold.Shard {self.name!r} token={self.token} owned={self.owned()}>"

@@ -9,6 +9,7 @@ struct Others {
     serve: bool,
     reports: usize,
     keep_shards: bool,
+    own_shard_is_kept: bool,
 }
 
 impl Surroundings for Others {
@@ -24,8 +25,16 @@ impl Surroundings for Others {
         self.serve
     }
 
-    fn only_others_keep_shards_since(&self, _: Token) -> bool {
+    fn keeps_a_shard_since(&self, _: Token) -> bool {
+        self.own_shard_is_kept
+    }
+
+    fn others_keep_a_shard_since(&self, _: Token) -> bool {
         self.keep_shards
+    }
+
+    fn has_spare_worker(&self) -> bool {
+        false
     }
 }
 
@@ -92,7 +101,22 @@ fn release_without_an_error_counts_only_if_the_others_keep_their_shards() {
     let (mut worker, released) = (Worker::default(), Outcome::Released(Token::new(1)));
     assert_eq!(worker.pauses(released, Duration::ZERO), [1; 5]);
     worker.others.keep_shards = true;
+    assert_eq!(worker.pauses(released, Duration::ZERO), [1; 5], "no other worker would take it");
+    (worker.others.serve, worker.others.own_shard_is_kept) = (true, true);
+    assert_eq!(worker.pauses(released, Duration::ZERO), [1; 5]);
+    worker.others.own_shard_is_kept = false;
     assert_eq!(worker.pauses(released, Duration::ZERO), [1, 2, 4, 8]);
+}
+
+#[test]
+fn drop_counts_only_if_the_others_keep_their_shards_and_none_of_them_reports_this_one() {
+    let others = Others { serve: true, own_shard_is_kept: true, ..Others::default() };
+    let (mut worker, dropped) = (Worker { others, ..Worker::default() }, Outcome::Dropped(Token::new(1)));
+    assert_eq!(worker.pauses(dropped, Duration::ZERO), [1; 5]);
+    worker.others.keep_shards = true;
+    assert_eq!(worker.pauses(dropped, Duration::ZERO), [1, 2, 4, 8]);
+    worker.others.reports = 1;
+    assert_eq!(worker.pauses(dropped, Duration::ZERO), [1; 5]);
 }
 
 #[test]

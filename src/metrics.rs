@@ -98,7 +98,7 @@ pub(crate) fn add_held_leases(change: f64) {
 pub(crate) fn count_ended_lease(reason: &LossReason) {
     let reason = match reason {
         LossReason::Released => "released",
-        LossReason::RenewalTimeout { .. } => "renewal_timeout",
+        LossReason::RenewalTimeout { .. } | LossReason::RuntimeHung => "renewal_timeout",
         LossReason::RenewalRejected => "renewal_rejected",
         LossReason::Revoked { .. } => "revoked",
         LossReason::Transferred { .. } => "transferred",

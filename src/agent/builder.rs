@@ -12,7 +12,7 @@ use crate::{
     config::{self, Quotas, Timing},
     error::StartError,
     runtime::{
-        self, BoxFuture,
+        self, BoxFuture, HostSettings,
         clock::{Clock, SystemClock},
     },
     transport::{BindError, InProcessNetwork},
@@ -50,6 +50,8 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`ttl_max`](Self::ttl_max) | with `expect`, 10 s | the longest ttl, and the wait of a new cluster |
 /// | [`leave_on_stop`](Self::leave_on_stop) | `false` | whether a shutdown leaves the cluster |
 /// | [`start_within`](Self::start_within) | unlimited | the timeout of `start` |
+/// | [`share_runtime`](Self::share_runtime) | `false` | whether the agent runs on your multi-thread runtime |
+/// | [`hung_after`](Self::hung_after) | 60 s | when renewals stop because your runtime runs no task |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `secret` (feature `tls`) | none | one secret instead of certificates |
 /// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
@@ -84,6 +86,7 @@ pub struct AgentBuilder {
     /// Replaces that of `timing`.
     memory_ttl_max: Option<Duration>,
     start_within: Option<Duration>,
+    host: HostSettings,
     permissions: Permissions,
     allowed: Vec<(Role, String)>,
     clock: Arc<dyn Clock>,
@@ -112,6 +115,7 @@ impl Default for AgentBuilder {
             ttl: None,
             memory_ttl_max: None,
             start_within: None,
+            host: HostSettings::default(),
             permissions: Permissions::default(),
             allowed: Vec::new(),
             clock: Arc::new(SystemClock),
@@ -338,6 +342,27 @@ impl AgentBuilder {
         self
     }
 
+    /// Runs the agent on the multi-thread runtime on which it is started, and not on a thread of the library. That saves two changes
+    /// of thread for each call, and lets the agent use several cores. No effect on a current-thread runtime.
+    ///
+    /// Hazard: while your tasks keep all threads of the runtime busy, the agent neither renews leases nor votes. If that happens to a
+    /// majority of the agents, all leases of the cluster are lost.
+    pub fn share_runtime(mut self, shares: bool) -> Self {
+        self.host.is_shared = shares;
+        self
+    }
+
+    /// For how long the multi-thread runtime on which the agent is started may run no task. Then the program counts as hung, up to
+    /// about a second later: the agent renews no lease until the runtime runs again, and goes on voting. A lease that reaches its
+    /// deadline meanwhile is lost with [`LossReason::RuntimeHung`](crate::LossReason::RuntimeHung).
+    ///
+    /// Default 60 s; with `Duration::MAX`, renewals never stop. No effect on a current-thread runtime, or with
+    /// [`share_runtime`](Self::share_runtime).
+    pub fn hung_after(mut self, span: Duration) -> Self {
+        self.host.hung_after = span;
+        self
+    }
+
     /// The clock that decides when leases end. For tests: with a clock that stops during suspend, two agents could hold
     /// one lease at the same time.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
@@ -358,9 +383,9 @@ impl AgentBuilder {
     /// Without a data directory, a restarted agent also waits until it has taken the place of its former self. So to
     /// restart all agents without losing a lease, restart each one after the one before has started.
     ///
-    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The agent runs on it, or on a thread of its own if it is a
-    /// current-thread runtime, which stands still while your program does something else. Dropping the future stops
-    /// everything that was started.
+    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The agent runs on a thread of the library, unless you
+    /// [share the runtime](Self::share_runtime). It ends without a shutdown if it was started on a multi-thread runtime, and that is
+    /// dropped. Dropping the future stops everything that was started.
     ///
     /// # Errors
     /// [`StartError`]. Nothing keeps running.
@@ -383,7 +408,7 @@ impl AgentBuilder {
     }
 
     fn start_boxed(self) -> BoxFuture<'static, Result<Agent, StartError>> {
-        Box::pin(runtime::run_start(async move {
+        Box::pin(runtime::run_start(self.host, async move {
             // Other replicas on this machine may have taken the first ports.
             let mut addresses = self.listen_candidates().into_iter().peekable();
             loop {

@@ -7,7 +7,7 @@ use crate::{
     config::{self, ConfigError, ConfigFault},
     error::{ConnectError, InitError},
     runtime::{
-        self, BoxFuture, Tasks,
+        self, BoxFuture, Host, HostSettings, Tasks,
         clock::{Clock, SystemClock},
     },
     transport::{InProcessNetwork, Role, Security},
@@ -21,6 +21,8 @@ use crate::{
 /// | [`agents`](Self::agents) | required | the addresses of one or more agents |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
+/// | [`share_runtime`](Self::share_runtime) | `false` | whether the client runs on your multi-thread runtime |
+/// | [`hung_after`](Self::hung_after) | 60 s | when renewals stop because your runtime runs no task |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
@@ -33,6 +35,7 @@ pub struct ClientBuilder {
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
+    host: HostSettings,
 }
 
 #[cfg(feature = "tls")]
@@ -54,6 +57,7 @@ impl ClientBuilder {
             network: None,
             security: Security::default(),
             is_short_lived: false,
+            host: HostSettings::default(),
         }
     }
 
@@ -81,6 +85,22 @@ impl ClientBuilder {
     /// connection after 10 s, so don't hold leases or watch with such a client.
     pub fn short_lived(mut self) -> Self {
         self.is_short_lived = true;
+        self
+    }
+
+    /// Runs the client on the multi-thread runtime on which it connects, as
+    /// [`AgentBuilder::share_runtime`](crate::AgentBuilder::share_runtime) does for an agent.
+    ///
+    /// Hazard: while your tasks keep all threads of the runtime busy, the client renews no lease.
+    pub fn share_runtime(mut self, shares: bool) -> Self {
+        self.host.is_shared = shares;
+        self
+    }
+
+    /// For how long the multi-thread runtime on which the client connects may run no task, before renewals stop. See
+    /// [`AgentBuilder::hung_after`](crate::AgentBuilder::hung_after).
+    pub fn hung_after(mut self, span: Duration) -> Self {
+        self.host.hung_after = span;
         self
     }
 
@@ -149,9 +169,9 @@ impl ClientBuilder {
 
     /// Connects to the first agent that answers.
     ///
-    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The client runs on it, or on a thread of its own if it is a
-    /// current-thread runtime, which stands still while your program does something else. Cancel-safe: after dropping the
-    /// future, nothing keeps running.
+    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The client runs on a thread of the library, unless you
+    /// [share the runtime](Self::share_runtime). It ends if it has connected on a multi-thread runtime, and that is dropped.
+    /// Cancel-safe: after dropping the future, nothing keeps running.
     ///
     /// # Errors
     /// [`ConnectError`]. Nothing keeps running.
@@ -187,13 +207,13 @@ impl ClientBuilder {
     }
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
-        Box::pin(runtime::run_start(async move {
-            let (clock, within) = (self.clock.clone(), self.connect_within);
+        Box::pin(runtime::run_start(self.host, async move {
+            let (clock, within, host) = (self.clock.clone(), self.connect_within, Host::current(self.host));
             let connector = self.connector().await?;
             let (hosts, connection) = connector.connect(clock.as_ref(), within).await?;
             let tasks = Tasks::new();
             let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
-            Ok(Client::new(requester, tasks))
+            Ok(Client::new(requester, tasks, host))
         }))
     }
 }

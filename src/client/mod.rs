@@ -32,7 +32,7 @@ use crate::{
     error::{MemberError, ReadError},
     lease::{ClusterHandle, Renewer, Requester as _},
     rpc::{Call, StatusReport},
-    runtime::{BoxFuture, Tasks},
+    runtime::{BoxFuture, Host, Tasks},
     types::NodeId,
 };
 
@@ -110,8 +110,8 @@ impl Client {
         ClientBuilder::new(name.into())
     }
 
-    fn new(requester: Arc<FailoverClient>, tasks: Tasks) -> Self {
-        let renewer = Renewer::new(requester.clock().clone());
+    fn new(requester: Arc<FailoverClient>, tasks: Tasks, host: Host) -> Self {
+        let renewer = Renewer::new(requester.clock().clone(), host);
         tasks.spawn(renewer.clone().run(requester.clone()));
         tasks.spawn(requester.clone().follow_cluster(renewer.clone()));
         tasks.spawn(requester.clone().follow_names(renewer.clone()));

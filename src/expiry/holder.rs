@@ -47,6 +47,12 @@ pub enum LossReason {
         /// The ttl of the lease.
         ttl: Duration,
     },
+    /// Renewals had stopped, because the program's runtime ran no task for
+    /// [`hung_after`](crate::AgentBuilder::hung_after).
+    #[error(
+        "its renewals were stopped, because this program's async runtime had run no task for too long (hung_after, 60 s by default); find the deadlock or the blocking calls in all of its threads, then acquire the lease again"
+    )]
+    RuntimeHung,
     /// The cluster (or another provider) rejected a renewal, because the lease had already ended.
     #[error(
         "renewal rejected: the lease had already expired, was released elsewhere with its lease id, or the system that granted it has lost its data; acquire the lease again, with a longer ttl if it often expires"
@@ -131,7 +137,9 @@ pub(crate) struct HolderExpiry {
     sent: Moment,
     next_renewal: Moment,
     /// The number of failed renewals since the last successful one.
-    failures: u32,
+    failures: u16,
+    /// Whether no renewal is sent, because the program hangs. It changes only the reason of a loss.
+    is_hung: bool,
     /// The latest reading of the clock so far.
     latest: Moment,
     /// Boxed because most leases have not ended.
@@ -148,6 +156,7 @@ impl HolderExpiry {
             sent,
             next_renewal: sent + ttl / RENEWALS_PER_TTL,
             failures: 0,
+            is_hung: false,
             latest: sent,
             end_reason: None,
         }
@@ -166,7 +175,8 @@ impl HolderExpiry {
             if now < self.latest {
                 self.end(LossReason::ClockWentBack { from: self.latest, to: now });
             } else if now >= self.deadline() {
-                self.end(LossReason::RenewalTimeout { ttl: self.ttl() });
+                let timeout = LossReason::RenewalTimeout { ttl: self.ttl() };
+                self.end(if self.is_hung { LossReason::RuntimeHung } else { timeout });
             }
             self.latest = self.latest.max(now);
         }
@@ -203,6 +213,11 @@ impl HolderExpiry {
         let pause = doubled.min(self.ttl() / LONGEST_PAUSE_DIVISOR).min(half_of_remaining).max(shortest);
         self.failures = self.failures.saturating_add(1);
         self.next_renewal = now + pause;
+    }
+
+    /// Notes whether renewals have stopped because the program hangs.
+    pub(crate) fn set_hung(&mut self, is_hung: bool) {
+        self.is_hung = is_hung;
     }
 
     /// When to send the next renewal. `None` if the lease has ended or will have ended by then.

@@ -4,6 +4,8 @@
 //! soon. If there is no response, it sends them again, with growing pauses, until the deadline of each lease. The
 //! renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
+mod hung_host;
+
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
@@ -19,7 +21,7 @@ use super::{
 use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult, Response},
-    runtime::{self, clock::Clock, watch},
+    runtime::{self, Host, clock::Clock, watch},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::{LeaseId, Moment, block_map::BlockMap, limits::RENEW_MAX},
 };
@@ -43,6 +45,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// See the module's documentation.
 pub(crate) struct Renewer {
     clock: Arc<dyn Clock>,
+    host: Host,
     state: Mutex<RenewerState>,
     /// Wakes the task.
     wake: Notify,
@@ -281,10 +284,10 @@ impl Drop for WaiterHandle {
 }
 
 impl Renewer {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        Arc::new(Self { clock, state: Mutex::new(RenewerState::default()), wake: Notify::new() })
+        Arc::new(Self { clock, host, state: Mutex::new(RenewerState::default()), wake: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, RenewerState> {
@@ -428,6 +431,7 @@ impl Renewer {
     /// Releases revoked leases and sends the renewals that are due. Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>, requester: Arc<dyn Requester>) {
         loop {
+            self.pause_while_host_hangs().await;
             for (lease_id, ttl) in std::mem::take(&mut self.lock().to_release) {
                 let sender = requester.clone();
                 requester.spawn(Box::pin(async move {

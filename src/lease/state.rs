@@ -121,6 +121,15 @@ impl LeaseState {
         inner.expiry.handle_failed_renewal(self.clock.now());
     }
 
+    /// Notes whether renewals have stopped because the program hangs. A deadline that has passed counts first.
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        let mut inner = self.lock();
+        let now = self.read_clock(&mut inner.expiry);
+        let _ = inner.expiry.check(now);
+        inner.expiry.set_hung(is_hung);
+        self.publish(&inner);
+    }
+
     /// When to send the next renewal. `None` if the lease has ended or will have ended by then.
     pub(crate) fn next_renewal(&self) -> Option<Moment> {
         self.lock().expiry.next_renewal()

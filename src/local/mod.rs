@@ -16,7 +16,7 @@ use std::{path::PathBuf, time::Duration};
 pub use self::error::LocalError;
 use crate::{
     client::Client,
-    runtime::{self, BoxFuture},
+    runtime::{self, BoxFuture, HostSettings},
 };
 
 /// The variable that replaces the user's directory.
@@ -47,6 +47,7 @@ pub struct Local {
     directory: Option<PathBuf>,
     program: Option<PathBuf>,
     unreachable_wait: Duration,
+    host: HostSettings,
 }
 
 impl Default for Local {
@@ -59,7 +60,12 @@ impl Local {
     /// The cluster in the user's directory, or in that of the variable `LEASEHOLD_LOCAL_DIR`.
     pub fn new() -> Self {
         let directory = std::env::var_os(DIRECTORY_VARIABLE).filter(|value| !value.is_empty());
-        Self { directory: directory.map(PathBuf::from), program: None, unreachable_wait: UNREACHABLE_WAIT }
+        Self {
+            directory: directory.map(PathBuf::from),
+            program: None,
+            unreachable_wait: UNREACHABLE_WAIT,
+            host: HostSettings::default(),
+        }
     }
 
     /// The `leasehold` program. If no agent runs, the client starts it as a process of its own, which ends when it has been
@@ -76,6 +82,18 @@ impl Local {
     /// different directories don't exclude each other.
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.directory = Some(path.into());
+        self
+    }
+
+    /// See [`ClientBuilder::share_runtime`](crate::ClientBuilder::share_runtime). It also applies to an agent in this process.
+    pub fn share_runtime(mut self, shares: bool) -> Self {
+        self.host.is_shared = shares;
+        self
+    }
+
+    /// See [`ClientBuilder::hung_after`](crate::ClientBuilder::hung_after).
+    pub fn hung_after(mut self, span: Duration) -> Self {
+        self.host.hung_after = span;
         self
     }
 
@@ -97,7 +115,7 @@ impl Local {
     }
 
     fn connect_boxed(self, name: String) -> BoxFuture<'static, Result<Client, LocalError>> {
-        Box::pin(runtime::run_start(system::connect(self, name)))
+        Box::pin(runtime::run_start(self.host, system::connect(self, name)))
     }
 }
 

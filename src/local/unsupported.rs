@@ -6,7 +6,7 @@ use super::{Local, LocalError};
 use crate::client::Client;
 
 pub(super) async fn connect(local: Local, _: String) -> Result<Client, LocalError> {
-    let Local { directory: _directory, program: _program, unreachable_wait: _wait } = local;
+    let Local { directory: _directory, program: _program, unreachable_wait: _wait, .. } = local;
     Err(LocalError::Unsupported)
 }
 

@@ -15,6 +15,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 use super::{
+    host::{self, HostSettings},
     simulation::{self, Panicked, ProcessId, SimulatedTask, Sleep, catch_panic},
     tokio_runtime,
 };
@@ -132,12 +133,12 @@ impl Spawner {
 }
 
 /// Runs the start of an agent or client. A simulation always runs its tasks.
-pub(crate) async fn run_start<F>(start: F) -> F::Output
+pub(crate) async fn run_start<F>(settings: HostSettings, start: F) -> F::Output
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    if simulation::current().is_some() { start.await } else { tokio_runtime::run_start(start).await }
+    if simulation::current().is_some() { start.await } else { host::run_start(settings, start).await }
 }
 
 /// Runs blocking work on a thread of its own. A simulation runs it at once, because it takes no simulated

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `tokio_runtime.rs` | tokio: the runtime of every build without the feature `chaos` |
 //! | `dispatch.rs` | the runtime of builds with `chaos`: the simulation on this thread if there is one, otherwise tokio |
+//! | `host.rs` | the thread on which agents and clients run, beside the program's runtime |
+//! | `host_probe.rs` | for how long the program's runtime has run no task |
 //! | `simulation.rs` | the interface that a simulation implements |
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
@@ -30,6 +32,8 @@ pub(crate) mod clock;
 mod dispatch;
 pub(crate) mod failpoint;
 pub(crate) mod file_system;
+mod host;
+mod host_probe;
 pub(crate) mod injected_bug;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
@@ -38,12 +42,18 @@ mod tokio_runtime;
 #[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
-pub(crate) use self::tasks::Tasks;
+pub(crate) use self::{
+    host::{Host, HostSettings},
+    tasks::Tasks,
+};
 
 #[cfg(feature = "chaos")]
 pub(crate) use self::dispatch::*;
 #[cfg(not(feature = "chaos"))]
-pub(crate) use {self::tokio_runtime::*, tokio::sync::watch};
+pub(crate) use {
+    self::{host::run_start, tokio_runtime::*},
+    tokio::sync::watch,
+};
 
 /// A future that is compiled here, and not again in every crate that awaits it.
 ///

@@ -2,18 +2,11 @@
 
 use std::{
     future::Future,
-    panic::resume_unwind,
-    sync::OnceLock,
-    thread,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use rand::Rng as _;
-use tokio::{
-    runtime::{Builder, Handle, RuntimeFlavor},
-    task::JoinError,
-};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::runtime::Handle;
 
 use crate::runtime::BoxFuture;
 
@@ -31,7 +24,7 @@ where
 }
 
 /// Boxes a future that is spawned. Otherwise the compiler would copy tokio's code for tasks for each one.
-fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+pub(super) fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(future)
 }
 
@@ -54,38 +47,6 @@ impl Spawner {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.spawn(boxed(task));
     }
-}
-
-/// Runs the start of an agent or client. Its tasks and connections then stay on the runtime of this future.
-///
-/// A current-thread runtime runs its tasks only while the program drives it, so leases would expire in between. Agents
-/// and clients that are started there use [`own_runtime`] instead.
-pub(crate) async fn run_start<F>(start: F) -> F::Output
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    let is_always_driven = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
-    let Some(runtime) = (if is_always_driven { None } else { own_runtime() }) else { return start.await };
-    match AbortOnDropHandle::new(runtime.spawn(boxed(start))).await.map_err(JoinError::try_into_panic) {
-        Ok(output) => output,
-        Err(Ok(panic)) => resume_unwind(panic),
-        // This runtime never ends.
-        Err(Err(_)) => std::future::pending().await,
-    }
-}
-
-/// The runtime of this library, with a thread that ends with the process. `None` if it can't be started.
-fn own_runtime() -> Option<&'static Handle> {
-    static OWN: OnceLock<Option<Handle>> = OnceLock::new();
-    let start = || {
-        let runtime = Builder::new_current_thread().enable_all().build().ok()?;
-        let handle = runtime.handle().clone();
-        let drive = move || runtime.block_on(std::future::pending::<()>());
-        thread::Builder::new().name("leasehold".to_owned()).spawn(drive).ok()?;
-        Some(handle)
-    };
-    OWN.get_or_init(start).as_ref()
 }
 
 /// Runs blocking work, such as file access, on a thread of its own.

@@ -67,6 +67,7 @@ pub struct TestCluster {
     is_shut_down: tokio::sync::Mutex<bool>,
     faults: Arc<Faults>,
     resources: Resources,
+    shares_runtime: bool,
 }
 
 /// One start of an agent.
@@ -90,10 +91,19 @@ impl TestCluster {
     /// # Errors
     /// [`TestClusterError`] if the size is wrong, or if there are no ports or no temporary directory.
     pub async fn start(size: usize) -> Result<Self, TestClusterError> {
-        Self::start_boxed(size).await
+        Self::start_boxed(size, false).await
     }
 
-    fn start_boxed(size: usize) -> BoxFuture<'static, Result<Self, TestClusterError>> {
+    /// The same as [`start`](Self::start), with agents and [clients](Self::client) that
+    /// [share your runtime](crate::AgentBuilder::share_runtime).
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    pub async fn start_sharing_runtime(size: usize) -> Result<Self, TestClusterError> {
+        Self::start_boxed(size, true).await
+    }
+
+    fn start_boxed(size: usize, shares_runtime: bool) -> BoxFuture<'static, Result<Self, TestClusterError>> {
         Box::pin(async move {
             if !(1..=FOUNDERS_MAX).contains(&size) {
                 return Err(TestClusterError::Size { size });
@@ -105,6 +115,7 @@ impl TestCluster {
                 is_shut_down: tokio::sync::Mutex::new(false),
                 faults: Faults::new(resources.addresses().to_vec()),
                 resources,
+                shares_runtime,
             };
             let agents = try_join_all((0..size).map(|index| cluster.start_agent(index))).await?;
             lock(&cluster.agents).clone_from(&agents);
@@ -123,6 +134,7 @@ impl TestCluster {
             .voters_max(addresses.len())
             .data_dir(self.resources.data_dir(index))
             .memory_ttl_max(Duration::ZERO)
+            .share_runtime(self.shares_runtime)
             .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
             .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));
         Ok(Started { agent: builder.start_in_background().await?, process })
@@ -153,7 +165,11 @@ impl TestCluster {
     /// # Errors
     /// [`TestClusterError::Connect`] if the name is invalid, or no agent answers.
     pub async fn client(&self, name: impl Into<String>) -> Result<Client, TestClusterError> {
-        Ok(Client::builder(name).agents(self.addresses()).connect().await?)
+        Ok(Client::builder(name)
+            .agents(self.addresses())
+            .share_runtime(self.shares_runtime)
+            .connect()
+            .await?)
     }
 
     /// Waits until an agent leads that reaches a majority, and returns its index. It is never an agent that was killed, or

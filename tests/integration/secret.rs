@@ -335,7 +335,9 @@ fn agent_follows_its_file_and_logs_no_secret() {
     let path = dir.path().join("secret");
     write_secrets(&path, &[&old]);
     let ticket = runtime.worker_threads(2).enable_all().build().unwrap().block_on(async {
-        let cluster = Cluster::start(1, |_, builder| builder.secret(Secret::from_file(&path).unwrap())).await;
+        // Only the threads of this runtime have the subscriber.
+        let secret = || Secret::from_file(&path).unwrap();
+        let cluster = Cluster::start(1, |_, builder| builder.share_runtime(true).secret(secret())).await;
         let ticket = cluster.ticket(&new, "c", Role::Client);
         // The last character is missing.
         std::fs::write(&path, new.reveal().split_at(new.reveal().len() - 1).0).unwrap();

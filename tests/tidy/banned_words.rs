@@ -78,7 +78,7 @@ const RULES: &[Rule] = &[
         reason: "ARCHITECTURE.md lists all threads, with their owners",
         exceptions: &[
             ("src/storage/disk_journal.rs", "the writer thread"),
-            ("src/runtime/tokio_runtime.rs", "the runtime for programs that don't always drive theirs"),
+            ("src/runtime/host.rs", "the runtime of agents and clients, beside that of the program"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
         ],
     },

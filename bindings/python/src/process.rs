@@ -7,7 +7,8 @@
 //! value, because that would remove the socket from the epoll instance that it shares with its parent.
 //! [`ProcessBound`] ensures this, and [`Process::current`] gives the child a runtime of its own.
 //!
-//! All calls of the library run on this runtime, never on a thread of Python. Random numbers depend on this: a
+//! All calls of the library run on this runtime, never on a thread of Python, and agents and clients share it.
+//! Random numbers depend on this: a
 //! generator belongs to a thread, and a fork copies that of the thread that forks. Then several children
 //! would draw the same lease ids, and the cluster would refuse them. Only the end of a lease begins on a thread of
 //! Python; it needs no random number.

@@ -83,6 +83,7 @@ impl ClientSettings {
             Client::builder(certified_name.unwrap_or(self.default_name))
         };
         Ok(builder
+            .share_runtime(true)
             .with(self.name, ClientBuilder::name)
             .with(Some(self.agents).filter(|agents| !agents.is_empty()), ClientBuilder::agents)
             .with(self.connect_within.map(duration).transpose()?, ClientBuilder::connect_within)
@@ -105,7 +106,7 @@ pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call
 #[pyfunction]
 pub(crate) fn connect_local(py: Python<'_>, name: String, program: Option<PathBuf>) -> PyResult<Call> {
     let process = Process::current(py)?;
-    let mut local = Local::new();
+    let mut local = Local::new().share_runtime(true);
     if let Some(program) = program {
         local = local.program(program);
     }
@@ -156,6 +157,7 @@ impl AgentSettings {
         let builder =
             if self.from_env { AgentBuilder::from_env().map_err(rejected)? } else { AgentBuilder::default() };
         Ok(builder
+            .share_runtime(true)
             .with(self.name, AgentBuilder::name)
             .with(self.listen, AgentBuilder::listen)
             .with(self.discover, AgentBuilder::discover)

@@ -30,7 +30,7 @@ impl TestCluster {
     #[staticmethod]
     fn start(py: Python<'_>, size: usize) -> PyResult<Call> {
         Call::start(py, async move {
-            let cluster = test_cluster::TestCluster::start(size).await;
+            let cluster = test_cluster::TestCluster::start_sharing_runtime(size).await;
             cluster.map(|cluster| Self { cluster: ProcessBound::new(Arc::new(cluster)) })
         })
     }

@@ -84,7 +84,7 @@ impl Connector {
                 "the ticket is for {own:?}, so this client can't be {name:?}; leave out --as, or make a ticket for that name"
             )));
         }
-        Ok(Self { name, cluster, local: Local::new() })
+        Ok(Self { name, cluster, local: Local::new().share_runtime(true) })
     }
 
     /// The number of addresses that were given, at least 1.
@@ -97,7 +97,8 @@ impl Connector {
     /// `None` with `--local`.
     pub(crate) fn builder(&self) -> Option<ClientBuilder> {
         let Cluster { addresses, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
-        let mut builder = ticket.clone().map_or_else(|| Client::builder(&self.name), Client::from_ticket);
+        let builder = ticket.clone().map_or_else(|| Client::builder(&self.name), Client::from_ticket);
+        let mut builder = builder.share_runtime(true);
         if let Some(secret) = secret {
             builder = builder.secret(secret.clone());
         }

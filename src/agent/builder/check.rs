@@ -11,6 +11,7 @@ use crate::{
     },
     config::{self, ConfigError, ConfigFault, Timing},
     lease::Renewer,
+    runtime::Host,
     transport::security::CurrentPermissions,
     types::{
         AgentName, LeasePermissions,
@@ -58,7 +59,7 @@ impl AgentBuilder {
             leaves_on_stop: self.leaves_on_stop,
             timing,
             ttl_max,
-            renewer: Renewer::new(self.clock.clone()),
+            renewer: Renewer::new(self.clock.clone(), Host::current(self.host)),
             older_leases: OlderLeaseWait::default(),
             clock: self.clock,
             backends: self.backends,

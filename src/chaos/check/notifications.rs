@@ -61,6 +61,8 @@ pub fn l10(history: &History) -> Vec<Violation> {
             }),
             // The simulated agents have disks, and no client closes these.
             LossReason::ClusterLost | LossReason::ClientClosed | LossReason::AccessClosed => false,
+            // A simulation has no runtime of the program.
+            LossReason::RuntimeHung => false,
         };
         if !is_true {
             report(format!("its holder got a reason that is not true: {reason}"));

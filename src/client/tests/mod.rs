@@ -228,7 +228,7 @@ async fn waiting_request_moves_on_when_another_request_does() {
 async fn closed_client_sends_no_requests() {
     let (client, transport) = new_client([]);
     let clock: Arc<dyn crate::Clock> = Arc::new(SystemClock);
-    client.close(&crate::lease::Renewer::new(clock)).await;
+    client.close(&crate::lease::Renewer::new(clock, runtime::Host::default())).await;
     assert!(matches!(client.applied_index(LONG).await, Err(RequestError::Stopped(_))));
     assert_eq!(called(&transport), [""; 0]);
 }

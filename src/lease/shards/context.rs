@@ -84,6 +84,8 @@ impl WorkerContext {
         let mode = if name == GroupName::Presence { Mode::Shared } else { Mode::Exclusive };
         let name = self.group.lease_name(name);
         loop {
+            // Otherwise a program that hangs would get its share again after each loss.
+            self.cluster.context.renewer.wait_for_host().await;
             let mut request =
                 self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(metadata.to_owned());
             if let Some(program) = &self.program {

@@ -55,6 +55,8 @@ impl Server {
             None => Secret::generate(),
         };
         let builder = Agent::builder("local")
+            // The caller has chosen the runtime.
+            .share_runtime(true)
             .listen("127.0.0.1:0")
             .advertise(MEMBER_ADDRESS)
             .founders([MEMBER_ADDRESS])

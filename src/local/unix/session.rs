@@ -28,7 +28,7 @@ use crate::{
     error::ConnectError,
     local::{Local, LocalError},
     runtime::{
-        self,
+        self, HostSettings,
         clock::{Clock as _, SystemClock},
         lock, watch,
     },
@@ -59,7 +59,7 @@ struct Session {
 
 /// See [`Local::connect`](crate::local::Local::connect).
 pub(in crate::local) async fn connect(
-    Local { directory, program, unreachable_wait }: Local,
+    Local { directory, program, unreachable_wait, host }: Local,
     name: String,
 ) -> Result<Client, LocalError> {
     AgentName::new(&name)
@@ -70,7 +70,7 @@ pub(in crate::local) async fn connect(
     let begin = SystemClock.now();
     let connected = loop {
         let entered =
-            runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name)).await;
+            runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name, host)).await;
         let result =
             entered.unwrap_or_else(|_| Err(LocalError::NoAnswer { path: directory.path().to_owned() }));
         // Now this client has no lock on the directory, so it doesn't keep that server running.
@@ -105,6 +105,7 @@ async fn enter(
     launcher: &mut Launcher,
     may_host: bool,
     name: &str,
+    host: HostSettings,
 ) -> Result<(Client, Arc<Session>), LocalError> {
     let fault = |error| directory.fault(error);
     let users = Arc::new(directory.open().map_err(fault)?);
@@ -119,7 +120,7 @@ async fn enter(
     }
     let begin = SystemClock.now();
     loop {
-        match attempt(directory, launcher, &users, name).await {
+        match attempt(directory, launcher, &users, name, host).await {
             Err(LocalError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {}
             Err(LocalError::Deleted { .. }) if SystemClock.now().since(begin) < DELETED_TIMEOUT => {}
             result => return result,
@@ -133,6 +134,7 @@ async fn attempt(
     launcher: &mut Launcher,
     users: &Arc<File>,
     name: &str,
+    host: HostSettings,
 ) -> Result<(Client, Arc<Session>), LocalError> {
     let Endpoint { port, cluster, secret, .. } = reachable(directory, launcher.find_or_start().await?)?;
     let claim = directory.claims().claim_cluster(cluster).map_err(|error| directory.fault(error))?;
@@ -148,6 +150,7 @@ async fn attempt(
     let shared = session.clone();
     let security = Security { secret: Some(secret), ..Security::default() }.for_identity(name);
     let builder = Client::builder(name).agents([MEMBER_ADDRESS]).connect_within(ATTEMPT_TIMEOUT);
+    let builder = builder.share_runtime(host.is_shared).hung_after(host.hung_after);
     let builder = builder.any_network(Arc::new(move |_, identity| {
         // With this identity, an agent of another cluster refuses the connection.
         let (identity, fixed) =

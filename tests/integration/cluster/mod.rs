@@ -11,6 +11,7 @@ mod election;
 mod failures;
 pub(crate) mod fixture;
 mod fleet;
+mod host_runtime;
 mod http;
 mod http_servers;
 mod http_sets;

@@ -133,6 +133,7 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
         quotas.set(name, *value);
     }
     let mut builder = AgentBuilder::default()
+        .share_runtime(true)
         .discover(&args.discover)
         .founders(&args.founders)
         .missing_founders(&args.missing_founders)

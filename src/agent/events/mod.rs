@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
 //! | `recent_events.rs` | the latest events, for watches |
-//! | `watch_server.rs` | answers watches |
+//! | `watch_server.rs`, `waiting_watches.rs` | answers watches, and wakes those that an event concerns |
 //! | `history.rs`, `new_events.rs`, `encoded_events.rs` | the history of each name |
 
 pub(super) mod apply_notifier;
@@ -12,4 +12,5 @@ mod encoded_events;
 pub(super) mod history;
 mod new_events;
 pub(super) mod recent_events;
+mod waiting_watches;
 pub(super) mod watch_server;

@@ -9,6 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use super::waiting_watches::WaitingWatches;
 use crate::{
     codec,
     rpc::{Change, ChangeKind, Filter},
@@ -33,6 +34,8 @@ pub(crate) struct RecentEvents {
     complete_after: u64,
     /// Reused, so that an event needs no allocation.
     record: Vec<u8>,
+    /// The watches that have read all events.
+    pub(super) waiting: WaitingWatches,
 }
 
 #[derive(Debug)]
@@ -61,7 +64,7 @@ impl RecentEvent<'_> {
         self.header.index
     }
 
-    /// Whether a watcher with this filter may see something of it. Each watcher asks this of each event, so it is cheap.
+    /// Whether a watcher with this filter may see something of it. It decodes nothing.
     pub(crate) fn may_match(&self, filter: &Filter) -> bool {
         self.header.with_set.is_some() || filter.matches(self.header.name.of(self.record), false)
     }
@@ -112,12 +115,14 @@ impl RecentEvents {
                 header.name = TextPlace::find(name.as_str(), &self.record);
             }
             self.events.push_back(header, &self.record);
+            self.waiting.wake_for(index, event);
         }
     }
 
     /// Removes all events, because those up to this index are not known completely, for example after a snapshot.
     pub(crate) fn clear(&mut self, index: u64) {
-        *self = Self { complete_after: index, ..Self::default() };
+        self.waiting.wake_all(index);
+        *self = Self { complete_after: index, waiting: std::mem::take(&mut self.waiting), ..Self::default() };
     }
 
     /// The events after this index, in order. `None` if some of them are missing.
@@ -210,6 +215,16 @@ mod tests {
         history.push(11, 0, &[quarter.clone(), quarter]);
         assert_eq!(indexes(&history, 10), None);
         assert_eq!((indexes(&history, 11), history.bytes), (Some(vec![]), 0));
+    }
+
+    #[test]
+    fn waiting_watch_is_woken_by_a_gap_and_not_by_other_events() {
+        let mut history = RecentEvents::default();
+        let (_, mut woken) = history.waiting.add(&Filter::prefix("a").unwrap());
+        history.push(1, 0, &events(1));
+        assert!(woken.try_recv().is_err());
+        history.push(2, 0, &events(WATCH_BACKLOG_MAX + 1));
+        assert_eq!(woken.try_recv(), Ok(2));
     }
 
     #[test]

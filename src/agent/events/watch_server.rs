@@ -2,6 +2,8 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use tokio::sync::oneshot;
+
 use super::recent_events::SharedEvents;
 use crate::{
     agent::context::NodeContext,
@@ -46,33 +48,40 @@ impl WatchServer {
         };
         let start = self.clock.now();
         loop {
-            let found = self.changes_after(filter, after);
             let left = within.saturating_sub(self.clock.now().since(start));
-            if !found.changes.is_empty() || left.is_zero() {
-                return found;
-            }
-            // Entries that were searched are not searched again. `after` can be ahead of this replica, if the watcher was
-            // connected to an agent that has applied more entries.
-            after = after.max(found.up_to);
-            if runtime::timeout(left, self.replica.wait_for_applied(after.saturating_add(1))).await.is_err() {
-                let is_ahead = || after > self.replica.read().index();
-                if is_ahead() && catch_up.await && is_ahead() {
-                    // The cluster has no such index. It comes from another cluster, or the watcher invented it.
-                    return self.current_leases(&self.replica.read(), filter, true);
+            let mut waiting = {
+                let reading = self.replica.read();
+                let found = self.changes_after(&reading, filter, after);
+                if !found.changes.is_empty() || left.is_zero() {
+                    return found;
                 }
-                return self.changes_after(filter, after);
+                // `after` can be ahead of this replica, if the watcher was connected to an agent that has applied more entries.
+                after = after.max(found.up_to);
+                Waiting::new(&self.recent_events, filter)
+            };
+            // The entries in between have nothing for this watch. So it doesn't lag if their events are gone.
+            if let Ok(woken) = runtime::timeout(left, &mut waiting.woken).await {
+                after = woken.map_or(after, |first| after.max(first.saturating_sub(1)));
+                continue;
             }
+            let is_ahead = || after > self.replica.read().index();
+            if is_ahead() && catch_up.await && is_ahead() {
+                // The cluster has no such index. It comes from another cluster, or the watcher invented it.
+                return self.current_leases(&self.replica.read(), filter, true);
+            }
+            let reading = self.replica.read();
+            let passed = waiting.woken.try_recv().map_or(reading.index(), |first| first.saturating_sub(1));
+            return self.changes_after(&reading, filter, after.max(passed));
         }
     }
 
-    /// The changes after this index that this replica has applied, as many as fit into a response.
-    fn changes_after(&self, filter: &Filter, after: u64) -> Changes {
-        // While the table is locked, the history ends exactly at its state.
-        let reading = self.replica.read();
+    /// The changes after this index that this replica has applied, as many as fit into a response. While the table is locked, the
+    /// history ends exactly at its state.
+    fn changes_after(&self, reading: &TableReadGuard<'_>, filter: &Filter, after: u64) -> Changes {
         let history = runtime::lock(&self.recent_events);
         injected!(WatchSkipsEntry => let after = after + u64::from(after > 0));
         let Some(events) = history.after(after) else {
-            return self.current_leases(&reading, filter, true);
+            return self.current_leases(reading, filter, true);
         };
         let (mut changes, mut bytes) = (Vec::new(), 0);
         // The last entry so far, and the size of the changes before it.
@@ -90,7 +99,7 @@ impl WatchServer {
             bytes += changes[first..].iter().map(Change::size).sum::<usize>();
             // Each name of a set has a change of its own, so an entry can be too large for some watchers.
             if bytes - bytes_before > WATCH_ENTRY_BYTES {
-                return self.current_leases(&reading, filter, true);
+                return self.current_leases(reading, filter, true);
             }
         }
         Changes { changes, up_to: reading.index() }
@@ -108,5 +117,28 @@ impl WatchServer {
         let index = reading.index();
         let kind = ChangeKind::CurrentLeases { leases, complete: !more, lagged };
         Changes { changes: vec![Change { index, time: clock::wall_now(), kind, set: None }], up_to: index }
+    }
+}
+
+/// A watch that waits for an event, until it is dropped.
+struct Waiting<'a> {
+    events: &'a SharedEvents,
+    filter: &'a Filter,
+    number: u64,
+    /// Gets the index of the first entry that may have changes for it.
+    woken: oneshot::Receiver<u64>,
+}
+
+impl<'a> Waiting<'a> {
+    /// The table must be locked since the last search.
+    fn new(events: &'a SharedEvents, filter: &'a Filter) -> Self {
+        let (number, woken) = runtime::lock(events).waiting.add(filter);
+        Self { events, filter, number, woken }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        runtime::lock(self.events).waiting.remove(self.filter, self.number);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     config::{self, ConfigError, ConfigFault},
     error::{ConnectError, InitError},
     runtime::{
-        self, BoxFuture, Tasks,
+        self, BoxFuture, Host, HostSettings, Tasks,
         clock::{Clock, SystemClock},
     },
     transport::{InProcessNetwork, Role, Security},
@@ -29,6 +29,8 @@ const SLOW_NETWORK_ALLOWANCE: Duration = Duration::from_secs(30);
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`allow_for_slow_network`](Self::allow_for_slow_network) | 30 s, or none after `connect_within` | what slow lookups and links may add to it |
 /// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
+/// | [`share_runtime`](Self::share_runtime) | `false` | whether the client runs on your multi-thread runtime |
+/// | [`hung_after`](Self::hung_after) | 60 s | when renewals stop because your runtime runs no task |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
@@ -42,6 +44,7 @@ pub struct ClientBuilder {
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
+    host: HostSettings,
 }
 
 #[cfg(feature = "tls")]
@@ -64,6 +67,7 @@ impl ClientBuilder {
             network: None,
             security: Security::default(),
             is_short_lived: false,
+            host: HostSettings::default(),
         }
     }
 
@@ -108,6 +112,22 @@ impl ClientBuilder {
     /// connection after 10 s, so don't hold leases or watch with such a client.
     pub fn short_lived(mut self) -> Self {
         self.is_short_lived = true;
+        self
+    }
+
+    /// Runs the client on the multi-thread runtime on which it connects, as
+    /// [`AgentBuilder::share_runtime`](crate::AgentBuilder::share_runtime) does for an agent.
+    ///
+    /// Hazard: while your tasks keep all threads of the runtime busy, the client renews no lease.
+    pub fn share_runtime(mut self, shares: bool) -> Self {
+        self.host.is_shared = shares;
+        self
+    }
+
+    /// For how long the multi-thread runtime on which the client connects may run no task, before renewals stop. See
+    /// [`AgentBuilder::hung_after`](crate::AgentBuilder::hung_after).
+    pub fn hung_after(mut self, span: Duration) -> Self {
+        self.host.hung_after = span;
         self
     }
 
@@ -176,9 +196,9 @@ impl ClientBuilder {
 
     /// Connects to the first agent that answers.
     ///
-    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The client runs on it, or on a thread of its own if it is a
-    /// current-thread runtime, which stands still while your program does something else. Cancel-safe: after dropping the
-    /// future, nothing keeps running.
+    /// Needs a tokio runtime with time and, for TCP, I/O enabled. The client runs on a thread of the library, unless you
+    /// [share the runtime](Self::share_runtime). It ends if it has connected on a multi-thread runtime, and that is dropped.
+    /// Cancel-safe: after dropping the future, nothing keeps running.
     ///
     /// # Errors
     /// [`ConnectError`]. Nothing keeps running.
@@ -214,13 +234,13 @@ impl ClientBuilder {
     }
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
-        Box::pin(runtime::run_start(async move {
-            let (clock, within) = (self.clock.clone(), self.connect_time());
+        Box::pin(runtime::run_start(self.host, async move {
+            let (clock, within, host) = (self.clock.clone(), self.connect_time(), Host::current(self.host));
             let connector = self.connector().await?;
             let (hosts, connection) = connector.connect(clock.as_ref(), within).await?;
             let tasks = Tasks::new();
             let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
-            Ok(Client::new(requester, tasks))
+            Ok(Client::new(requester, tasks, host))
         }))
     }
 }

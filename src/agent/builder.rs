@@ -33,6 +33,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`name`](Self::name) | that of the certificate, or of the host | the holder of the agent's leases, as others see it |
 /// | [`discover`](Self::discover) | none | DNS names or addresses that list all agents |
 /// | [`expect`](Self::expect) | none: wait for [`Agent::init`] | with how many discovered agents a cluster forms by itself |
+/// | [`cluster_name`](Self::cluster_name) | none | keeps deployments with the same secret apart |
 /// | [`listen`](Self::listen) | with `discover`, its port; otherwise required | the address to listen on |
 /// | [`founders`](Self::founders) | none | the agents that form a new cluster |
 /// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
@@ -66,6 +67,7 @@ pub struct AgentBuilder {
     name: Option<String>,
     discover: Vec<String>,
     expect: Option<usize>,
+    cluster_name: Option<String>,
     ttl_max: Option<Duration>,
     leaves_on_stop: bool,
     listen: Option<String>,
@@ -96,6 +98,7 @@ impl Default for AgentBuilder {
             name: None,
             discover: Vec::new(),
             expect: None,
+            cluster_name: None,
             ttl_max: None,
             leaves_on_stop: false,
             listen: None,
@@ -149,6 +152,15 @@ impl AgentBuilder {
     /// answer, and none of them knows a cluster. Use three or five. The first grant comes [`ttl_max`](Self::ttl_max) later.
     pub fn expect(mut self, agents: usize) -> Self {
         self.expect = Some(agents);
+        self
+    }
+
+    /// A name for this deployment, 1 to 128 bytes. The agent refuses agents and [clients](crate::ClientBuilder::cluster_name) with
+    /// another one. So two deployments with one secret stay apart, also if an address moves from one to the other.
+    ///
+    /// It accepts peers without a name, so a running cluster can get one: restart its agents in turn, and then give it to the clients.
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
+        self.cluster_name = Some(name.into());
         self
     }
 
@@ -385,10 +397,14 @@ impl AgentBuilder {
     fn start_boxed(self) -> BoxFuture<'static, Result<Agent, StartError>> {
         Box::pin(runtime::run_start(async move {
             // Other replicas on this machine may have taken the first ports.
-            let mut addresses = self.listen_candidates().into_iter().peekable();
+            let candidates = self.listen_candidates();
+            let mut addresses = candidates.iter().cloned().peekable();
             loop {
                 match self.clone().start_at(addresses.next()).await {
                     Err(StartError::Bind(BindError::AddressInUse { .. })) if addresses.peek().is_some() => {}
+                    Err(StartError::Bind(BindError::AddressInUse { .. })) if candidates.len() > 1 => {
+                        return Err(BindError::AddressInUse { address: candidates.join(", ") }.into());
+                    }
                     started => return started,
                 }
             }

@@ -9,7 +9,8 @@ use std::{
 };
 
 use super::{
-    lifecycle::ShutdownCause, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
+    fleet::belonging::Loss, lifecycle::ShutdownCause, node::Node, settings::AgentSettings,
+    startup::StartHandle, status_report,
 };
 use crate::{
     config::Timing,
@@ -30,6 +31,8 @@ pub(crate) struct CurrentNode {
     slot: watch::Sender<Slot>,
     /// The latest start of a node. It may have ended.
     start: Mutex<StartHandle>,
+    /// Why the last cluster was lost.
+    loss: Mutex<Option<Loss>>,
     /// Tasks that continue when the node changes.
     tasks: Tasks,
 }
@@ -47,7 +50,13 @@ enum Slot {
 impl CurrentNode {
     pub(super) fn new(settings: Arc<AgentSettings>, start: StartHandle) -> Arc<Self> {
         let slot = watch::Sender::new(Slot::Empty(None));
-        Arc::new(Self { settings, slot, start: Mutex::new(start), tasks: Tasks::new() })
+        Arc::new(Self {
+            settings,
+            slot,
+            start: Mutex::new(start),
+            loss: Mutex::default(),
+            tasks: Tasks::new(),
+        })
     }
 
     pub(super) fn set_start(&self, start: StartHandle) {
@@ -79,8 +88,15 @@ impl CurrentNode {
     }
 
     /// Makes requests wait for the node after this one.
-    pub(super) fn mark_lost(&self, node: Arc<Node>) {
+    pub(super) fn mark_lost(&self, node: Arc<Node>, loss: Loss) {
+        *lock(&self.loss) = Some(loss);
         self.set_without_waking(Slot::Lost(node));
+    }
+
+    /// The error for a request to a cluster that was lost.
+    fn lost(&self, detail: &str) -> RequestError {
+        let cause = lock(&self.loss).map_or_else(String::new, |loss| format!(": {loss}"));
+        RequestError::Unavailable(format!("the cluster was lost{cause}; {detail}"))
     }
 
     /// Stops the agent, because its first start has failed.
@@ -131,7 +147,9 @@ impl CurrentNode {
         match Box::pin(runtime::timeout(within, self.ready())).await {
             Ok(Ok(node)) => Ok(node),
             Ok(Err(error)) => Err(RequestError::Stopped(error.to_string())),
-            Err(runtime::TimedOut) if self.get().is_some() => Err(lost("there is no new one yet")),
+            Err(runtime::TimedOut) if self.get().is_some() => {
+                Err(self.lost(&format!("there is no new one yet: {}", self.start().progress.description())))
+            }
             Err(runtime::TimedOut) if self.settings.discovery().is_some() => {
                 let wait = self.start().progress.description();
                 Err(RequestError::Unavailable(format!("this agent is still starting: {wait}")))
@@ -183,10 +201,6 @@ impl CurrentNode {
     }
 }
 
-fn lost(detail: &str) -> RequestError {
-    RequestError::Unavailable(format!("the cluster was lost, because it is in memory; {detail}"))
-}
-
 impl Requester for CurrentNode {
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.settings.clock
@@ -234,14 +248,14 @@ impl Requester for CurrentNode {
             let left = within.saturating_sub(self.settings.clock.now().since(start));
             // The lease id of an acquire, and its index, belong to one cluster.
             if request.has_acquire_of_other_than(node.id()) {
-                return FinalResponse::for_old_cluster(lost("ask again"), false);
+                return FinalResponse::for_old_cluster(self.lost("ask again"), false);
             }
             let answer = node.router().ask(request, left).await;
             let has_stopped = matches!(answer.response, Response::Failed(RequestError::Stopped(_)));
             if !has_stopped || !node.lifecycle().has_lost_cluster() || self.is_stopping() {
                 return answer;
             }
-            FinalResponse::for_old_cluster(lost("ask again"), false)
+            FinalResponse::for_old_cluster(self.lost("ask again"), false)
         })
     }
 

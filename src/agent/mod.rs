@@ -155,9 +155,19 @@ impl Agent {
     /// [`AgentBuilder::start_in_background`]. Cancel-safe.
     ///
     /// # Errors
-    /// Why the agent did not start. Then nothing keeps running.
+    /// Why the agent did not start; then nothing keeps running. Or why it has [stopped](Self::stopped) since:
+    /// [`StartError::StoppedItself`] after a failure, and otherwise [`StartError::Stopped`].
     pub async fn ready(&self) -> Result<(), StartError> {
-        self.shared.current.ready().await.map(drop)
+        let current = &self.shared.current;
+        loop {
+            let node = current.ready().await?;
+            return match node.lifecycle().stop_reason() {
+                _ if current.is_stopping() || node.lifecycle().has_left() => Err(StartError::Stopped),
+                Some(_) if node.lifecycle().has_lost_cluster() => continue,
+                Some(reason) => Err(StartError::StoppedItself { reason }),
+                None => Ok(()),
+            };
+        }
     }
 
     /// For whom the agent waits before it can acquire leases, why, and what an operator can do. `None` when it is

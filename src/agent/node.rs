@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     context::NodeContext,
     events::history::HistoryLog,
-    fleet::{other_clusters::OtherClusters, ttl_limit::TtlLimit},
+    fleet::{belonging::Loss, other_clusters::OtherClusters, ttl_limit::TtlLimit},
     lessor::{
         Lessor,
         leadership::{self, FirstGrant},
@@ -132,27 +132,27 @@ impl Node {
     }
 
     /// Waits until the node must give up its cluster, and logs why. The agent then remembers how long its leases are. Cancel-safe.
-    pub(super) async fn wait_until_cluster_is_lost(&self) {
+    pub(super) async fn wait_until_cluster_is_lost(&self) -> Loss {
         let settings = &self.context.settings;
-        match runtime::select2(self.lost_cluster.wait_until_lost(), self.other_clusters.wait_until_replaced())
-            .await
-        {
-            Either::First(()) if !self.consensus().has_commands() => {}
-            Either::First(()) => tracing::warn!(
+        let (Either::First(loss) | Either::Second(loss)) =
+            runtime::select2(self.lost_cluster.wait_until_lost(), self.other_clusters.wait_until_replaced())
+                .await;
+        match loss {
+            Loss::NeverFormed | Loss::NoMemberFound => {}
+            Loss::MajorityEnded => tracing::warn!(
                 agent = %settings.name,
-                "a majority of the voters has ended, and they had no data directories; \
-                 the leases are lost, and this agent joins or forms a new cluster"
+                "{loss}; the leases are lost, and this agent joins or forms a new cluster"
             ),
-            Either::Second(newer) => tracing::error!(
+            Loss::Replaced(_) => tracing::error!(
                 agent = %settings.name,
                 older = %self.context.cluster,
-                %newer,
-                "other agents have formed a newer cluster, whose tokens are larger; the leases of this one are lost, and this \
-                 agent joins the newer one; make sure that discovery lists every agent that runs"
+                "{loss}; the leases of this one are lost, and this agent joins the newer one; make sure that discovery lists every \
+                 agent that runs"
             ),
         }
         settings.older_leases.exit();
         settings.older_leases.note(settings, self.other_clusters.leases());
+        loss
     }
 
     /// Gives up the node's vote or its membership, if the settings say so. For a node that is being stopped.

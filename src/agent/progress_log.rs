@@ -13,6 +13,9 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 /// When nothing changes, a wait is logged again after this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The longest description in a [summary](ProgressLog::summary).
+const SUMMARY_CHARS_MAX: usize = 640;
+
 /// Agents that are needed, and why each of them doesn't help.
 pub(crate) type Failures = BTreeMap<String, String>;
 
@@ -76,6 +79,16 @@ impl ProgressLog {
     pub(crate) fn description_with_remedy(&self) -> String {
         let remedy = self.0.lock().unwrap_or_else(PoisonError::into_inner).remedy.clone();
         remedy.map_or_else(|| self.description(), |remedy| format!("{}; {remedy}", self.description()))
+    }
+
+    /// The same for a refusal, whose length is limited: the remedy stays whole.
+    pub(crate) fn summary(&self) -> String {
+        let mut description = self.description();
+        if let Some((end, _)) = description.char_indices().nth(SUMMARY_CHARS_MAX) {
+            description.replace_range(end.., " …");
+        }
+        let remedy = self.0.lock().unwrap_or_else(PoisonError::into_inner).remedy.clone();
+        remedy.into_iter().fold(description, |description, remedy| format!("{description}; {remedy}"))
     }
 
     /// Describes the present wait of the agent.

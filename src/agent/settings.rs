@@ -16,7 +16,7 @@ use crate::{
     lease::Renewer,
     raft::Member,
     runtime::{clock::Clock, lock},
-    types::{AgentName, floor_ms, limits::TTL_MAX},
+    types::{AgentName, ClusterName, floor_ms, limits::TTL_MAX},
 };
 
 /// The timeout of an expiry, and of one attempt at a request, in multiples of the longest election timeout.
@@ -28,6 +28,7 @@ const VOTERS_MIN: usize = 3;
 /// The valid settings of an agent.
 pub(crate) struct AgentSettings {
     pub(super) name: AgentName,
+    pub(super) cluster_name: Option<ClusterName>,
     pub(super) listen: String,
     pub(super) address: OwnAddress,
     pub(super) start_mode: StartMode,
@@ -145,7 +146,7 @@ pub(crate) enum StartMode {
     /// Joins the cluster of these founders. The agent is not one of them.
     JoinFounders(Vec<String>),
     /// Joins or forms a cluster with the agents that it discovers.
-    Discover(Discovery),
+    Discover(Box<Discovery>),
 }
 
 impl StartMode {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Client, connection::Connector, failover::FailoverClient};
+use super::{Client, connection::Connector, failover::FailoverClient, same_fleet::Statuses};
 use crate::{
     config::{self, ConfigError, ConfigFault},
     error::{ConnectError, InitError},
@@ -11,7 +11,7 @@ use crate::{
         clock::{Clock, SystemClock},
     },
     transport::{InProcessNetwork, Role, Security},
-    types::{AgentName, ClusterId},
+    types::{AgentName, ClusterId, ClusterName},
 };
 
 /// Configures a [`Client`]. Made by [`Client::builder`].
@@ -19,6 +19,7 @@ use crate::{
 /// | setting | default | |
 /// | --- | --- | --- |
 /// | [`agents`](Self::agents) | required | the addresses of one or more agents |
+/// | [`cluster_name`](Self::cluster_name) | none | the name that the agents must have |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`short_lived`](Self::short_lived) | no | gets in when other clients have used up an agent's connections |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
@@ -28,6 +29,7 @@ use crate::{
 pub struct ClientBuilder {
     name: String,
     addresses: Vec<String>,
+    cluster_name: Option<String>,
     connect_within: Duration,
     clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
@@ -37,9 +39,10 @@ pub struct ClientBuilder {
 
 #[cfg(feature = "tls")]
 impl Client {
-    /// Starts to configure a client with the name, the role and the addresses in a ticket.
+    /// Starts to configure a client with the name, the role, the addresses and the cluster name in a ticket.
     pub fn from_ticket(ticket: crate::Ticket) -> ClientBuilder {
         let builder = Self::builder(ticket.name().as_str()).agents(ticket.addresses());
+        let builder = ticket.cluster_name().into_iter().fold(builder, ClientBuilder::cluster_name);
         builder.tls(crate::Tls::from_ticket(ticket))
     }
 }
@@ -49,6 +52,7 @@ impl ClientBuilder {
         Self {
             name,
             addresses: Vec::new(),
+            cluster_name: None,
             connect_within: Duration::from_secs(5),
             clock: Arc::new(SystemClock),
             network: None,
@@ -67,6 +71,13 @@ impl ClientBuilder {
     /// single agent.
     pub fn agents<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.addresses = config::address_list(addresses);
+        self
+    }
+
+    /// Connects only to agents that have this [cluster name](crate::AgentBuilder::cluster_name). Without it, the client can only
+    /// guess whether an address has gone to another deployment with the same secret.
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
+        self.cluster_name = Some(name.into());
         self
     }
 
@@ -176,14 +187,35 @@ impl ClientBuilder {
         })
     }
 
+    /// Instead of connecting, asks each host once for its status, within [`connect_within`](Self::connect_within). An agent without a
+    /// cluster says what it waits for. Only for the `leasehold` program.
+    #[doc(hidden)]
+    pub fn statuses(self) -> BoxFuture<'static, Result<Statuses, ConfigError>> {
+        Box::pin(async move {
+            let within = self.connect_within;
+            Ok(self.connector().await?.statuses(within).await)
+        })
+    }
+
     async fn connector(mut self) -> Result<Connector, ConfigError> {
         self.security = self.security.for_identity(&self.name);
-        let tls_faults = self.security.faults(Role::Reader, &self.name).await;
-        let name = self.validate(tls_faults)?;
+        let mut faults = self.security.faults(Role::Reader, &self.name).await;
+        let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
+        let cluster_name = cluster_name.and_then(|name| name.map_err(|error| faults.push(error.into())).ok());
+        let name = self.validate(faults)?;
         // Without the certificate of a client, the agents accept it only as a reader.
         let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
         let Self { addresses, network, security, is_short_lived, .. } = self;
-        Ok(Connector { addresses, name, role, network, security, is_short_lived, lookup: Default::default() })
+        Ok(Connector {
+            addresses,
+            name,
+            cluster_name,
+            role,
+            network,
+            security,
+            is_short_lived,
+            lookup: Default::default(),
+        })
     }
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, ConnectError>> {

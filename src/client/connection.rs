@@ -31,7 +31,7 @@ use crate::{
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
-    types::{AgentName, ClusterId, NodeId},
+    types::{AgentName, ClusterId, ClusterName, NodeId},
 };
 
 /// The timeout for each agent.
@@ -61,6 +61,7 @@ pub(crate) type Network =
 pub(super) struct Connector {
     pub(super) addresses: Vec<String>,
     pub(super) name: AgentName,
+    pub(super) cluster_name: Option<ClusterName>,
     pub(super) role: Role,
     pub(super) network: Option<Network>,
     pub(super) security: Security,
@@ -70,12 +71,13 @@ pub(super) struct Connector {
 
 impl Connector {
     /// A transport that accepts any cluster until its identity names one.
-    fn transport(&self) -> (Arc<dyn Transport>, watch::Sender<LocalIdentity>) {
+    pub(super) fn transport(&self) -> (Arc<dyn Transport>, watch::Sender<LocalIdentity>) {
         let (identity, identity_changes) = watch::channel(LocalIdentity {
             cluster: None,
             node: None,
             role: self.role,
             agent: self.name.clone(),
+            cluster_name: self.cluster_name.clone(),
             version: codec::newest_version(),
         });
         let transport: Arc<dyn Transport> = match &self.network {
@@ -126,7 +128,7 @@ impl Connector {
             // A slow name must not delay the others. It is looked up again for its connection.
             let hosts =
                 self.lookup.expand(transport, &self.addresses, NEXT_AGENT_DELAY.min(remaining / 4)).await;
-            match self.ask_agents(transport, &hosts, remaining.min(ATTEMPT_TIMEOUT)).await {
+            match self.ask_fleet(transport, &hosts, remaining.min(ATTEMPT_TIMEOUT)).await {
                 Err(error) if error.is_retryable() => failure = error,
                 result => return result.map(|(at, status)| (Hosts::new(hosts, at), status)),
             }
@@ -134,13 +136,13 @@ impl Connector {
         }
     }
 
-    fn unreachable(&self, detail: String) -> ConnectError {
+    pub(super) fn unreachable(&self, detail: String) -> ConnectError {
         ConnectError::Unreachable { addresses: self.addresses.clone(), detail }
     }
 
     /// Asks each agent once, until one reaches a leader. The next one is asked when the last one has failed, or was silent
     /// for a moment.
-    async fn ask_agents(
+    pub(super) async fn ask_agents(
         &self,
         transport: &dyn Transport,
         hosts: &[String],
@@ -262,6 +264,9 @@ impl Connector {
         let agents = join_all(hosts.iter().map(|address| async {
             let status =
                 call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()?;
+            if self.is_of_another_fleet(transport.as_ref(), address, status.cluster, old).await {
+                return None;
+            }
             if status.cluster != old && !ttl.is_zero() {
                 // An agent of release 0.1.0 refuses it.
                 let _ = call_once(transport.as_ref(), address, &leases, ATTEMPT_TIMEOUT).await;

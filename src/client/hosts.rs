@@ -1,6 +1,10 @@
 //! The agents behind the addresses of a client. A DNS name can have many, and they change.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 
@@ -11,12 +15,16 @@ pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
 
 /// Looks up the names of a client, and remembers the last answer for each: a name service may fail while all agents run.
 #[derive(Default)]
-pub(super) struct Lookup(Mutex<BTreeMap<String, Vec<String>>>);
+pub(super) struct Lookup {
+    last: Mutex<BTreeMap<String, Vec<String>>>,
+    /// Whether the agents of the client's cluster discover each other by one of these names.
+    pub(super) has_name_of_fleet: AtomicBool,
+}
 
 impl Lookup {
     /// Whether a name had several hosts at the last lookup.
     pub(super) fn has_many_hosts(&self) -> bool {
-        runtime::lock(&self.0).values().any(|hosts| hosts.len() > 1)
+        runtime::lock(&self.last).values().any(|hosts| hosts.len() > 1)
     }
 
     /// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
@@ -30,7 +38,7 @@ impl Lookup {
         let answers =
             join_all(addresses.iter().map(|address| runtime::timeout(within, transport.resolve(address))))
                 .await;
-        let (mut last, mut expanded) = (runtime::lock(&self.0), Vec::new());
+        let (mut last, mut expanded) = (runtime::lock(&self.last), Vec::new());
         for (address, answer) in addresses.iter().zip(answers) {
             if let Ok(Ok(mut hosts)) = answer {
                 hosts.truncate(MEMBERS_MAX);

@@ -12,6 +12,7 @@
 //! | `history.rs` | the history of a name, from all agents |
 //! | `hooks.rs` | additions for the local cluster |
 //! | `hosts.rs` | the agents behind a DNS name |
+//! | `same_fleet.rs` | passes over a listed address that has gone to another fleet |
 //! | `failover.rs` | requests, with failover between agents |
 
 mod builder;
@@ -21,6 +22,7 @@ mod history;
 #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
 mod hooks;
 mod hosts;
+mod same_fleet;
 #[cfg(test)]
 mod tests;
 

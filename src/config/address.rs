@@ -97,6 +97,20 @@ pub(crate) fn is_unspecified(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_unspecified())
 }
 
+/// Whether this machine can listen on IPv6 at all.
+pub(crate) fn has_ipv6() -> bool {
+    std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
+}
+
+/// The address to listen on. `[::]` means all interfaces, also on a machine that has only IPv4.
+#[cfg(feature = "http")]
+pub(crate) fn without_missing_ipv6(address: &str) -> String {
+    match address.strip_prefix("[::]:") {
+        Some(port) if !has_ipv6() => format!("0.0.0.0:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
 /// The fault of using these addresses without TLS, if one of them is not on this machine.
 pub(crate) fn plaintext_fault<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Option<ConfigFault> {
     // Invalid addresses are reported as another fault.

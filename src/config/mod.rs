@@ -6,6 +6,9 @@ mod error;
 mod quotas;
 mod timing;
 
+pub(crate) use self::address::has_ipv6;
+#[cfg(feature = "http")]
+pub(crate) use self::address::without_missing_ipv6;
 pub(crate) use self::address::{
     address_items, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
     split_address,

@@ -44,8 +44,12 @@ impl AgentBuilder {
             .join(variables.text("JOIN"))
             .learner_only(variables.is_on("LEARNER_ONLY"))
             .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
-        let texts: [(_, Setter<String>); 3] =
-            [("AGENT_NAME", Self::name), ("LISTEN", Self::listen), ("ADVERTISE", Self::advertise)];
+        let texts: [(_, Setter<String>); 4] = [
+            ("AGENT_NAME", Self::name),
+            ("CLUSTER_NAME", Self::cluster_name),
+            ("LISTEN", Self::listen),
+            ("ADVERTISE", Self::advertise),
+        ];
         for (name, set) in texts {
             builder = variables.text(name).into_iter().fold(builder, set);
         }
@@ -106,7 +110,7 @@ impl ClientBuilder {
     /// | rights | `LEASEHOLD_TICKET` or `LEASEHOLD_TICKET_FILE`; `LEASEHOLD_SECRET` or `LEASEHOLD_SECRET_FILE`, and the certificates in `LEASEHOLD_TLS_CA`, `LEASEHOLD_TLS_CERT` and `LEASEHOLD_TLS_KEY` |
     /// | name | that in the ticket; that in the certificate; `host/pid` |
     ///
-    /// It also reads `LEASEHOLD_DANGER_PLAINTEXT`. An empty variable counts as not set, and an
+    /// It also reads `LEASEHOLD_CLUSTER_NAME` and `LEASEHOLD_DANGER_PLAINTEXT`. An empty variable counts as not set, and an
     /// [unknown](crate::environment::unknown_variables) one gets a warning in the log. Blocks while it reads the files.
     ///
     /// ```no_run
@@ -138,6 +142,7 @@ impl ClientBuilder {
         if !has_addresses || variables.is_set("CONNECT") {
             builder = builder.agents(variables.text("CONNECT").or_else(|| variables.text("DISCOVER")));
         }
+        builder = variables.text("CLUSTER_NAME").into_iter().fold(builder, Self::cluster_name);
         if variables.is_on("DANGER_PLAINTEXT") {
             builder = builder.danger_plaintext();
         }

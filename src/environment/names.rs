@@ -12,6 +12,7 @@ const SETTINGS: &[&str] = &[
     "ALLOW_CLIENT",
     "ALLOW_MEMBER",
     "ALLOW_READER",
+    "CLUSTER_NAME",
     "CONFIG",
     "CONNECT",
     "DANGER_FIXED_MEMBERSHIP",

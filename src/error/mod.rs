@@ -14,6 +14,7 @@ mod store;
 
 #[cfg(any(feature = "chaos", feature = "conformance"))]
 pub(crate) use self::retryable::never_retryable;
+pub(crate) use self::start::STILL_STARTING;
 pub use self::{
     access::{AccessError, WriteLost},
     init::InitError,

@@ -9,6 +9,23 @@ use crate::{
     types::{ClusterId, NodeId},
 };
 
+/// The start of the refusal of an agent that has no cluster yet. The rest says what it waits for.
+pub(crate) const STILL_STARTING: &str = "this agent is still starting: ";
+
+/// What an agent waits for, if this text of an error has its refusal. Only the text is left in a public type.
+fn waiting_for(detail: &str) -> Option<&str> {
+    detail.split_once(STILL_STARTING).map(|(_, wait)| wait)
+}
+
+impl super::ReadError {
+    /// What the agent waits for, if it has answered that it is still starting. Only for the `leasehold` program.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<&str> {
+        if let Self::Unavailable { detail } = self { waiting_for(detail) } else { None }
+    }
+}
+
 /// Why an agent did not start. It leaves no task, no open port and no lock behind.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -120,16 +137,14 @@ pub enum StartError {
         /// The missing condition.
         waiting_for: String,
     },
-    /// The agent stopped itself during the start, usually because its storage failed.
-    #[error(
-        "the agent stopped during its start: {reason}; fix the cause and start it again. No confirmed data is lost"
-    )]
+    /// The agent stopped itself, during the start or later, usually because its storage failed.
+    #[error("the agent has stopped: {reason}; fix the cause and start it again. No confirmed data is lost")]
     StoppedItself {
         /// Why it stopped.
         reason: String,
     },
-    /// The agent was stopped during its start.
-    #[error("the agent was stopped during its start")]
+    /// The agent was shut down, during its start or later, or has left its cluster.
+    #[error("the agent was stopped")]
     Stopped,
 }
 
@@ -176,8 +191,11 @@ fn describe_unreachable(addresses: &[String], detail: &str) -> String {
     if says_agent_is_full(detail) {
         return format!("no agent at {addresses:?} admitted this client: {detail}");
     }
+    if let Some(wait) = waiting_for(detail) {
+        return format!("no agent at {addresses:?} is ready: {wait}");
+    }
     format!(
-        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them. An agent answers only when it has joined its cluster; its log says what it waits for"
+        "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them"
     )
 }
 

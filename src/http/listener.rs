@@ -103,7 +103,8 @@ pub struct HttpListener {
 impl HttpListener {
     pub(super) async fn open(mut api: HttpApi, address: &str) -> Result<Self, HttpError> {
         let failed = |source| HttpError::Bind { address: address.to_owned(), source };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener =
+            TcpListener::bind(crate::config::without_missing_ipv6(address)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let mut security = api.agent.security().clone();
         let is_local = address.ip().to_canonical().is_loopback();

@@ -18,11 +18,12 @@ pub(crate) struct Introduction {
     /// Its entry in a membership.
     pub(crate) member: Member,
     pub(crate) timing: Timing,
-    /// The addresses that it discovers agents with. Empty if it has founders, or members to join.
+    /// The addresses that it discovers agents with, and an entry for its cluster name if it has one. Empty if it has founders, or members to join.
     pub(crate) discover: Vec<String>,
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
-    /// The hosts that discovery has listed for it last, if it is one of them and is looking for a cluster.
+    /// The hosts that discovery lists for it. Without a cluster, only if it is one of them and is looking for one. With a cluster,
+    /// release 0.1.1 sends none.
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,

@@ -29,6 +29,8 @@ pub(crate) const LEADER_REQUEST: Method = Method(16);
 pub(crate) const REQUEST: Method = Method(17);
 /// A message between founders before the bootstrap.
 pub(crate) const BOOTSTRAP: Method = Method(18);
+/// Asks an agent for the names that it discovers the others with, also while it starts. It has no payload.
+pub(crate) const DISCOVERY_NAMES: Method = Method(22);
 
 /// The codes of refusals. They are part of the wire format.
 pub(crate) mod code {

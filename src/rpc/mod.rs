@@ -16,8 +16,9 @@ pub(crate) use self::{
     cluster_history::ClusterHistory,
     fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
     message::{
-        BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
-        RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,
+        BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
+        QueueStatus, REQUEST, RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest,
+        code,
     },
     watch_event::{Changes, Filter},
 };

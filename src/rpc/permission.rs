@@ -3,7 +3,7 @@
 
 use super::{Filter, Request};
 use crate::state_machine::Acquire;
-use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights};
+use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights, Role};
 
 impl Request {
     /// Checks that the caller's rights allow this request, and the agent name in it. `agent` is the caller's own name, or
@@ -31,6 +31,11 @@ impl Request {
         }
         let allowed = match (self, self.lease_use()) {
             (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
+            // It makes a young cluster grant nothing.
+            (Self::OlderLeases(_), _) if rights.role != Role::Member && rights.leases.acquire.is_empty() => {
+                Err("may acquire no lease (--permissions), so it has none of an older cluster to report"
+                    .to_owned())
+            }
             (_, Some((lease_use, scope))) => rights.check_scope(lease_use, scope),
             (_, None) => Ok(()),
         };
@@ -100,5 +105,30 @@ impl Rights {
             }
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use super::*;
+    use crate::{
+        rpc::{LeasesSince, OlderLeases},
+        types::{ClusterId, LeasePermissions},
+    };
+
+    #[test]
+    fn only_a_client_that_may_acquire_can_hold_a_young_cluster_back() {
+        let (cluster, ttl, since) =
+            (ClusterId::from_bits(1), Duration::from_secs(60), LeasesSince::Formation);
+        let report = Request::OlderLeases(OlderLeases { cluster, ttl, since, is_forwarded: false });
+        let may_report = |acquire: &[&str]| {
+            let acquire = acquire.iter().map(|pattern| pattern.parse().unwrap()).collect();
+            let leases = Arc::new(LeasePermissions { acquire, ..LeasePermissions::all() });
+            report.check_permission(&Rights { role: Role::Client, leases }, None)
+        };
+        assert_eq!(may_report(&["jobs/*"]), Ok(()));
+        assert!(may_report(&[]).unwrap_err().contains("may acquire no lease"));
     }
 }

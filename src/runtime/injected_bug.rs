@@ -167,6 +167,12 @@ mod switch {
         NoPassing,
         /// A shard goes to its next owner before the last one has stopped working on it.
         ShardGivenAwayEarly,
+        /// A host counts as gone when one answer of the name service lacks it.
+        ForgetsAfterOneAnswer,
+        /// A majority of the expected agents forms a cluster, without proof that the last one has ended.
+        FormsWithoutEvidence,
+        /// Every agent at a listed address counts as one of the same fleet.
+        JoinsStranger,
     }
 
     thread_local! {

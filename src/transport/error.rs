@@ -290,7 +290,7 @@ impl std::fmt::Display for RejectionCode {
 pub enum BindError {
     /// Another process listens on the address.
     #[error(
-        "can't listen on {address}: another process does; stop that process, or choose another port (0 takes a free one)"
+        "can't listen on {address}: another process does; stop that process, or choose another port, which the addresses to discover must list if there are any; the worker processes of a server share one agent with leasehold.per_host() (in Rust, local::PerHost)"
     )]
     AddressInUse {
         /// The address.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
-    types::{AgentName, ClusterId, NodeId, Rights, limits::HANDSHAKE_BYTES_MAX},
+    types::{AgentName, ClusterId, ClusterName, NodeId, Rights, limits::HANDSHAKE_BYTES_MAX},
 };
 
 /// The first bytes of every message.
@@ -44,6 +44,7 @@ const TAG_NODE: u16 = 2;
 const TAG_ROLE: u16 = 3;
 const TAG_AGENT: u16 = 4;
 const TAG_CONNECTION_CLASS: u16 = 5;
+const TAG_CLUSTER_NAME: u16 = 6;
 
 /// The part of a message before its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +120,7 @@ struct Fields {
     role: Option<Role>,
     agent: Option<AgentName>,
     class: Option<ConnectionClass>,
+    cluster_name: Option<ClusterName>,
 }
 
 impl Fields {
@@ -149,6 +151,9 @@ impl Fields {
         }
         if let Some(class) = self.class {
             put(TAG_CONNECTION_CLASS, &[class.number()]);
+        }
+        if let Some(name) = &self.cluster_name {
+            put(TAG_CLUSTER_NAME, name.as_str().as_bytes());
         }
         body
     }
@@ -207,6 +212,13 @@ impl Fields {
                     };
                     set("the connection class", &mut fields.class, class)?;
                 }
+                TAG_CLUSTER_NAME => {
+                    let text = std::str::from_utf8(value)
+                        .map_err(|_| MalformedHandshake("the cluster name is not UTF-8".to_owned()))?;
+                    let name =
+                        ClusterName::new(text).map_err(|error| MalformedHandshake(error.to_string()))?;
+                    set("the cluster name", &mut fields.cluster_name, name)?;
+                }
                 // A field of a newer program.
                 _ => {}
             }
@@ -223,6 +235,7 @@ pub(super) fn encode_hello(ours: &LocalIdentity, class: ConnectionClass) -> Vec<
         role: Some(ours.role),
         agent: Some(ours.agent.clone()),
         class: Some(class),
+        cluster_name: ours.cluster_name.clone(),
     };
     encode_message(HELLO, &supported_versions(ours.version), &fields.encode())
 }
@@ -233,6 +246,7 @@ pub(super) fn encode_welcome(ours: &LocalIdentity, version: u8) -> Vec<u8> {
         cluster: ours.cluster,
         node: ours.node,
         agent: Some(ours.agent.clone()),
+        cluster_name: ours.cluster_name.clone(),
         ..Fields::default()
     };
     encode_message(WELCOME, &(version.into()..=version.into()), &fields.encode())
@@ -253,6 +267,24 @@ impl HandshakeRejection {
         body.put_slice(sanitize(&self.text).as_bytes());
         encode_message(REJECTION, &supported_versions(codec::newest_version()), &body)
     }
+}
+
+/// Refuses a caller that wants another cluster name than the agent has. A member also accepts an agent without one, so that a running
+/// cluster can get a name.
+fn check_cluster_name(
+    (role, wanted): (Role, Option<&ClusterName>),
+    found: Option<&ClusterName>,
+) -> Result<(), HandshakeRejection> {
+    let text = match (wanted.map(ClusterName::as_str), found.map(ClusterName::as_str)) {
+        (Some(wanted), Some(found)) if wanted != found => format!(
+            "the agent has the cluster name {found:?}, and the caller {wanted:?}; check the address, and --cluster-name"
+        ),
+        (Some(wanted), None) if role != Role::Member => format!(
+            "the agent has no cluster name, and the caller has {wanted:?}; check the address, or give the agents that --cluster-name first"
+        ),
+        _ => return Ok(()),
+    };
+    Err(HandshakeRejection { code: RejectionCode::Cluster, text })
 }
 
 /// Decodes a hello and decides whether to accept it.
@@ -297,6 +329,7 @@ pub(super) fn check_hello(
     if role == Role::Member && fields.node.is_none() {
         return reject(RejectionCode::Malformed, "a member without a node id".to_owned());
     }
+    check_cluster_name((role, fields.cluster_name.as_ref()), ours.cluster_name.as_ref())?;
     if let (Some(ours), Some(theirs)) = (ours.cluster, fields.cluster)
         && ours != theirs
     {
@@ -373,6 +406,9 @@ pub(super) fn check_reply(
     };
     let fields = Fields::decode(body).map_err(|error| failed(error.0))?;
     let Some(agent) = fields.agent else { return Err(failed("the agent's name is missing".to_owned())) };
+    // An older release doesn't check it.
+    check_cluster_name((ours.role, ours.cluster_name.as_ref()), fields.cluster_name.as_ref())
+        .map_err(|HandshakeRejection { code, text }| NotSentReason::Rejected { code, text })?;
     // The other side has checked this too. Mixing two clusters would destroy data, so both sides check it.
     if let (Some(ours), Some(theirs)) = (ours.cluster, fields.cluster)
         && ours != theirs

@@ -71,7 +71,7 @@ pub(crate) use crate::types::Role;
 use crate::{
     codec,
     runtime::BoxFuture,
-    types::{AgentName, ClusterId, NodeId, Rights},
+    types::{AgentName, ClusterId, ClusterName, NodeId, Rights},
 };
 
 /// The number of a remote method. The callers of this module assign the numbers.
@@ -169,6 +169,8 @@ pub(crate) struct LocalIdentity {
     pub(crate) node: Option<NodeId>,
     pub(crate) role: Role,
     pub(crate) agent: AgentName,
+    /// If the settings have one.
+    pub(crate) cluster_name: Option<ClusterName>,
     /// The newest format version that this program knows.
     pub(crate) version: u8,
 }

@@ -1,6 +1,7 @@
 //! Value types that the whole library uses, and its limits.
 
 pub(crate) mod block_map;
+mod cluster_name;
 pub(crate) mod fifo_map;
 mod id;
 pub(crate) mod limits;
@@ -17,6 +18,12 @@ mod token;
 
 #[cfg(feature = "http")]
 pub(crate) use self::permissions::is_same_secret;
+pub(crate) use self::{
+    cluster_name::ClusterName,
+    name_set::{NameSet, SetMember, is_below, roots_above},
+    permissions::{LeaseScope, LeaseUse, Rights},
+    time::{ceil_ms, floor_ms, round_to_ms},
+};
 pub use self::{
     id::{ClusterId, IdError, LeaseId, NodeId},
     mode::Mode,
@@ -26,9 +33,4 @@ pub use self::{
     role::{Role, RoleError},
     time::{Drift, DriftError, Moment},
     token::Token,
-};
-pub(crate) use self::{
-    name_set::{NameSet, SetMember, is_below, roots_above},
-    permissions::{LeaseScope, LeaseUse, Rights},
-    time::{ceil_ms, floor_ms, round_to_ms},
 };

@@ -45,7 +45,7 @@ pub enum NameError {
     },
 }
 
-fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
+pub(super) fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty { what, max });
     }

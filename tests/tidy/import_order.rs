@@ -45,7 +45,16 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str], &str)] = &[
 ];
 
 /// Folders and files without clock, I/O and async code. Time is a parameter.
-const PURE_CODE: &[&str] = &["src/state_machine/", "src/expiry/", "src/agent/membership/planner.rs"];
+const PURE_CODE: &[&str] = &[
+    "src/state_machine/",
+    "src/expiry/",
+    "src/agent/membership/planner.rs",
+    "src/agent/fleet/answers.rs",
+    "src/agent/fleet/belonging.rs",
+    "src/agent/fleet/forming.rs",
+    "src/agent/fleet/kinship.rs",
+    "src/agent/fleet/voters.rs",
+];
 
 /// Words that are banned in pure code, because replicas or two runs of one seed could differ.
 const BANNED_IN_PURE_CODE: &[&str] = &[

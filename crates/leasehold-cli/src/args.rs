@@ -128,6 +128,9 @@ pub(crate) struct AgentArgs {
     /// `leasehold init`]
     #[arg(long, value_parser = parse_count, conflicts_with_all = ["founders", "join"], value_name = "N")]
     pub(crate) expect: Option<usize>,
+    /// A name for this deployment: refuse agents and clients that have another one. Give every agent the same
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster_name: Option<String>,
     /// To form a cluster without --discover: the addresses of its first agents. Give every agent the same list; one that is not in it
     /// joins them
     #[arg(long = "founder", value_delimiter = ',', conflicts_with = "join", value_name = "HOST:PORT,…")]

@@ -42,6 +42,7 @@ pub(crate) struct Connector {
 
 struct Cluster {
     addresses: Vec<String>,
+    name: Option<String>,
     ticket: Option<Ticket>,
     secret: Option<Secret>,
     tls: Option<Tls>,
@@ -96,8 +97,11 @@ impl Connector {
 
     /// `None` with `--local`.
     pub(crate) fn builder(&self) -> Option<ClientBuilder> {
-        let Cluster { addresses, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
+        let Cluster { addresses, name, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
         let mut builder = ticket.clone().map_or_else(|| Client::builder(&self.name), Client::from_ticket);
+        if let Some(name) = name {
+            builder = builder.cluster_name(name);
+        }
         if let Some(secret) = secret {
             builder = builder.secret(secret.clone());
         }
@@ -158,7 +162,14 @@ impl Cluster {
                 "no cluster is given; name its agents with --connect or LEASEHOLD_CONNECT, or give a ticket with their addresses; for this machine alone, give --local",
             ));
         }
-        Ok(Self { addresses, ticket, secret, tls, plaintext: args.tls.danger_plaintext })
+        Ok(Self {
+            addresses,
+            name: args.cluster_name.clone(),
+            ticket,
+            secret,
+            tls,
+            plaintext: args.tls.danger_plaintext,
+        })
     }
 }
 

@@ -40,6 +40,9 @@ pub(crate) const NO_MAJORITY: &str = concat!(
     if_lost_for_good!()
 );
 
+/// The same for agents without data directories.
+pub(crate) const NO_MAJORITY_IN_MEMORY: &str = "no majority of the voters is connected, so no lease can be acquired or renewed; start the missing agents again, or check the network between them; if they have ended, a new cluster forms when they run again, or when discovery lists others in their place";
+
 /// The exit code for a process that this signal ended: 128 plus the signal's number, as in shells.
 pub(crate) fn signal_exit_code(signal: i32) -> u8 {
     128_u8.saturating_add(u8::try_from(signal).unwrap_or(0))

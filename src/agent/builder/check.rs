@@ -13,7 +13,7 @@ use crate::{
     lease::Renewer,
     transport::security::CurrentPermissions,
     types::{
-        AgentName, LeasePermissions,
+        AgentName, ClusterName, LeasePermissions,
         limits::{FOUNDERS_MAX, MEMBERS_MAX, TTL_MAX, VOTERS_MAX},
     },
 };
@@ -31,6 +31,8 @@ impl AgentBuilder {
         let mut faults = Vec::new();
         crate::types::look_alike::log_warning(name);
         let name = AgentName::new(name).map_err(|error| faults.push(error.into())).ok();
+        let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
+        let cluster_name = cluster_name.and_then(|name| name.map_err(|error| faults.push(error.into())).ok());
         faults.extend(tls_faults);
         self.check_security(&mut faults);
         self.normalize_addresses(&mut faults);
@@ -43,6 +45,7 @@ impl AgentBuilder {
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
         Ok(AgentSettings {
             name,
+            cluster_name,
             listen,
             address: OwnAddress::new(address, self.advertise.is_some()),
             start_mode,
@@ -138,7 +141,11 @@ impl AgentBuilder {
             if !founders.is_empty() || !join.is_empty() {
                 faults.push(ConfigFault::DiscoverAndList);
             }
-            return StartMode::Discover(Discovery::new(discover.clone(), self.expect));
+            return StartMode::Discover(Box::new(Discovery::new(
+                discover.clone(),
+                self.expect,
+                self.clock.clone(),
+            )));
         }
         // An invalid address is a fault of its own.
         let is_founder =

@@ -1,8 +1,6 @@
 //! The name and the listening address of an agent whose settings have none. All replicas have the same settings, so these must
 //! differ by themselves.
 
-use std::net::{Ipv6Addr, UdpSocket};
-
 use super::AgentBuilder;
 use crate::{
     config::{self, split_address},
@@ -62,7 +60,7 @@ fn name_on_host(host: &str, listen: &str, usual_port: Option<u16>) -> String {
 
 /// The unspecified address that accepts the most callers. On Unix, that of IPv6 accepts IPv4 as well.
 fn all_interfaces() -> &'static str {
-    if cfg!(unix) && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() { "[::]" } else { "0.0.0.0" }
+    if cfg!(unix) && config::has_ipv6() { "[::]" } else { "0.0.0.0" }
 }
 
 #[cfg(test)]

@@ -1,74 +1,128 @@
-//! [`Discovery`]: lists the hosts behind the names in the settings. An answer may be late or incomplete, and changes at any time.
+//! [`Discovery`]: lists the hosts behind the names in the settings. An answer may be late or incomplete, and changes at any time, so
+//! `answers.rs` combines many.
 
-use std::{collections::BTreeSet, sync::Mutex};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 use futures_util::future::join_all;
 
-use crate::{agent::progress_log::Failures, runtime::lock, transport::Transport, types::limits::MEMBERS_MAX};
+use super::{answers::Answers, loopback, voters::Voters};
+use crate::{
+    agent::progress_log::Failures,
+    runtime::{clock::Clock, lock},
+    transport::Transport,
+    types::limits::MEMBERS_MAX,
+};
 
-/// See the module's documentation.
+/// The agent warns once, after this many samples in a row. Caches that disagree for a moment look like a few.
+const SAMPLES_BEFORE_WARNING: u32 = 10;
+
+/// See the module's documentation. It outlives the nodes of an agent.
 pub(crate) struct Discovery {
     /// DNS names or addresses, sorted.
     pub(crate) names: Vec<String>,
     /// With this many agents, a cluster forms by itself.
     pub(crate) expect: Option<usize>,
-    /// The last listing that had hosts.
+    clock: Arc<dyn Clock>,
+    answers: Mutex<Answers>,
+    /// The samples in a row, up to [`SAMPLES_BEFORE_WARNING`].
+    samples: AtomicU32,
+    /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
+    /// The voters of the cluster in memory that the agent has survived, until it has another one.
+    pub(crate) survived: Mutex<Option<Voters>>,
 }
 
-/// One answer for all names.
+/// The hosts of all names, after one more answer.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
+    /// Those of this answer, and of earlier ones that still count.
     pub(crate) hosts: BTreeSet<String>,
     /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
     pub(crate) failures: Failures,
+    /// Whether each answer has only some of the hosts.
+    pub(crate) is_sample: bool,
+}
+
+/// How much a decision needs to know that a host is not listed any more.
+#[derive(Clone, Copy)]
+pub(crate) enum Certainty {
+    /// One answer is enough, unless it is a sample. For decisions that cost nothing if they are wrong.
+    LastAnswer,
+    ManyAnswers,
 }
 
 impl Discovery {
-    pub(crate) fn new(names: Vec<String>, expect: Option<usize>) -> Self {
-        Self { names, expect, last_hosts: Mutex::default() }
+    pub(crate) fn new(names: Vec<String>, expect: Option<usize>, clock: Arc<dyn Clock>) -> Self {
+        let (answers, samples, last_hosts, survived) = Default::default();
+        Self { names, expect, clock, answers, samples, last_hosts, survived }
     }
 
     /// Resolves all names. Cancel-safe.
     pub(crate) async fn list(&self, transport: &dyn Transport) -> Listing {
         let answers = join_all(self.names.iter().map(|name| transport.resolve(name))).await;
-        let mut listing = Listing::default();
-        for (name, answer) in self.names.iter().zip(answers) {
-            let failure = match answer {
+        let (mut answer, mut failures) = (BTreeSet::new(), Failures::new());
+        for (name, hosts) in self.names.iter().zip(answers) {
+            let failure = match hosts {
                 Ok(hosts) if hosts.is_empty() => "the name has no address".to_owned(),
-                Ok(hosts) if listing.hosts.len() + hosts.len() > MEMBERS_MAX => {
+                Ok(hosts) if answer.len() + hosts.len() > MEMBERS_MAX => {
                     format!("it lists more than {MEMBERS_MAX} agents, which is the maximum")
                 }
                 Ok(hosts) => {
-                    listing.hosts.extend(hosts);
+                    answer.extend(hosts);
                     continue;
                 }
                 Err(error) => format!("the name can't be resolved ({error})"),
             };
-            listing.failures.insert(name.clone(), failure);
+            failures.insert(name.clone(), failure);
         }
-        if !listing.hosts.is_empty() {
-            lock(&self.last_hosts).clone_from(&listing.hosts);
+        let (hosts, is_sample) = {
+            let mut answers = lock(&self.answers);
+            if failures.is_empty() {
+                answers.add(self.clock.now(), &answer);
+            } else {
+                answers.add_part(&answer);
+            }
+            (answers.listed().cloned().collect::<Vec<_>>(), answers.is_sample())
+        };
+        self.warn_of_samples(is_sample, answer.len());
+        let hosts: BTreeSet<String> = loopback::as_seen_by(&hosts, hosts.clone()).into_iter().collect();
+        lock(&self.last_hosts).clone_from(&hosts);
+        Listing { hosts, failures, is_sample }
+    }
+
+    fn warn_of_samples(&self, is_sample: bool, addresses: usize) {
+        let count =
+            |before| (before < SAMPLES_BEFORE_WARNING).then_some(if is_sample { before + 1 } else { 0 });
+        let before = self.samples.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        if is_sample && before == Ok(SAMPLES_BEFORE_WARNING - 1) && self.expect.is_some() {
+            tracing::warn!(
+                names = ?self.names,
+                addresses,
+                "each answer of the name service has only some of the agents; so it is only probable that new agents notice a \
+                 cluster which they can't reach, and form no second one; to be certain, leave out --expect, and form the cluster \
+                 with `leasehold init`"
+            );
         }
-        listing
     }
 
     pub(crate) fn last_hosts(&self) -> Vec<String> {
         lock(&self.last_hosts).iter().cloned().collect()
     }
 
-    /// Whether an agent with these names is meant for the same cluster.
-    pub(crate) fn is_shared_with(&self, names: &[String]) -> bool {
-        names.iter().any(|name| self.names.contains(name))
-    }
-
-    /// Those of these addresses that are not listed any more. None of them, unless the listing is complete and has the `own`
+    /// Those of these addresses that are not listed any more. None of them, unless all names resolve and list the `own`
     /// address: a machine that is cut off gets no useful answer. Cancel-safe.
     pub(crate) async fn unlisted<'a>(
         &self,
         transport: &dyn Transport,
         own: &str,
         addresses: impl IntoIterator<Item = &'a String>,
+        certainty: Certainty,
     ) -> BTreeSet<&'a String> {
         let addresses: Vec<&String> = addresses.into_iter().collect();
         let listing = self.list(transport).await;
@@ -77,7 +131,19 @@ impl Discovery {
             return unlisted;
         }
         for address in addresses {
-            if listing.hosts_of(transport, address).await.is_empty() {
+            let hosts = listing.resolve(transport, address).await;
+            let mut answers = lock(&self.answers);
+            hosts.iter().for_each(|host| answers.watch(host));
+            // No answer has the address that a listing has in the place of a loopback address.
+            let is_replacement = |host: &String| {
+                listing.hosts.contains(host) && !answers.listed().any(|listed| listed == host)
+            };
+            let is_unlisted = |host: &String| match certainty {
+                _ if is_replacement(host) => false,
+                Certainty::LastAnswer => answers.is_missing(host),
+                Certainty::ManyAnswers => answers.is_gone(host),
+            };
+            if hosts.iter().all(is_unlisted) {
                 unlisted.insert(address);
             }
         }
@@ -86,13 +152,18 @@ impl Discovery {
 }
 
 impl Listing {
-    /// The listed hosts that an agent's address leads to. It may be a name.
+    /// The hosts of an agent's address, which may be a name. A name without any stands for itself.
+    async fn resolve(&self, transport: &dyn Transport, address: &str) -> Vec<String> {
+        let hosts = match self.hosts.contains(address) {
+            true => Vec::new(),
+            false => transport.resolve(address).await.unwrap_or_default(),
+        };
+        if hosts.is_empty() { vec![address.to_owned()] } else { hosts }
+    }
+
+    /// The listed hosts that an agent's address leads to.
     pub(crate) async fn hosts_of(&self, transport: &dyn Transport, address: &str) -> Vec<String> {
-        if self.hosts.contains(address) {
-            return vec![address.to_owned()];
-        }
-        let mut hosts = transport.resolve(address).await.unwrap_or_default();
-        hosts.retain(|host| self.hosts.contains(host));
-        hosts
+        let hosts = loopback::as_seen_by(&self.hosts, self.resolve(transport, address).await);
+        hosts.into_iter().filter(|host| self.hosts.contains(host)).collect()
     }
 }

@@ -1,10 +1,13 @@
-//! Decides what an agent with discovery and without a cluster does next. Pure: it gets the answers of one round.
+//! What an agent with discovery and without a cluster does next. A part of `belonging.rs`, and pure: it gets the answers of one round.
 //!
 //! Such an agent can't tell "there is no cluster" from "I can't reach the cluster". So no timeout ever forms one. It forms:
 //!
-//! - **by itself,** if at least the expected number of agents is listed, *all* listed hosts answer, none knows a cluster, and all
-//!   see the same hosts. The agent with the first address is the coordinator;
-//! - **by command,** if no agent that answers knows a cluster. The agent that got the command is the coordinator.
+//! - **by itself,** if at least the expected number of agents is listed, *all* hosts that any of them lists answer, none knows a
+//!   cluster, and no host has been added for a moment. The agent with the first address is the coordinator;
+//! - **by a survivor,** on the same conditions with a majority of the expected number, if it can prove that its last cluster has ended
+//!   (`voters.rs`). Silence is no proof: otherwise a voter that is cut off and one new agent would form a second cluster. The survivor is
+//!   the coordinator;
+//! - **by command,** if no agent of the fleet that answers knows a cluster. The agent that got the command is the coordinator.
 //!
 //! Then the promises of `membership/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //!
@@ -21,6 +24,9 @@
 //! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
 //! (`startup/stored_cluster.rs`). So it is assumed as well that a member of the newer cluster answers them then.
 //!
+//! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
+//! (`answers.rs`). Then the assumption is only probable.
+//!
 //! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
 //! older one's holders, and the older one stops when they meet (`other_clusters.rs`).
 
@@ -29,27 +35,29 @@ use std::{
     time::Duration,
 };
 
-use super::meetings::Round;
+use super::{
+    belonging::{Decision, OwnCluster, is_newer, members_of},
+    kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
+    loopback::is_loopback,
+    voters::{Sightings, Voters},
+};
 use crate::{
     agent::{membership::manager::timing_difference, progress_log::Failures},
     raft::Member,
     rpc::Introduction,
     runtime::injected_bug::injected,
-    types::{ClusterId, NodeId},
+    types::NodeId,
 };
 
-/// What an agent does next.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Step {
-    /// It joins the cluster of the agent at this host.
-    Join {
-        host: String,
-        cluster: ClusterId,
-    },
-    /// It asks these agents for their promises.
-    Form(Founders),
-    Wait(Wait),
-}
+/// A cluster forms by itself when no host has been added for this long. That gives each agent several answers.
+pub(crate) const STEADY_TIME: Duration = Duration::from_secs(1);
+/// The same if the answers have only some of the hosts.
+pub(crate) const STEADY_TIME_WITH_SAMPLES: Duration = Duration::from_secs(5);
+/// Survivors don't know of each other. So each waits this long for every agent with an earlier address.
+const SURVIVOR_TURN: Duration = Duration::from_secs(1);
+
+const OTHER_FLEET: &str = "it is of another fleet, whose discovery doesn't list this agent; if it is the same fleet, give all \
+                           agents the same --discover or --cluster-name";
 
 /// The agents that form a cluster.
 #[derive(Debug, PartialEq)]
@@ -58,115 +66,177 @@ pub(crate) struct Founders {
     pub(crate) voters: BTreeSet<NodeId>,
 }
 
-/// Why an agent waits.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Wait {
-    pub(crate) what: String,
-    pub(crate) remedy: &'static str,
-    pub(crate) failures: Failures,
-}
-
-fn wait(what: impl Into<String>, remedy: &'static str, failures: Failures) -> Step {
-    Step::Wait(Wait { what: what.into(), remedy, failures })
-}
-
 /// An agent without a cluster, and what it has learned.
-pub(crate) struct Situation<'a> {
-    pub(crate) own: &'a Introduction,
-    pub(crate) round: &'a Round,
+pub(crate) struct Newcomer<'a> {
+    pub(crate) view: View<'a>,
     pub(crate) voters_max: usize,
     /// Whether an operator has told this agent to form a cluster.
     pub(crate) is_commanded: bool,
+    /// The time since a round had a host that the one before had not.
+    pub(crate) steady_for: Duration,
+    /// The voters of the cluster that this agent has forgotten.
+    pub(crate) survived: Option<&'a Voters>,
 }
 
-impl Situation<'_> {
-    pub(crate) fn next_step(&self) -> Step {
+impl Newcomer<'_> {
+    pub(super) fn decide(&self) -> Decision {
         self.existing_cluster()
             .unwrap_or_else(|| if self.is_commanded { self.by_command() } else { self.by_itself() })
     }
 
-    /// Joins the newest cluster that has a leader. Waits for one that has none.
-    fn existing_cluster(&self) -> Option<Step> {
-        let clusters = || self.round.agents.iter().filter_map(|(host, agent)| Some((host, agent.cluster?)));
-        let living = clusters().filter(|(_, cluster)| cluster.has_leader);
-        if let Some((host, cluster)) = living.max_by_key(|(_, it)| (it.id.generation(), it.tokens_above)) {
-            return Some(Step::Join { host: host.clone(), cluster: cluster.id });
+    /// Joins the newest cluster of this fleet that has a leader. Waits for one that has none.
+    fn existing_cluster(&self) -> Option<Decision> {
+        let (all, silent) = (self.view.clusters(), self.view.round.silent.len());
+        let hosts: usize = all.iter().map(|it| it.hosts.len()).sum();
+        let (vouched, mut others): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| matches!(it.verdict, Verdict::Ours | Verdict::Unconfirmed));
+        others.retain(|it| it.verdict == Verdict::Plausible);
+        let clusters = if vouched.is_empty() { others } else { vouched };
+        let is_certain = |it: &SeenCluster<'_>| match it.verdict {
+            // The cluster of this fleet may be at the other hosts.
+            Verdict::Plausible => 2 * it.hosts.len() >= hosts + silent,
+            verdict => verdict == Verdict::Ours,
+        };
+        let newest =
+            clusters.iter().filter(|it| it.known.has_leader && is_certain(it)).reduce(|newest, it| {
+                let than = OwnCluster { id: newest.known.id, last_token: newest.known.tokens_above };
+                if is_newer(&it.known, than) { it } else { newest }
+            });
+        if let Some((host, cluster)) = newest.and_then(|it| Some((*it.hosts.first()?, it.known.id))) {
+            return Some(Decision::Join { host: host.clone(), cluster });
         }
-        let without_leader =
-            clusters().map(|(host, it)| (host.clone(), format!("it belongs to cluster {}", it.id)));
-        let failures: Failures = without_leader.collect();
+        let mut failures = members_of(&clusters);
+        if clusters.iter().any(|it| it.known.has_leader) {
+            failures.extend(self.view.round.silent.clone());
+            let remedy = "start the silent agents, or take them out of the name; with the same --cluster-name, agents need no witnesses";
+            return Some(Decision::wait(
+                "waiting for more agents to show which cluster is that of this fleet",
+                remedy,
+                failures,
+            ));
+        }
         let remedy = "start a majority of its voters; in memory they forget it when discovery no longer lists that majority; if \
                       their data directories are lost, see `leasehold disaster-recovery --help`";
-        (!failures.is_empty()).then(|| wait("waiting for a leader of the existing cluster", remedy, failures))
+        (!failures.is_empty())
+            .then(|| Decision::wait("waiting for a leader of the existing cluster", remedy, failures))
     }
 
-    fn by_command(&self) -> Step {
-        if self.own.listed.is_none() || self.own.member.learner_only {
+    fn by_command(&self) -> Decision {
+        let View { own, round } = self.view;
+        if own.listed.is_none() || own.member.learner_only {
             let remedy = "give the command to an agent that may vote, and that discovery lists";
-            return wait("this agent can't form a cluster", remedy, Failures::new());
+            return Decision::wait("this agent can't form a cluster", remedy, Failures::new());
         }
-        let others = self.round.agents.values().filter(|agent| self.obstacle(agent).is_none());
-        Step::Form(self.founders(others))
+        let others = round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
+        Decision::Form(self.founders(others.map(|(_, agent)| agent)))
     }
 
-    fn by_itself(&self) -> Step {
-        let Self { own, round, .. } = *self;
+    fn by_itself(&self) -> Decision {
+        let View { own, round } = self.view;
         let Some(expect) = own.expect else {
             let what = "waiting for a cluster to join, or for `leasehold init`";
             let remedy =
                 "if there is no cluster yet, run that command once, or start the agents with --expect";
-            return wait(what, remedy, round.silent.clone());
+            return Decision::wait(what, remedy, round.silent.clone());
         };
+        let failures = self.hosts_in_the_way();
+        if !failures.is_empty() {
+            let remedy = "a cluster forms only with all of them: start them, give all the same secret, or take them out of the name; if \
+                          they have ended for good, and so have their leases, run `leasehold init`";
+            return Decision::wait("waiting for the agents that discovery lists", remedy, failures);
+        }
+        let everybody = || round.agents.values().chain([own]);
+        let expect = everybody().filter_map(|agent| agent.expect).fold(expect, u64::max);
+        let voting = everybody().filter(|agent| !agent.member.learner_only);
+        let voting: BTreeSet<(&String, NodeId)> =
+            voting.map(|agent| (&agent.member.addr, agent.node)).collect();
+        let (found, place) = (voting.len() as u64, voting.iter().position(|(_, node)| *node == own.node));
+        // A host that only others list shows that an answer is not the whole list.
+        let is_partial = round.listing.is_sample || !round.hosts.is_subset(&round.listing.hosts);
+        let steady_time = if is_partial { STEADY_TIME_WITH_SAMPLES } else { STEADY_TIME };
+        let steady_time = match (place, voting.first()) {
+            (Some(0), _) if found >= expect => steady_time,
+            (_, Some((first, _))) if found >= expect => {
+                let failures =
+                    Failures::from([((*first).clone(), "it has not asked for a promise yet".to_owned())]);
+                return Decision::wait(
+                    "waiting for the agent that forms the cluster",
+                    "see its log",
+                    failures,
+                );
+            }
+            (Some(place), _) if found > expect / 2 && self.has_proof_of_the_end() => {
+                steady_time + SURVIVOR_TURN.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX))
+            }
+            _ => {
+                let present = voting.iter().map(|(address, _)| ((*address).clone(), "running".to_owned()));
+                let what = format!(
+                    "waiting for more agents: discovery lists {found} of the {expect} that are expected"
+                );
+                return Decision::wait(
+                    what,
+                    "start more of them, or run `leasehold init`",
+                    present.collect(),
+                );
+            }
+        };
+        if self.steady_for < steady_time {
+            let what = format!("waiting until discovery has listed no new agent for {steady_time:?}");
+            return Decision::wait(what, "this ends by itself", Failures::new());
+        }
+        Decision::Form(self.founders(round.agents.values()))
+    }
+
+    /// The names and hosts that keep a cluster from forming by itself, and why.
+    fn hosts_in_the_way(&self) -> Failures {
+        let View { own, round } = self.view;
         let mut failures = round.listing.failures.clone();
         let silent = round.silent.clone();
         injected!(FormsWithoutListedAgent => let silent = if silent.len() == 1 { Failures::new() } else { silent });
         failures.extend(silent);
         for (host, agent) in &round.agents {
-            failures.extend(
-                self.obstacle(agent).or_else(|| self.disagreement(agent)).map(|it| (host.clone(), it)),
-            );
+            let reason = self.obstacle(host, agent).or_else(|| self.disagreement(agent));
+            failures.extend(reason.map(|reason| (host.clone(), reason)));
         }
         if own.listed.is_none() {
             failures.insert(own.member.addr.clone(), "discovery doesn't list this agent".to_owned());
         }
-        if !failures.is_empty() {
-            let remedy = "a cluster forms only with all of them: start them, give all the same secret, or take them out of the name";
-            return wait("waiting for the agents that discovery lists", remedy, failures);
-        }
-        let everybody = || round.agents.values().chain([own]);
-        let expect = everybody().filter_map(|agent| agent.expect).fold(expect, u64::max);
-        let voting = || everybody().filter(|agent| !agent.member.learner_only);
-        let found = voting().map(|agent| agent.node).collect::<BTreeSet<_>>().len() as u64;
-        let Some(first) =
-            voting().min_by_key(|agent| (&agent.member.addr, agent.node)).filter(|_| found >= expect)
-        else {
-            let present = voting().map(|agent| (agent.member.addr.clone(), "running".to_owned()));
-            let what =
-                format!("waiting for more agents: discovery lists {found} of the {expect} that are expected");
-            return wait(what, "start more of them, or run `leasehold init`", present.collect());
-        };
-        if first.node != own.node {
-            let failures = Failures::from([(
-                first.member.addr.clone(),
-                "it has not asked for a promise yet".to_owned(),
-            )]);
-            return wait("waiting for the agent that forms the cluster", "see its log", failures);
-        }
-        Step::Form(self.founders(round.agents.values()))
+        failures
     }
 
-    /// Why another agent can't be in one cluster with this one.
-    fn obstacle(&self, agent: &Introduction) -> Option<String> {
+    /// Whether the cluster that this agent has survived can't have a majority any more.
+    fn has_proof_of_the_end(&self) -> bool {
+        injected!(FormsWithoutEvidence => return true);
+        let View { own, round } = self.view;
+        let everybody = || round.agents.values().chain([own]);
+        let sightings = Sightings {
+            running: everybody().map(|agent| (agent.member.agent.clone(), agent.node)).collect(),
+            taken: everybody().map(|agent| agent.member.addr.clone()).collect(),
+            unlisted: BTreeSet::new(),
+        };
+        self.survived.is_some_and(|voters| voters.have_provably_ended(&sightings))
+    }
+
+    /// Why the agent at this host can't be in a new cluster with this one.
+    fn obstacle(&self, host: &str, agent: &Introduction) -> Option<String> {
+        let View { own, round } = self.view;
         let name = &agent.member.agent;
-        let mut everybody = self.round.agents.values().chain([self.own]);
-        if agent.discover.is_empty() {
+        let mut everybody = round.agents.values().chain([own]);
+        if agent.cluster.is_some() || self.view.kinship(agent) == Kinship::Stranger {
+            Some(OTHER_FLEET.to_owned())
+        } else if agent.discover.is_empty() {
             Some("it has founders or members to join; start it with --discover, too".to_owned())
         } else if agent.listed.is_none() {
             Some("it is starting, or discovery doesn't show it its own address yet".to_owned())
+        } else if is_loopback(&agent.member.addr) && !is_loopback(host) {
+            let address = &agent.member.addr;
+            Some(format!(
+                "it has the address {address}, which only its own machine can reach; give it --advertise"
+            ))
         } else if everybody.any(|other| other.member.agent == *name && other.node != agent.node) {
             Some(format!("another agent has its name {name}, too; give each one its own"))
         } else {
-            let difference = timing_difference(&self.own.timing, &agent.timing)?;
+            let difference = timing_difference(&own.timing, &agent.timing)?;
             Some(format!("it has another timing, so give all agents the same ({difference})"))
         }
     }
@@ -174,21 +244,26 @@ impl Situation<'_> {
     /// Why another agent doesn't agree that a cluster forms by itself now.
     fn disagreement(&self, agent: &Introduction) -> Option<String> {
         injected!(FormsWithoutListedAgent => return None);
+        let View { own, round } = self.view;
         if agent.expect.is_none() && !agent.member.learner_only {
             return Some("it waits for `leasehold init`; start it with --expect, too".to_owned());
         }
-        (agent.listed != self.own.listed)
-            .then(|| "discovery lists other agents for it than for this one".to_owned())
+        // With other names, only the same hosts show that it is the same fleet.
+        let agrees = match share_a_name(&own.discover, &agent.discover) {
+            true => agent.listed.iter().flatten().all(|host| round.hosts.contains(host)),
+            false => agent.listed == own.listed,
+        };
+        (!agrees).then(|| "discovery lists other agents for it than for this one".to_owned())
     }
 
     /// This agent and these others. An odd number of them votes, and this agent is one of those.
     fn founders<'a>(&'a self, others: impl Iterator<Item = &'a Introduction>) -> Founders {
         let members: BTreeMap<NodeId, Member> =
-            others.chain([self.own]).map(|agent| (agent.node, agent.member.clone())).collect();
+            others.chain([self.view.own]).map(|agent| (agent.node, agent.member.clone())).collect();
         let candidates =
-            members.iter().filter(|(node, member)| **node != self.own.node && !member.learner_only);
+            members.iter().filter(|(node, member)| **node != self.view.own.node && !member.learner_only);
         let mut voters: Vec<NodeId> =
-            [self.own.node].into_iter().chain(candidates.map(|(node, _)| *node)).collect();
+            [self.view.own.node].into_iter().chain(candidates.map(|(node, _)| *node)).collect();
         let count = voters.len().min(self.voters_max);
         voters.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
         Founders { members, voters: voters.into_iter().collect() }

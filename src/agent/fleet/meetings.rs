@@ -11,7 +11,10 @@ use std::{
 
 use futures_util::future::join_all;
 
-use super::discovery::{Discovery, Listing};
+use super::{
+    discovery::{Discovery, Listing},
+    kinship::{self, View, share_a_name},
+};
 use crate::{
     agent::{
         membership::bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
@@ -24,7 +27,7 @@ use crate::{
     rpc::{Call, Introduction, KnownCluster, OlderLeases, RequestError},
     runtime::{clock, lock, watch},
     transport::{LocalIdentity, Role, Transport},
-    types::{ClusterId, NodeId, Token},
+    types::{ClusterId, NodeId, Token, limits::MEMBERS_MAX},
 };
 
 /// The shortest time that an agent has for its answer.
@@ -40,8 +43,10 @@ pub(crate) struct Meetings {
     transport: Arc<dyn Transport>,
     /// It never changes. The transport needs its sender to live.
     _identity: watch::Sender<LocalIdentity>,
-    /// See [`Introduction::listed`].
+    /// [`Introduction::listed`], while the agent has no cluster.
     listed: Mutex<Option<Vec<String>>>,
+    /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
+    listed_by_others: Mutex<BTreeSet<String>>,
     /// The addresses of agents that have called from another cluster with the same discovery. Discovery may hide them from this one.
     callers: Mutex<BTreeSet<String>>,
     /// The last token in the data directory, for the time before the replica has it.
@@ -54,12 +59,24 @@ pub(crate) struct Meetings {
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     pub(crate) listing: Listing,
-    /// Whether this agent was one of the hosts.
-    pub(crate) has_met_itself: bool,
+    /// The hosts of the listing, and those that other agents list.
+    pub(crate) hosts: BTreeSet<String>,
+    /// The hosts of the listing that are this agent.
+    pub(crate) own_hosts: Vec<String>,
     /// The other agents that answered, by host. An unlisted one is here only if its cluster has a leader.
     pub(crate) agents: BTreeMap<String, Introduction>,
     /// The listed hosts that didn't answer, and why.
     pub(crate) silent: Failures,
+    /// Further voters of [contested](View::contested) clusters.
+    pub(crate) witnesses: Vec<Introduction>,
+    /// How many voters of each such cluster didn't answer.
+    pub(crate) silent_voters: BTreeMap<ClusterId, usize>,
+}
+
+impl Round {
+    pub(crate) fn has_met_itself(&self) -> bool {
+        !self.own_hosts.is_empty()
+    }
 }
 
 impl Meetings {
@@ -73,10 +90,11 @@ impl Meetings {
             node: Some(node_id),
             role: Role::Member,
             agent: settings.name.clone(),
+            cluster_name: settings.cluster_name.clone(),
             version: codec::newest_version(),
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
-        let (listed, callers, stored_token, silent) = Default::default();
+        let (listed, listed_by_others, callers, stored_token, silent) = Default::default();
         Arc::new(Self {
             settings,
             node_id,
@@ -84,6 +102,7 @@ impl Meetings {
             transport,
             _identity: identity,
             listed,
+            listed_by_others,
             callers,
             stored_token,
             silent,
@@ -105,19 +124,24 @@ impl Meetings {
             KnownCluster { id, has_leader: consensus.has_quorum(), tokens_above }
         });
         let discovery = self.settings.discovery();
+        let listed = match cluster {
+            Some(_) => discovery.map(Discovery::last_hosts).filter(|hosts| !hosts.is_empty()),
+            None => lock(&self.listed).clone(),
+        };
         Introduction {
             node: self.node_id,
             member: self.settings.member(),
             timing: self.settings.timing,
             discover: self.names(),
             expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
-            listed: lock(&self.listed).clone(),
+            listed,
             cluster,
         }
     }
 
     fn names(&self) -> Vec<String> {
-        self.settings.discovery().map(|discovery| discovery.names.clone()).unwrap_or_default()
+        let names = |it: &Discovery| kinship::fleet_names(&it.names, self.settings.cluster_name.as_ref());
+        self.settings.discovery().map(names).unwrap_or_default()
     }
 
     pub(crate) fn set_stored_token(&self, token: Token) {
@@ -131,8 +155,7 @@ impl Meetings {
 
     /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
     pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>, names: &[String]) {
-        let is_related = self.settings.discovery().is_some_and(|discovery| discovery.is_shared_with(names));
-        if is_related
+        if share_a_name(&self.names(), names)
             && cluster.is_some()
             && cluster != self.bootstrapper.cluster()
             && let Some(address) = config::normalize_address(address, false)
@@ -148,44 +171,78 @@ impl Meetings {
     /// one. Cancel-safe.
     pub(crate) async fn round(&self, discovery: &Discovery, known: &BTreeSet<String>) -> Round {
         let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };
+        round.hosts = round.listing.hosts.union(&lock(&self.listed_by_others)).cloned().collect();
         let own_address = &self.settings.address;
         // A network may not lead an agent back to its own public address.
-        let mut own_hosts = match own_address.is_advertised {
-            true => round.listing.hosts_of(&*self.transport, &own_address.get()).await,
-            false => Vec::new(),
-        };
+        if own_address.is_advertised {
+            round.own_hosts = round.listing.hosts_of(&*self.transport, &own_address.get()).await;
+        }
         let callers = lock(&self.callers).clone();
-        let hosts = round.listing.hosts.union(&callers);
-        let hosts: Vec<&String> =
-            hosts.filter(|host| !known.contains(*host) && !own_hosts.contains(host)).collect();
+        let is_asked = |host: &&String| !known.contains(*host) && !round.own_hosts.contains(host);
+        let hosts: Vec<String> = round.hosts.union(&callers).filter(is_asked).cloned().collect();
         let answers = join_all(hosts.iter().map(|host| self.meet(host))).await;
-        let own_cluster = self.bootstrapper.cluster();
+        let own = self.introduction(None);
+        let own_cluster = own.cluster.map(|cluster| cluster.id);
         let leads_other = |agent: &Introduction| {
             agent.cluster.is_some_and(|it| it.has_leader && Some(it.id) != own_cluster)
         };
         for (host, answer) in hosts.into_iter().zip(answers) {
-            let is_listed = round.listing.hosts.contains(host);
+            let is_listed = round.hosts.contains(&host);
             match answer {
-                Ok(agent) if agent.node == self.node_id => own_hosts.extend(is_listed.then(|| host.clone())),
-                Ok(agent) if is_listed || leads_other(&agent) => {
-                    drop(round.agents.insert(host.clone(), agent))
+                Ok(agent) if agent.node == self.node_id => {
+                    round.own_hosts.extend(Some(host).filter(|host| round.listing.hosts.contains(host)));
                 }
-                Err(reason) if is_listed => drop(round.silent.insert(host.clone(), reason)),
+                Ok(agent) if is_listed || leads_other(&agent) => drop(round.agents.insert(host, agent)),
+                Err(reason) if is_listed => drop(round.silent.insert(host, reason)),
                 Ok(_) | Err(_) => {}
             }
         }
         lock(&self.callers)
             .retain(|host| !callers.contains(host) || round.agents.get(host).is_some_and(leads_other));
         *lock(&self.silent) = round.silent.keys().cloned().collect();
-        round.has_met_itself = !own_hosts.is_empty();
+        *lock(&self.listed_by_others) = listed_by_others(&own, &round);
+        self.follow_own_address(&round, known);
+        self.ask_witnesses(&own, &mut round).await;
+        round
+    }
+
+    fn follow_own_address(&self, round: &Round, known: &BTreeSet<String>) {
+        let own_address = &self.settings.address;
         let present = own_address.get();
         let is_unasked = known.contains(&present) && round.listing.hosts.contains(&present);
-        let is_outdated = !own_address.is_advertised && !is_unasked && !own_hosts.contains(&present);
-        if let Some(address) = own_hosts.into_iter().next().filter(|_| is_outdated) {
+        let is_outdated = !own_address.is_advertised && !is_unasked && !round.own_hosts.contains(&present);
+        if let Some(address) = round.own_hosts.first().filter(|_| is_outdated) {
             tracing::info!(agent = %self.settings.name, address, "discovery has found the address of this agent");
-            own_address.set(address);
+            own_address.set(address.clone());
         }
-        round
+    }
+
+    /// Asks the voters of contested clusters that have not answered in this round.
+    async fn ask_witnesses(&self, own: &Introduction, round: &mut Round) {
+        let contested = View { own, round }.contested().into_iter();
+        let contested: Vec<(ClusterId, String)> =
+            contested.filter_map(|it| Some((it.known.id, (*it.hosts.first()?).clone()))).collect();
+        for (cluster, host) in contested {
+            let members = match try_call_once(&*self.transport, &host, &Call::status(), self.answer_time())
+                .await
+            {
+                Ok(Ok(status)) if status.cluster == cluster && !status.members.is_empty() => status.members,
+                _ => {
+                    round.silent_voters.insert(cluster, 1);
+                    continue;
+                }
+            };
+            let has_answered = |node| round.agents.values().any(|agent| agent.node == node);
+            let voters: Vec<_> =
+                members.iter().filter(|member| member.voter && !has_answered(member.node)).collect();
+            let answers = join_all(voters.iter().map(|voter| self.meet(&voter.address))).await;
+            for (voter, answer) in voters.into_iter().zip(answers) {
+                match answer {
+                    Ok(agent) if agent.node == voter.node => round.witnesses.push(agent),
+                    _ => *round.silent_voters.entry(cluster).or_default() += 1,
+                }
+            }
+        }
     }
 
     /// Whether this host didn't answer in the last round.
@@ -240,4 +297,14 @@ impl Meetings {
     pub(crate) async fn shutdown(&self) {
         self.transport.shutdown().await;
     }
+}
+
+/// The hosts to ask in the next round, besides the own listing. Each agent passes on only what its own name service has said. Otherwise
+/// two of them would keep a host that is gone in each other's lists.
+fn listed_by_others(own: &Introduction, round: &Round) -> BTreeSet<String> {
+    let is_looking = |agent: &&Introduction| {
+        own.cluster.is_none() && agent.cluster.is_none() && share_a_name(&own.discover, &agent.discover)
+    };
+    let hosts = round.agents.values().filter(is_looking).flat_map(|agent| agent.listed.iter().flatten());
+    hosts.collect::<BTreeSet<_>>().into_iter().take(MEMBERS_MAX).cloned().collect()
 }

@@ -2,20 +2,29 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `discovery.rs` | the hosts behind the names in the settings |
+//! | `belonging.rs` | which cluster an agent belongs to: one pure function, with the next three files |
+//! | `kinship.rs` | which agents and clusters are of this fleet |
+//! | `forming.rs` | an agent without a cluster: join one, form one, or wait |
+//! | `voters.rs` | whether a majority of the voters has ended |
+//! | `discovery.rs`, `answers.rs` | the hosts behind the names in the settings; what many answers of a name service prove |
+//! | `loopback.rs` | addresses that only this machine can reach |
 //! | `meetings.rs` | asks those hosts who they are, and answers them |
-//! | `forming.rs` | decides whether to join a cluster, to form one, or to wait |
 //! | `init.rs` | an operator's command to form a cluster |
 //! | `ttl_limit.rs` | no lease is longer than a new cluster waits |
-//! | `other_clusters.rs` | what a member does when it meets another cluster |
+//! | `other_clusters.rs` | a member looks for other clusters, and tells them of its leases |
 //! | `older_leases.rs` | a cluster waits for the leases of an older one that it was told of |
 //!
 //! The last three also apply to clusters with founders. Discovery only finds agents. Raft alone decides who is a member.
 
+pub(super) mod answers;
+pub(super) mod belonging;
 pub(super) mod discovery;
 pub(super) mod forming;
 pub(super) mod init;
+pub(super) mod kinship;
+pub(super) mod loopback;
 pub(super) mod meetings;
 pub(super) mod older_leases;
 pub(super) mod other_clusters;
 pub(super) mod ttl_limit;
+pub(super) mod voters;

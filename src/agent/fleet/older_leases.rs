@@ -7,6 +7,9 @@
 //! An agent knows only since when it has its cluster, which is later than the formation. So a report that comes weeks later would
 //! hold back a cluster whose leader has just restarted. The tokens show by the wall clock that such a cluster is old enough.
 //!
+//! That compares the wall clocks of two machines: of this agent, and of the first leader of its cluster. The assumption is that this
+//! one is ahead by at most [`WALL_CLOCK_MARGIN`]. If it is by more, the wait is shorter by the rest.
+//!
 //! This narrows a gap, and doesn't close it: nobody may meet the new cluster, and what it has granted or queued before stays.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};

@@ -4,21 +4,22 @@
 //! knows. If its own cluster is the older one:
 //!
 //! - it tells the newer one how long its leases are (`older_leases.rs`);
-//! - it gives its cluster up, if both have the same discovery and the newer one has a leader. Storage that has seen a token of the
-//!   newer cluster rejects all of the older one, so that one is of no use any more.
-//!
-//! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, not safety.
+//! - it gives its cluster up, if `belonging.rs` decides so.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::meetings::Meetings;
+use super::{
+    belonging::{self, Decision, Evidence, Loss, OwnCluster},
+    kinship::View,
+    meetings::{Meetings, Round},
+};
 use crate::{
     agent::{context::NodeContext, settings::AgentSettings},
     raft::{Consensus, Replica},
-    rpc::{Introduction, KnownCluster, LeasesSince, OlderLeases},
-    runtime::{self, injected_bug::injected},
+    rpc::{LeasesSince, OlderLeases},
+    runtime,
     types::ClusterId,
 };
 
@@ -37,33 +38,31 @@ impl OtherClusters {
         Self { settings, cluster, consensus, replica, meetings }
     }
 
-    /// Waits until a newer cluster has replaced this one, and returns its id. Never resolves without discovery. Cancel-safe.
-    pub(crate) async fn wait_until_replaced(&self) -> ClusterId {
+    /// Waits until a newer cluster has replaced this one. Never resolves without discovery. Cancel-safe.
+    pub(crate) async fn wait_until_replaced(&self) -> Loss {
         let interval = self.settings.timing.reachable_within();
         loop {
             runtime::sleep(interval).await;
-            let newer: Vec<(String, Introduction)> = self
-                .meet_agents()
-                .await
-                .into_iter()
-                .filter(|(_, agent)| self.is_in_newer_cluster(agent))
-                .collect();
-            if newer.is_empty() {
+            let round = self.meet_agents().await;
+            if round.agents.is_empty() {
                 continue;
             }
-            let is_related = |agent: &Introduction| {
-                self.settings.discovery().is_some_and(|discovery| discovery.is_shared_with(&agent.discover))
-            };
-            let related = newer.iter().filter(|(_, agent)| is_related(agent));
-            let successor = related.filter_map(|(_, agent)| agent.cluster).find(|cluster| cluster.has_leader);
+            let (own, has_leader) = (self.meetings.introduction(None), self.consensus.has_quorum());
+            let view = View { own: &own, round: &round };
+            let cluster =
+                OwnCluster { id: self.cluster, last_token: self.replica.read().table().last_token() };
+            let is_in_use = has_leader || self.consensus.has_commands();
+            let decision = belonging::decide(&Evidence::Member { view, cluster, is_in_use });
             // A cluster that goes on beside another one has only the wrong address of a member, and nothing to tell.
-            if successor.is_some() || !self.consensus.has_quorum() {
-                let hosts: Vec<String> = newer.into_iter().map(|(host, _)| host).collect();
-                self.meetings.report(&hosts, self.leases()).await;
+            if decision != Decision::Continue || !has_leader {
+                let newer = belonging::newer_for_member(view, cluster, is_in_use);
+                let hosts: Vec<String> = newer.into_iter().flat_map(|it| it.hosts).cloned().collect();
+                if !hosts.is_empty() {
+                    self.meetings.report(&hosts, self.leases()).await;
+                }
             }
-            injected!(OlderClusterGoesOn => continue);
-            if let Some(successor) = successor {
-                return successor.id;
+            if let Decision::GiveUp(loss) = decision {
+                return loss;
             }
         }
     }
@@ -75,35 +74,25 @@ impl OtherClusters {
         OlderLeases { cluster: self.cluster, ttl, since, is_forwarded: false }
     }
 
-    /// Asks the agents that may belong to another cluster. Returns those that answer, with their addresses.
-    async fn meet_agents(&self) -> Vec<(String, Introduction)> {
+    /// Asks the agents that may belong to another cluster.
+    async fn meet_agents(&self) -> Round {
         let (members, has_leader) =
             (self.consensus.membership().members.into_values(), self.consensus.has_quorum());
         if let Some(discovery) = self.settings.discovery() {
             let known = members.filter(|_| has_leader).map(|(member, _)| member.addr).collect();
-            return self.meetings.round(discovery, &known).await.agents.into_iter().collect();
+            return self.meetings.round(discovery, &known).await;
         }
         // An election is no reason to ask.
         if self.consensus.replica_age() < self.settings.timing.reachable_within() {
-            return Vec::new();
+            return Round::default();
         }
         let voters = members.filter(|(_, is_voter)| *is_voter).map(|(member, _)| member.addr);
         let mut addresses: BTreeSet<String> = voters.chain(self.settings.start_mode.addresses()).collect();
         addresses.remove(&self.settings.address.get());
         let answers = join_all(addresses.iter().map(|address| self.meetings.meet(address))).await;
-        addresses
-            .into_iter()
-            .zip(answers)
-            .filter_map(|(address, answer)| Some((address, answer.ok()?)))
-            .collect()
-    }
-
-    fn is_in_newer_cluster(&self, agent: &Introduction) -> bool {
-        let Some(KnownCluster { id, tokens_above: Some(theirs), .. }) = agent.cluster else { return false };
-        let ours = self.replica.read().table().last_token();
-        // A member that has neither a token nor a leader has nothing to lose.
-        let is_empty = || !self.consensus.has_quorum() && !self.consensus.has_commands();
-        !id.has_same_origin(self.cluster) && ours.map_or_else(is_empty, |ours| ours < theirs)
+        let agents =
+            addresses.into_iter().zip(answers).filter_map(|(address, answer)| Some((address, answer.ok()?)));
+        Round { agents: agents.collect(), ..Round::default() }
     }
 
     /// Tells the other members of older leases, as long as they last. Runs until it is dropped.

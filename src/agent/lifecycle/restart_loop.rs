@@ -5,9 +5,9 @@
 //! | reason | noticed in |
 //! | --- | --- |
 //! | its data directory is an old copy | `membership/directory_check.rs`, or the registration |
-//! | it has no data directory, and its cluster is lost | `membership/lost_cluster.rs`, or `startup/find_cluster.rs` |
-//! | it has discovery, and its cluster never got going | the same, or `startup/stored_cluster.rs` |
-//! | it has discovery, and has met a newer cluster | `fleet/other_clusters.rs`, or `startup/stored_cluster.rs` |
+//! | it has no data directory, and its cluster is lost | `fleet/belonging.rs`, or `startup/find_cluster.rs` |
+//! | it has discovery, and its cluster never got going | `fleet/belonging.rs`, or a promise that fails |
+//! | it has discovery, and has met a newer cluster | `fleet/belonging.rs` |
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
 
@@ -17,10 +17,11 @@ use super::ShutdownCause;
 use crate::{
     agent::{
         current_node::CurrentNode,
+        fleet::belonging::Loss,
         node::Node,
         startup::{StartFailure, StartLimit, Startup},
     },
-    runtime::{self, Either},
+    runtime::{self, Either, lock},
 };
 
 /// The pause after a failed start.
@@ -53,13 +54,14 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                 }
                 node.registration().warn_of_other_storage();
                 agent.set_node(node.clone());
-                if !loses_cluster(&agent, &node).await {
-                    return;
+                if let Some(discovery) = settings.discovery() {
+                    *lock(&discovery.survived) = None;
                 }
-                give_up_cluster(&agent, node).await;
+                let Some(loss) = wait_for_loss(&agent, &node).await else { return };
+                give_up_cluster(&agent, node, loss).await;
             }
-            Err(StartFailure::ClusterLost) => {
-                tracing::info!(agent = %settings.name, "the cluster that this agent was joining is lost; starting again");
+            Err(StartFailure::ClusterLost(reason)) => {
+                tracing::info!(agent = %settings.name, %reason, "the cluster that this agent was joining is lost; starting again");
             }
             Err(StartFailure::OldCopy) => {}
             Err(StartFailure::Error(error)) if !was_ready => return agent.stop_without_node(error),
@@ -80,15 +82,18 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
     }
 }
 
-/// Waits until the node's cluster is lost. Returns false if the agent stops first.
-async fn loses_cluster(agent: &CurrentNode, node: &Node) -> bool {
+/// Waits until the node's cluster is lost. `None` if the agent stops first.
+async fn wait_for_loss(agent: &CurrentNode, node: &Node) -> Option<Loss> {
     let stopped = runtime::select2(agent.tasks().stopping(), node.lifecycle().wait_until_stopped());
-    matches!(runtime::select2(stopped, node.wait_until_cluster_is_lost()).await, Either::Second(()))
+    match runtime::select2(stopped, node.wait_until_cluster_is_lost()).await {
+        Either::First(_) => None,
+        Either::Second(loss) => Some(loss),
+    }
 }
 
 /// Ends the node's leases, its vote and its connections.
-async fn give_up_cluster(agent: &CurrentNode, node: Arc<Node>) {
+async fn give_up_cluster(agent: &CurrentNode, node: Arc<Node>, loss: Loss) {
     // First, so that a request that this node refuses waits for the next one.
-    agent.mark_lost(node.clone());
+    agent.mark_lost(node.clone(), loss);
     node.shut_down(ShutdownCause::ClusterLost).await;
 }

@@ -2,6 +2,7 @@
 
 use super::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request};
 use crate::{
+    agent::fleet::loopback,
     raft::Consensus,
     rpc::RequestError,
     runtime::injected_bug::injected,
@@ -22,6 +23,12 @@ pub(crate) async fn check_new_address(
     let listed = members.get(&node);
     if listed.is_some_and(|(member, _)| member.addr == address) {
         return Ok(());
+    }
+    let others = members.iter().filter(|(other, _)| **other != node).map(|(_, (member, _))| &member.addr);
+    if let Some(remote) = loopback::is_loopback(address).then(|| loopback::find_remote(others)).flatten() {
+        return Err(RequestError::Unavailable(format!(
+            "the member at {remote} is on another machine, and can't reach this agent at {address}; advertise an address that it can use"
+        )));
     }
     let contact = |address, node| {
         let request = BootstrapRequest::Identify;

@@ -11,7 +11,7 @@ use crate::{
     config::Timing,
     lease::Requester,
     raft::{Consensus, FLEET_VERSION},
-    rpc::{Call, RequestError},
+    rpc::{Call, MemberReport, MemberRole, RequestError},
     runtime::{self, injected_bug::injected},
 };
 
@@ -38,26 +38,59 @@ pub(crate) enum Departure {
 }
 
 /// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
-/// that fails to do so looks like one that has crashed.
+/// that fails to do so looks like one that has crashed. Logs what the stop means for the others.
 pub(crate) async fn depart(
     context: &NodeContext,
     router: &Router,
     manager: &Arc<MembershipManager>,
     start_number: u64,
 ) {
-    let NodeContext { settings, node_id, consensus, replica, .. } = context;
-    let Some(departure) = settings.departure_on_stop() else { return };
+    let Some(departure) = context.settings.departure_on_stop() else { return };
     injected!(StopsWithoutLeaving => return);
+    if !give_up_vote(context, router, manager, departure, start_number).await {
+        return;
+    }
+    match departure {
+        Departure::ForGood => warn_of_too_few_replicas(context),
+        Departure::MayReturn { voters_min } => {
+            say_goodbye(context, router, manager, voters_min, start_number).await;
+            warn_of_lost_majority(context, router).await;
+        }
+        Departure::Leave => {}
+    }
+    let NodeContext { settings, node_id, consensus, .. } = context;
+    if settings.backends.is_durable() {
+        let members = consensus.membership().members;
+        let voters = members
+            .iter()
+            .filter(|(node, (_, is_voter))| *is_voter && (*node != node_id || departure != Departure::Leave));
+        let voters: Vec<&str> = voters.map(|(_, (member, _))| member.agent.as_str()).collect();
+        tracing::info!(
+            ?voters,
+            "after a stop of all agents, a majority of the last voters must return with their data"
+        );
+    }
+}
+
+/// Returns false if there is no cluster to depart from.
+pub(crate) async fn give_up_vote(
+    context: &NodeContext,
+    router: &Router,
+    manager: &Arc<MembershipManager>,
+    departure: Departure,
+    start_number: u64,
+) -> bool {
+    let NodeContext { settings, consensus, replica, .. } = context;
     // A node that no leader has contacted has no vote, and gets none.
     if consensus.membership().members.is_empty() {
-        return;
+        return false;
     }
     let is_bootstrapped = || replica.read().table().is_bootstrapped();
     if !is_bootstrapped() {
         // Before its first grant, a cluster changes no members, and has nothing to lose.
         let _ = router.leader().catch_up(settings.timing.election_timeout_max).await;
         if !is_bootstrapped() {
-            return;
+            return false;
         }
     }
     let timeout = leave_timeout(&settings.timing);
@@ -81,15 +114,80 @@ pub(crate) async fn depart(
         let reason = failure.map(|error| error.to_string());
         tracing::warn!(agent = %settings.name, reason, "this agent stops without having given up its vote");
     }
+    true
+}
+
+/// Tells the leader of a voter that stops and keeps its vote. Without that, its replacement waits for `dead_after`.
+async fn say_goodbye(
+    context: &NodeContext,
+    router: &Router,
+    manager: &Arc<MembershipManager>,
+    voters_min: usize,
+    start_number: u64,
+) {
+    let NodeContext { settings, node_id, consensus, replica, .. } = context;
+    let is_needed = || {
+        let members = consensus.membership().members;
+        let votes = members.get(node_id).is_some_and(|(member, is_voter)| *is_voter && !member.learner_only);
+        votes
+            && members.len() > 1
+            && consensus.has_quorum()
+            && replica.read().table().version() >= FLEET_VERSION
+    };
+    let call = Call::step_down(*node_id, voters_min, start_number);
+    let attempts = async {
+        while is_needed() {
+            let result = match consensus.leadership().is_leader {
+                true => manager.say_goodbye().await,
+                false => call.send(router, settings.timing.election_timeout_max).await.result,
+            };
+            if matches!(result, Ok(()) | Err(RequestError::Stopped(_))) {
+                return;
+            }
+            sleep_between(RETRY_PAUSE).await;
+        }
+    };
+    // A new leader observes the members for half of this time.
+    let _ = runtime::timeout(settings.timing.reachable_within() * 2, attempts).await;
+}
+
+/// For a voter with a data directory, which may be needed for the majority.
+async fn warn_of_lost_majority(context: &NodeContext, router: &Router) {
+    let NodeContext { settings, node_id, consensus, .. } = context;
+    if !consensus.has_quorum() {
+        return;
+    }
+    let Ok(members) = Call::members().send(router, settings.timing.election_timeout_max).await.result else {
+        return;
+    };
+    let votes = |member: &&MemberReport| member.role != MemberRole::Learner;
+    let stays = |member: &&MemberReport| {
+        member.node != *node_id && member.may_vote && member.is_reachable(&settings.timing)
+    };
+    let voters = || members.iter().filter(votes);
+    if members.iter().any(|member| stays(&member)) && 2 * voters().filter(stays).count() <= voters().count() {
+        let stopped: Vec<&str> =
+            voters().filter(|voter| !stays(voter)).map(|voter| voter.agent.as_str()).collect();
+        tracing::warn!(
+            ?stopped,
+            "this stop takes the majority away: the other agents grant nothing until one of these voters starts again with its data \
+             directory; to shrink a fleet below --expect, use `leasehold leave` or --leave-on-stop"
+        );
+    }
+}
+
+/// For an agent in memory, without which the others may be too few to form the next cluster.
+fn warn_of_too_few_replicas(context: &NodeContext) {
+    let NodeContext { settings, node_id, consensus, .. } = context;
+    let Some(expect) = settings.discovery().and_then(|discovery| discovery.expect) else { return };
     let members = consensus.membership().members;
-    if settings.backends.is_durable() {
-        let voters = members
-            .iter()
-            .filter(|(node, (_, is_voter))| *is_voter && (*node != node_id || departure != Departure::Leave));
-        let voters: Vec<&str> = voters.map(|(_, (member, _))| member.agent.as_str()).collect();
-        tracing::info!(
-            ?voters,
-            "after a stop of all agents, a majority of the last voters must return with their data"
+    let replicas =
+        members.iter().filter(|(node, (member, _))| *node != node_id && !member.learner_only).count();
+    if (1..expect).contains(&replicas) {
+        tracing::warn!(
+            replicas,
+            expect,
+            "fewer replicas than --expect remain; they go on, but after a crash they may wait for more replicas, or for `leasehold init`"
         );
     }
 }

@@ -1,24 +1,27 @@
 //! Notices that a cluster in memory is lost: a majority of its voters has ended, and can't come back.
 //!
-//! A voter without a data directory has ended if an agent with its name answers under another node id. With discovery, replacements
-//! have other names: a voter has also ended if it isn't listed any more, or if another node answers at its address. The agent then
-//! forgets the cluster and starts again as a new member. `bootstrap.rs` explains why that is safe, even if this file is wrong.
+//! This file asks the others, and `fleet/belonging.rs` decides. The agent then forgets the cluster and starts again as a new member.
+//! `bootstrap.rs` explains why that is safe, even if the decision is wrong.
 //!
 //! With discovery, an agent with a data directory does the same until it has stored the first entry for the lease table. Its
 //! cluster may never have got going, and it has helped to grant nothing.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request};
 use crate::{
-    agent::{context::NodeContext, settings::AgentSettings},
+    agent::{
+        context::NodeContext,
+        fleet::{
+            belonging::{self, Decision, Evidence, Loss},
+            discovery::Certainty,
+            voters::{Sightings, Voters},
+        },
+        settings::AgentSettings,
+    },
     codec,
     raft::Consensus,
-    runtime::{self, injected_bug::injected},
+    runtime::{self, injected_bug::injected, lock},
     transport::{CallError, Transport},
     types::{ClusterId, NodeId},
 };
@@ -61,7 +64,7 @@ impl LostClusterDetector {
     }
 
     /// Waits until the cluster is lost. Cancel-safe.
-    pub(crate) async fn wait_until_lost(&self) {
+    pub(crate) async fn wait_until_lost(&self) -> Loss {
         let AgentSettings { timing, clock, .. } = &*self.settings;
         let silence_max = timing.election_timeout_max * SILENT_ELECTIONS;
         let mut last_message = self.consensus.last_leader_message();
@@ -79,8 +82,15 @@ impl LostClusterDetector {
             let silence = now.since(last_heard);
             self.bootstrapper.set_may_forget(!has_heard || silence >= timing.election_timeout_max);
             if silence >= silence_max {
-                if self.is_cluster_lost().await && self.can_forget() {
-                    return;
+                let voters = self.voters();
+                if let Decision::GiveUp(loss) = self.ask_others(&voters).await
+                    && self.can_forget()
+                {
+                    if let Some(discovery) = self.settings.discovery().filter(|_| loss == Loss::MajorityEnded)
+                    {
+                        *lock(&discovery.survived) = Some(voters);
+                    }
+                    return loss;
                 }
                 runtime::sleep(timing.election_timeout_min).await;
             }
@@ -89,65 +99,60 @@ impl LostClusterDetector {
         std::future::pending().await
     }
 
-    /// Asks the voters, and the agents in the settings. An agent without a log has no voters: if it promised to join a
-    /// new cluster, only the founder that forms it counts. Otherwise it has nothing to lose, and can look for a cluster
-    /// again.
-    async fn is_cluster_lost(&self) -> bool {
-        injected!(LostClusterNotNoticed => return false);
+    /// An agent without a log has no voters: if it promised to join a new cluster, only the founder that forms it counts.
+    /// Otherwise it has nothing to lose, and can look for a cluster again.
+    fn voters(&self) -> Voters {
         let members = self.consensus.membership().members;
-        let mut voters: BTreeMap<NodeId, (String, String)> = members
-            .iter()
-            .filter(|(_, (_, is_voter))| *is_voter)
-            .map(|(node, (member, _))| (*node, (member.agent.clone(), member.addr.clone())))
-            .collect();
-        if members.is_empty()
-            && let Some(plan) = self.bootstrapper.plan()
-            && let Some(member) = plan.members.get(&plan.coordinator)
-        {
-            voters.insert(plan.coordinator, (member.agent.clone(), member.addr.clone()));
+        let coordinator = self.bootstrapper.plan().filter(|_| members.is_empty());
+        let coordinator = coordinator.and_then(|mut plan| plan.members.remove_entry(&plan.coordinator));
+        let voters = members.into_iter().filter(|(_, (_, is_voter))| *is_voter);
+        let members = voters.map(|(node, (member, _))| (node, member)).chain(coordinator).collect();
+        let mut voters = Voters { members, sets: self.consensus.voter_sets() };
+        if voters.sets.is_empty() {
+            voters.sets.push(voters.members.keys().copied().collect());
         }
-        let own_address = self.settings.address.get();
-        let unlisted = match self.settings.discovery() {
-            Some(discovery) => {
-                let addresses: Vec<&String> = voters.values().map(|(_, address)| address).collect();
-                discovery.unlisted(&*self.transport, &own_address, addresses).await
-            }
-            None => BTreeSet::new(),
-        };
+        voters
+    }
+
+    /// Asks the voters, and the agents in the settings.
+    async fn ask_others(&self, voters: &Voters) -> Decision {
+        injected!(LostClusterNotNoticed => return Decision::Continue);
+        let (own_address, discovery) = (self.settings.address.get(), self.settings.discovery());
+        let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
+        let mut sightings = Sightings::default();
+        if let Some(discovery) = discovery {
+            let unlisted =
+                discovery.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
+            sightings.unlisted = unlisted.await.into_iter().cloned().collect();
+            sightings.taken.insert(own_address.clone());
+        }
         let known = self.settings.start_mode.addresses();
-        let mut addresses: BTreeSet<&String> = known.iter().collect();
-        addresses.extend(voters.values().map(|(_, address)| address));
+        let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
         addresses.remove(&own_address);
         let found = futures_util::future::join_all(addresses.into_iter().map(|address| async move {
             (address, self.identify(address, self.settings.timing.election_timeout_max).await)
         }));
-        let mut running = BTreeMap::from([(self.settings.name.as_str().to_owned(), self.node_id)]);
-        let mut elsewhere = BTreeSet::new();
-        // With discovery, every address at which an agent answers. A voter that still runs is found by its name.
-        let mut taken: BTreeSet<&String> =
-            self.settings.discovery().map(|_| &own_address).into_iter().collect();
+        sightings.running.insert(self.settings.name.as_str().to_owned(), self.node_id);
+        let mut has_living_member = false;
         for (address, found) in found.await {
             match found {
-                Found::LivingMember => return false,
+                Found::LivingMember => has_living_member = true,
                 Found::Agent { name, node } => {
-                    running.insert(name, node);
-                    taken.extend(self.settings.discovery().map(|_| address));
+                    sightings.running.insert(name, node);
+                    // Founders keep their names, and may swap their addresses.
+                    sightings.taken.extend(discovery.map(|_| address.clone()));
                 }
-                Found::OtherCluster => drop(elsewhere.insert(address)),
+                Found::OtherCluster => drop(sightings.taken.insert(address.clone())),
                 Found::Nothing => {}
             }
         }
-        let is_left = |node: &NodeId| {
-            let Some((agent, address)) = voters.get(node) else { return true };
-            let is_gone = [&elsewhere, &taken, &unlisted].iter().any(|addresses| addresses.contains(address));
-            running.get(agent).map_or(!is_gone, |present| present == node)
-        };
-        // During a change, the cluster needs both the old and the new voters.
-        let mut sets = self.consensus.voter_sets();
-        if sets.is_empty() {
-            sets.push(voters.keys().copied().collect());
-        }
-        sets.iter().any(|set| set.iter().filter(|node| is_left(node)).count() <= set.len() / 2)
+        let has_commands = self.consensus.has_commands();
+        belonging::decide(&Evidence::Leaderless {
+            voters,
+            sightings: &sightings,
+            has_living_member,
+            has_commands,
+        })
     }
 
     async fn identify(&self, address: &str, within: Duration) -> Found {

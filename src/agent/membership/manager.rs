@@ -33,7 +33,7 @@ use self::{
 };
 use super::planner::{MembershipChange, MembershipPolicy};
 use crate::{
-    agent::{context::NodeContext, lessor::Lessor, settings::AgentSettings},
+    agent::{context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, settings::AgentSettings},
     codec::OutdatedProgram,
     config::{self, Timing},
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership},
@@ -172,7 +172,7 @@ impl MembershipManager {
         if !silent.is_empty() && self.consensus.leadership().is_leader {
             let own = self.settings.address.get();
             // A longer pause would be a gap in the observation of the members.
-            let asking = discovery.unlisted(&*self.transport, &own, silent);
+            let asking = discovery.unlisted(&*self.transport, &own, silent, Certainty::LastAnswer);
             let found = runtime::timeout(self.policy.reachable_within / 2, asking).await.unwrap_or_default();
             unlisted.extend(found.into_iter().cloned());
         }

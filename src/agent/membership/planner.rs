@@ -92,7 +92,9 @@ impl fmt::Display for ChangeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::AddVoters => "the cluster may have more voters",
-            Self::ReplaceDeadVoter => "a voter was silent for too long; a learner replaces it",
+            Self::ReplaceDeadVoter => {
+                "a voter has stopped, or was silent for too long; a learner replaces it"
+            }
             Self::RemoveDeadVoters => {
                 "voters were silent for too long; the others tolerate more failures without them"
             }
@@ -257,7 +259,12 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        let dead = self.dead_voters().into_iter().next()?;
+        // A voter that has said goodbye needs no time to count as dead.
+        let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
+            member.is_voter && !member.may_vote && !self.is_reachable(node)
+        };
+        let stopped = || self.members.iter().find(has_stopped).map(|(node, _)| *node);
+        let dead = self.dead_voters().into_iter().next().or_else(stopped)?;
         let successor = self.members.get(&dead).and_then(|member| member.successor);
         let candidate =
             self.candidates().find(|node| Some(*node) == successor).or_else(|| self.candidates().next())?;

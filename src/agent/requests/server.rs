@@ -21,8 +21,8 @@ use crate::{
     lease::{FinalResponse, Requester as _},
     raft,
     rpc::{
-        BOOTSTRAP, DirectoryEvidence, DirectoryState, LEADER_REQUEST, REQUEST, Request, RequestError,
-        Response, TimedRequest, code,
+        BOOTSTRAP, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST, REQUEST, Request,
+        RequestError, Response, TimedRequest, code,
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
@@ -74,9 +74,7 @@ impl AgentServer {
     }
 
     fn serving(&self) -> Result<&Arc<Serving>, RequestRefusal> {
-        self.serving.get().ok_or_else(|| {
-            RequestRefusal::new(code::NOT_SERVING, "this agent is still starting; try again later")
-        })
+        self.serving.get().ok_or_else(|| RequestRefusal::new(code::NOT_SERVING, self.start.refusal()))
     }
 }
 
@@ -276,6 +274,7 @@ impl Handler for AgentServer {
             REQUEST => Box::pin(self.handle_request(caller, payload)),
             LEADER_REQUEST => Box::pin(self.handle_leader_request(caller, payload)),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
+            DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),
         }
     }

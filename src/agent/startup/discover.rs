@@ -1,5 +1,5 @@
 //! Phase 4 for an agent with discovery and without a cluster: it asks the listed agents until it can join their cluster, or form
-//! one with them. `fleet/forming.rs` decides, and explains why that is safe.
+//! one with them. `fleet/belonging.rs` decides, and `fleet/forming.rs` explains why that is safe.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,8 +7,10 @@ use super::{StartFailure, Startup, find_cluster::Admission};
 use crate::{
     agent::{
         fleet::{
+            belonging::{self, Decision, Evidence, Loss, Wait},
             discovery::Discovery,
-            forming::{Founders, Situation, Step, Wait},
+            forming::{Founders, Newcomer},
+            kinship::View,
             meetings::Round,
         },
         membership::{
@@ -18,7 +20,7 @@ use crate::{
     },
     error::StartError,
     rpc::{InitReply, RequestError},
-    runtime::{self, injected_bug::injected},
+    runtime::{self, injected_bug::injected, lock},
 };
 
 /// Every agent asks every other one. So the pause between two rounds grows with each of this many hosts.
@@ -40,6 +42,7 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
     let Startup { settings, bootstrapper, meetings, init_requests, progress, .. } = startup;
     #[cfg(feature = "chaos")]
     let began = settings.clock.now();
+    let (mut hosts, mut grown_at) = (BTreeSet::new(), settings.clock.now());
     loop {
         // Taken first, so that the agents answer after the command.
         let commands = init_requests.take();
@@ -50,14 +53,27 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
             runtime::Either::First(plan) => return Ok(Admission::Founder(plan.ok_or(StartError::Stopped)?)),
             runtime::Either::Second(round) => round,
         };
-        meetings.set_listed(round.has_met_itself.then(|| round.listing.hosts.iter().cloned().collect()));
+        meetings.set_listed(round.has_met_itself().then(|| round.listing.hosts.iter().cloned().collect()));
         let (own, is_commanded) = (meetings.introduction(None), commands.is_awaited());
         let (voters_max, forms_now) = (settings.membership_policy.voters_max, is_commanded);
         injected!(FormsAfterTimeout => let forms_now = settings.clock.now().since(began).as_secs() >= 5);
-        match (Situation { own: &own, round: &round, voters_max, is_commanded: forms_now }).next_step() {
+        let now = settings.clock.now();
+        grown_at = if round.hosts.is_subset(&hosts) { grown_at.min(now) } else { now };
+        hosts.clone_from(&round.hosts);
+        let decision = belonging::decide(&Evidence::Newcomer(Newcomer {
+            view: View { own: &own, round: &round },
+            voters_max,
+            is_commanded: forms_now,
+            steady_for: now.since(grown_at),
+            survived: lock(&discovery.survived).as_ref(),
+        }));
+        match decision {
             // It has just promised, which the next round shows.
             _ if own.cluster.is_some() => {}
-            Step::Join { host, cluster } => {
+            Decision::Continue => {}
+            Decision::GiveUp(loss) => return Err(StartFailure::ClusterLost(loss)),
+            Decision::Join { host, cluster } => {
+                *lock(&discovery.survived) = None;
                 commands.answer(&Ok(InitReply::Exists(cluster)));
                 let theirs = round.agents.get(&host).map_or(settings.timing, |agent| agent.timing);
                 return match timing_difference(&settings.timing, &theirs) {
@@ -65,12 +81,12 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
                     None => Ok(Admission::Discovered(cluster)),
                 };
             }
-            Step::Form(founders) => {
+            Decision::Form(founders) => {
                 let plan = form(startup, founders, is_commanded).await?;
                 commands.answer(&Ok(InitReply::Formed(plan.cluster)));
                 return Ok(Admission::Founder(plan));
             }
-            Step::Wait(Wait { what, remedy, failures }) => {
+            Decision::Wait(Wait { what, remedy, failures }) => {
                 progress.report(settings.clock.as_ref(), &what, remedy, &failures);
                 commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
             }
@@ -100,13 +116,15 @@ async fn form(
         runtime::spawn_blocking(move || creator.create_plan(founders.members, Vec::new(), Some(fleet))).await;
     let plan = match created.map_err(|_| StartError::Stopped)? {
         Ok(plan) => plan,
-        Err(StartError::AlreadyBootstrapped { .. }) => return Err(StartFailure::ClusterLost),
+        Err(StartError::AlreadyBootstrapped { .. }) => {
+            return Err(StartFailure::ClusterLost(Loss::NeverFormed));
+        }
         Err(error) => return Err(error.into()),
     };
     let within = REQUEST_TIMEOUT + settings.timing.reachable_within() * 2;
     let promises = bootstrapper.collect_promises(&**transport, settings.clock.as_ref(), progress, &plan);
     match runtime::timeout(within, promises).await {
         Ok(Ok(())) => Ok(plan),
-        Ok(Err(_)) | Err(runtime::TimedOut) => Err(StartFailure::ClusterLost),
+        Ok(Err(_)) | Err(runtime::TimedOut) => Err(StartFailure::ClusterLost(Loss::NeverFormed)),
     }
 }

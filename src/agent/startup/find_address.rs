@@ -17,8 +17,9 @@ pub(super) async fn run(
     transport.serve(server.clone());
     loop {
         let mut round = meetings.round(discovery, &BTreeSet::new()).await;
-        let may_go_on = stored.map_or(Ok(true), |stored| stored.judge(startup, discovery, &round))?;
-        if round.has_met_itself || settings.learner_only && !config::is_unspecified(&settings.address.get()) {
+        let may_go_on = stored.map_or(Ok(true), |stored| stored.judge(startup, &round, false))?;
+        if round.has_met_itself() || settings.learner_only && !config::is_unspecified(&settings.address.get())
+        {
             if may_go_on {
                 return Ok(());
             }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::{StartFailure, Startup, discover};
 use crate::{
     agent::{
+        fleet::belonging::Loss,
         membership::{
             bootstrap::{
                 BootstrapPlan, BootstrapRequest, REQUEST_TIMEOUT, RETRY_PAUSE, send_request, sleep_between,
@@ -111,7 +112,7 @@ async fn admission_with_founders(startup: &Startup, has_log: bool) -> Result<Adm
         Err(StartError::AlreadyBootstrapped { .. } | StartError::FounderChanged { .. })
             if !startup.is_durable() && has_promised() =>
         {
-            Err(StartFailure::ClusterLost)
+            Err(StartFailure::ClusterLost(Loss::NeverFormed))
         }
         Err(error) => Err(error.into()),
     }
@@ -135,7 +136,9 @@ async fn join(startup: &Startup, expected: Option<ClusterId>) -> Result<ClusterI
         // The cluster may be lost before this agent finds a member of it.
         Some(_) if !startup.is_durable() => {
             let within = startup.settings.timing.election_timeout_max * SILENT_ELECTIONS;
-            runtime::timeout(within, search).await.map_err(|_| StartFailure::ClusterLost)??
+            runtime::timeout(within, search)
+                .await
+                .map_err(|_| StartFailure::ClusterLost(Loss::NoMemberFound))??
         }
         _ => search.await?,
     };
@@ -150,7 +153,7 @@ async fn store_cluster(startup: &Startup, cluster: ClusterId) -> Result<ClusterI
         Err(StartError::AlreadyBootstrapped { .. })
             if !startup.is_durable() || startup.settings.discovery().is_some() =>
         {
-            Err(StartFailure::ClusterLost)
+            Err(StartFailure::ClusterLost(Loss::NeverFormed))
         }
         stored => Ok(stored.map(|()| cluster)?),
     }

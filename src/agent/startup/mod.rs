@@ -29,14 +29,14 @@ use std::{
 };
 
 use super::{
-    fleet::{init::InitRequests, meetings::Meetings},
+    fleet::{belonging::Loss, init::InitRequests, meetings::Meetings},
     membership::bootstrap::Bootstrapper,
     node::Node,
     progress_log::ProgressLog,
     settings::AgentSettings,
 };
 use crate::{
-    error::StartError,
+    error::{STILL_STARTING, StartError},
     raft::Consensus,
     rpc::{InitReply, RequestError},
     runtime::{self, Either, Tasks, watch},
@@ -49,7 +49,7 @@ use crate::{
 pub(super) enum StartFailure {
     Error(StartError),
     /// The agent's cluster was lost, replaced or never formed. It can start again as a new member.
-    ClusterLost,
+    ClusterLost(Loss),
     /// The data directory is an old copy. The agent can start again as a new member.
     OldCopy,
 }
@@ -103,6 +103,16 @@ pub(crate) struct StartHandle {
 }
 
 impl StartHandle {
+    /// What a caller is told while the agent has no cluster.
+    pub(super) fn refusal(&self) -> String {
+        format!("{STILL_STARTING}{}", self.progress.summary())
+    }
+
+    /// Empty without discovery.
+    pub(super) fn discovery_names(&self) -> &[String] {
+        self.settings.discovery().map_or(&[], |discovery| &discovery.names)
+    }
+
     /// Handles an operator's command to form a cluster.
     pub(super) async fn init(&self, within: Duration) -> Result<InitReply, RequestError> {
         let Some(bootstrapper) = self.bootstrapper.upgrade() else {

@@ -23,6 +23,7 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         node: None,
         role: Role::Member,
         agent: settings.name.clone(),
+        cluster_name: settings.cluster_name.clone(),
         version: codec::newest_version(),
     });
     let others = match settings.discovery() {

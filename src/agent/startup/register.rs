@@ -23,7 +23,7 @@ pub(super) async fn run(
     match runtime::select2(become_member(startup, node, cluster), ended).await {
         Either::First(registered) => registered?,
         Either::Second(Either::First(reason)) => return Err(StartError::StoppedItself { reason }.into()),
-        Either::Second(Either::Second(())) => return Err(StartFailure::ClusterLost),
+        Either::Second(Either::Second(loss)) => return Err(StartFailure::ClusterLost(loss)),
     }
     startup.tasks.spawn(node.clone().keep_registered());
     if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {

@@ -1,8 +1,12 @@
 //! Tests of the agent's parts, and entry points for tests outside of the library. `tests/integration/cluster/` and
 //! `tests/chaos/` test whole agents.
 
+#[cfg(test)]
+mod answers;
 #[cfg(feature = "test-support")]
 mod artificial_version;
+#[cfg(test)]
+mod belonging;
 #[cfg(test)]
 mod disaster_recovery;
 #[cfg(feature = "test-support")]

@@ -95,6 +95,16 @@ fn a_restarted_agent_in_memory_takes_its_place_at_once() {
 }
 
 #[test]
+fn voter_that_has_said_goodbye_is_replaced_at_once_and_never_just_removed() {
+    for (drawn, expected) in [("vvqo", Some((nodes(&[4]), nodes(&[3])))), ("vvvo", None), ("vvq", None)] {
+        let mut members = members(drawn);
+        members.get_mut(&node(3)).unwrap().may_vote = false;
+        let change = next_change_of(&members, &POLICY);
+        assert_eq!(change.map(|change| (change.promote, change.demote)), expected, "{drawn}");
+    }
+}
+
+#[test]
 fn a_dead_voter_is_replaced_in_one_change() {
     assert_eq!(next_change("vvVo"), Some((nodes(&[4]), nodes(&[3]), ChangeReason::ReplaceDeadVoter)));
     assert_eq!(next_change("vvqo"), None, "it may come back");

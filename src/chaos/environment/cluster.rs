@@ -340,6 +340,11 @@ impl SimCluster {
             NemesisOp::Stop(agent) => self.stop(*agent),
             NemesisOp::Dns(conditions) => network.dns().set_conditions(conditions.clone()),
             NemesisOp::DnsDelay(delay) => network.dns().delay = *delay,
+            NemesisOp::DnsAnswerMax(addresses) => network.dns().answer_max = *addresses,
+            NemesisOp::SecondFleet { agents, stale } => {
+                let stale = stale.iter().map(|agent| self.address(*agent)).collect();
+                network.dns().set_second_fleet(agents.clone(), stale);
+            }
             NemesisOp::Pause(agent) => executor.pause(machine(*agent)),
             NemesisOp::Suspend(agent) => executor.suspend(machine(*agent)),
             NemesisOp::Resume(agent) => executor.resume(machine(*agent)),

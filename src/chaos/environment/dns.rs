@@ -12,6 +12,8 @@ use crate::chaos::executor::{Probability, Rng, RngStream};
 
 /// The name that lists all agents.
 pub(super) const DNS_NAME: &str = "agents:7101";
+/// The name of the agents of a second fleet. The first name doesn't list them.
+pub(super) const SECOND_DNS_NAME: &str = "others:7101";
 /// The time that an answer takes.
 const ANSWER_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
 /// A query that fails takes up to this long.
@@ -36,6 +38,7 @@ pub struct DnsConditions {
 
 /// A process, and when it ran.
 struct Record {
+    name: &'static str,
     agent: usize,
     address: String,
     disk: SimDisk,
@@ -49,6 +52,11 @@ pub(super) struct Dns {
     conditions: DnsConditions,
     /// Each query takes this much longer.
     pub(super) delay: Duration,
+    /// The most addresses in an answer. That breaks the assumption of discovery, but many answers make up for it.
+    pub(super) answer_max: Option<usize>,
+    second_fleet: Vec<usize>,
+    /// Addresses of the second fleet that the first name lists.
+    stale: Vec<String>,
     /// In the order of their starts.
     records: Vec<Record>,
 }
@@ -59,6 +67,9 @@ impl Dns {
             rng: Rng::of(seed, RngStream::Dns),
             conditions: DnsConditions::default(),
             delay: Duration::ZERO,
+            answer_max: None,
+            second_fleet: Vec::new(),
+            stale: Vec::new(),
             records: Vec::new(),
         }
     }
@@ -67,9 +78,18 @@ impl Dns {
         self.conditions = conditions;
     }
 
+    pub(super) fn set_second_fleet(&mut self, agents: Vec<usize>, stale: Vec<String>) {
+        (self.second_fleet, self.stale) = (agents, stale);
+    }
+
+    /// The name of the agent's fleet.
+    pub(super) fn name_of(&self, agent: usize) -> &'static str {
+        if self.second_fleet.contains(&agent) { SECOND_DNS_NAME } else { DNS_NAME }
+    }
+
     /// The process of an agent was started.
     pub(super) fn add(&mut self, agent: usize, address: String, disk: SimDisk, now: Duration) {
-        self.records.push(Record { agent, address, disk, from: now, until: None });
+        self.records.push(Record { name: self.name_of(agent), agent, address, disk, from: now, until: None });
     }
 
     /// The process of an agent has ended.
@@ -92,17 +112,17 @@ impl Dns {
     }
 
     /// The answer for a process on the machine of this agent, in a random order.
-    pub(super) fn answer(&mut self, asker: usize, now: Duration) -> io::Result<Vec<String>> {
+    pub(super) fn answer(&mut self, name: &str, asker: usize, now: Duration) -> io::Result<Vec<String>> {
         let at = now.saturating_sub(self.span(Duration::ZERO, self.conditions.age_max));
-        let Self { rng, conditions, records, .. } = self;
+        let Self { rng, conditions, records, stale, answer_max, .. } = self;
+        let records = || records.iter().filter(|record| record.name == name);
         let omission = Probability::of(conditions.omission);
-        let mut listed: BTreeSet<&String> = records
-            .iter()
+        let mut listed: BTreeSet<&String> = records()
             .filter(|record| record.from <= at && record.until.is_none_or(|until| at < until))
             .filter(|_| !rng.happens(omission))
             .map(|record| &record.address)
             .collect();
-        let running: Vec<&Record> = records.iter().filter(|record| record.until.is_none()).collect();
+        let running: Vec<&Record> = records().filter(|record| record.until.is_none()).collect();
         if !conditions.hides_members && !listed.is_empty() {
             let members = running.iter().filter(|record| record.disk.is_of_a_cluster());
             listed.extend(members.map(|record| &record.address));
@@ -112,10 +132,12 @@ impl Dns {
         for record in running.iter().filter(|record| conditions.hidden.contains(&record.agent)) {
             listed.remove(&record.address);
         }
+        listed.extend(stale.iter().filter(|_| name == DNS_NAME));
         let mut answer: Vec<String> = listed.into_iter().cloned().collect();
         for last in 1..answer.len() {
             answer.swap(last, rng.below(last as u64 + 1) as usize);
         }
+        answer.truncate(answer_max.unwrap_or(usize::MAX));
         if answer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no addresses"));
         }

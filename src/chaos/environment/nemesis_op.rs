@@ -138,6 +138,16 @@ pub enum NemesisOp {
     Dns(DnsConditions),
     /// Makes each lookup of that name take this much longer.
     DnsDelay(Duration),
+    /// Cuts each answer of that name off after this many random addresses, or after none.
+    DnsAnswerMax(Option<usize>),
+    /// Gives these agents another DNS name from their next start on, so they are a second fleet. The first name goes on listing the
+    /// present addresses of those that are `stale`.
+    SecondFleet {
+        /// The agents of the second fleet.
+        agents: Vec<usize>,
+        /// Some of them.
+        stale: Vec<usize>,
+    },
 }
 
 impl NemesisOp {
@@ -169,7 +179,9 @@ impl NemesisOp {
             | Self::LinkConditionsBetween { from, to, .. } => {
                 vec![*from, *to]
             }
+            Self::SecondFleet { agents, stale } => [&agents[..], stale].concat(),
             Self::HealAll
+            | Self::DnsAnswerMax(_)
             | Self::Dns(_)
             | Self::DnsDelay(_)
             | Self::LinkConditions(_)

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{
     connection::{Reply, SimConnection},
-    dns::DNS_NAME,
+    dns::{DNS_NAME, SECOND_DNS_NAME},
     network::{Endpoint, Shared, lock},
 };
 use crate::{
@@ -188,7 +188,7 @@ impl Transport for SimTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
-        if address != DNS_NAME {
+        if ![DNS_NAME, SECOND_DNS_NAME].contains(&address) {
             return Ok(vec![address.to_owned()]);
         }
         let (delay, fails) = lock(&self.shared.dns).fate_of_query();
@@ -196,7 +196,7 @@ impl Transport for SimTransport {
         if fails {
             return Err(io::Error::other("temporary failure in name resolution"));
         }
-        lock(&self.shared.dns).answer(self.endpoint.agent, self.shared.tracer.now())
+        lock(&self.shared.dns).answer(address, self.endpoint.agent, self.shared.tracer.now())
     }
 
     async fn shutdown(&self) {

@@ -191,6 +191,7 @@ async fn start_node_with(
     timing: Timing,
 ) -> (Consensus, Arc<Replica>) {
     let identity = LocalIdentity {
+        cluster_name: None,
         cluster: None,
         node: Some(NodeId::from_bits(1)),
         role: Role::Member,

@@ -130,6 +130,7 @@ fn check_frame(frame: &Frame, bytes: &[u8]) {
 fn random_identity(choices: &mut Choices<'_>) -> Option<LocalIdentity> {
     let flags = choices.byte();
     Some(LocalIdentity {
+        cluster_name: None,
         cluster: (flags & 1 != 0).then(|| ClusterId::from_bits(u128::from(flags >> 4))),
         node: (flags & 2 != 0).then(|| NodeId::from_bits(u64::from(flags >> 4))),
         role: match flags & 14 {
@@ -168,6 +169,7 @@ pub(crate) fn handshake(bytes: &[u8]) {
             assert!(caller.role != Role::Member || caller.node.is_some());
             assert!(ours.cluster.is_none() || caller.cluster.is_none() || ours.cluster == caller.cluster);
             let theirs = LocalIdentity {
+                cluster_name: None,
                 cluster: caller.cluster,
                 node: caller.node,
                 role: caller.role,

@@ -18,6 +18,7 @@ use crate::{
 
 fn identity(role: Role) -> LocalIdentity {
     LocalIdentity {
+        cluster_name: None,
         cluster: Some(ClusterId::from_bits(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10)),
         node: (role == Role::Member).then(|| NodeId::from_bits(0x1112_1314_1516_1718)),
         role,
@@ -45,7 +46,7 @@ fn hellos_match_their_golden_files() {
             let golden = golden::check_bytes(&name, &encode_hello(&identity(role), class));
             let (header, body) = HandshakeHeader::split(&golden).unwrap();
             let caller = check_hello(&identity(Role::Member), &header, body, "there").unwrap();
-            let LocalIdentity { cluster, node, role, agent, version } = identity(role);
+            let LocalIdentity { cluster, node, role, agent, version, .. } = identity(role);
             let rights = Rights::of_role(if role == Role::Reader { role } else { Role::Member });
             assert_eq!(
                 caller,

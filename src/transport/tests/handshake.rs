@@ -5,6 +5,7 @@ use crate::codec::FORMAT_VERSION;
 
 fn identity() -> LocalIdentity {
     LocalIdentity {
+        cluster_name: None,
         cluster: Some(ClusterId::from_bits(0x0a)),
         node: Some(NodeId::from_bits(0x0b)),
         role: Role::Member,
@@ -228,5 +229,33 @@ proptest! {
                 prop_assert!(HEADER_BYTES + header.body_bytes <= HANDSHAKE_BYTES_MAX);
             }
         }
+    }
+}
+
+#[test]
+fn cluster_names_must_match_and_only_a_member_accepts_an_agent_without_one() {
+    let named = |name: Option<&str>, role| LocalIdentity {
+        cluster_name: name.map(|name| ClusterName::new(name).unwrap()),
+        role,
+        ..identity()
+    };
+    for (role, wanted, found, is_accepted) in [
+        (Role::Member, Some("app"), Some("app"), true),
+        (Role::Member, Some("app"), Some("test"), false),
+        (Role::Member, Some("app"), None, true),
+        (Role::Member, None, Some("app"), true),
+        (Role::Client, Some("app"), Some("app"), true),
+        (Role::Client, Some("app"), Some("test"), false),
+        (Role::Client, Some("app"), None, false),
+        (Role::Client, None, Some("app"), true),
+    ] {
+        let (caller, agent) = (named(wanted, role), named(found, Role::Member));
+        let hello = encode_hello(&caller, ConnectionClass::Request);
+        let (header, body) = HandshakeHeader::split(&hello).unwrap();
+        assert_eq!(check_hello(&agent, &header, body, "there").is_ok(), is_accepted, "{caller:?} {agent:?}");
+        // An agent of an older release sends its welcome in any case.
+        let welcome = encode_welcome(&agent, agent.version);
+        let (header, body) = HandshakeHeader::split(&welcome).unwrap();
+        assert_eq!(check_reply(&caller, &header, body).is_ok(), is_accepted, "{caller:?} {agent:?}");
     }
 }

@@ -114,6 +114,7 @@ async fn with_timeout<F: Future>(future: F) -> F::Output {
 
 fn member(name: &str, node: u64, cluster: u128) -> LocalIdentity {
     LocalIdentity {
+        cluster_name: None,
         cluster: (cluster != 0).then(|| ClusterId::from_bits(cluster)),
         node: Some(NodeId::from_bits(node)),
         role: Role::Member,

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::{self, ConfigFault, TlsError, TlsFault},
     runtime::clock,
-    types::{AgentName, Role, limits::TLS_EXPIRY_WARNING},
+    types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING},
 };
 
 /// Admits one client or reader to a cluster that has a [`Secret`](crate::Secret): under one name, with one role, and for
@@ -41,6 +41,7 @@ pub struct Ticket {
     role: Role,
     name: AgentName,
     addresses: Vec<String>,
+    cluster_name: Option<ClusterName>,
     expires: DateTime<Utc>,
     /// For how many seconds it was issued.
     valid_secs: u64,
@@ -79,7 +80,15 @@ impl Ticket {
     fn new(issued: Issued, addresses: Vec<String>, valid_secs: u64) -> Option<Self> {
         let Certificate { identity, expires, .. } = Certificate::from_der(&issued.certificate);
         let (role, name) = identity?;
-        Some(Self { issued: Arc::new(issued), role, name, addresses, expires, valid_secs })
+        Some(Self {
+            issued: Arc::new(issued),
+            role,
+            name,
+            addresses,
+            cluster_name: None,
+            expires,
+            valid_secs,
+        })
     }
 
     /// The text, to keep like a password.
@@ -87,13 +96,30 @@ impl Ticket {
     pub fn reveal(&self) -> String {
         let Issued { authority, certificate, key } = &*self.issued;
         let (addresses, valid_secs) = (self.addresses.join(","), self.valid_secs.to_be_bytes());
-        TextForm::Ticket.encode(&[
-            authority,
-            certificate,
-            key.secret_der(),
-            addresses.as_bytes(),
-            &valid_secs,
-        ])
+        let mut fields: Vec<&[u8]> =
+            vec![authority, certificate, key.secret_der(), addresses.as_bytes(), &valid_secs];
+        fields.extend(self.cluster_name().map(str::as_bytes));
+        TextForm::Ticket.encode(&fields)
+    }
+
+    /// The same ticket for a client that connects only to agents with this [cluster name](crate::AgentBuilder::cluster_name).
+    /// Releases up to 0.1.1 can't read its text.
+    ///
+    /// # Errors
+    /// [`TlsError`] if the name is invalid.
+    pub fn with_cluster_name(self, name: &str) -> Result<Self, TlsError> {
+        if TextForm::occurs_in(name) {
+            return Err(invalid(
+                "its cluster name is a secret or a ticket; check the order of the arguments",
+            ));
+        }
+        Ok(Self { cluster_name: Some(ClusterName::new(name).map_err(invalid)?), ..self })
+    }
+
+    /// The cluster name that the agents must have, if there is one.
+    #[must_use]
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.cluster_name.as_ref().map(ClusterName::as_str)
     }
 
     /// The name of its client.
@@ -158,7 +184,11 @@ impl FromStr for Ticket {
 
     fn from_str(text: &str) -> Result<Self, TlsError> {
         let text = text.trim_start_matches('\u{feff}').trim();
-        let fields = TextForm::Ticket.decode(text).map_err(|mistake| match mistake {
+        let fields = match TextForm::Ticket.decode(text) {
+            Ok([a, b, c, d, e, cluster_name]) => Ok(([a, b, c, d, e], Some(cluster_name))),
+            Err(_) => TextForm::Ticket.decode(text).map(|fields| (fields, None)),
+        };
+        let (fields, cluster_name) = fields.map_err(|mistake| match mistake {
             TextMistake::Empty => invalid("it is empty; make one with `leasehold ticket`"),
             TextMistake::OtherForm => {
                 invalid("it is a secret; give that as LEASEHOLD_SECRET or with --secret-file (secret(…))")
@@ -173,7 +203,11 @@ impl FromStr for Ticket {
         let issued = Issued { authority: authority.into(), certificate: certificate.into(), key };
         let addresses = config::address_list(String::from_utf8(addresses).map_err(|_| damaged())?.split(','));
         let valid_secs = u64::from_be_bytes(valid_secs.try_into().map_err(|_| damaged())?);
-        Self::new(issued, addresses, valid_secs).ok_or_else(damaged)
+        let ticket = Self::new(issued, addresses, valid_secs).ok_or_else(damaged)?;
+        match cluster_name {
+            Some(name) => ticket.with_cluster_name(&String::from_utf8(name).map_err(|_| damaged())?),
+            None => Ok(ticket),
+        }
     }
 }
 
@@ -184,6 +218,7 @@ impl fmt::Debug for Ticket {
             .field("name", &self.name)
             .field("role", &self.role)
             .field("addresses", &self.addresses)
+            .field("cluster_name", &self.cluster_name())
             .field("expires", &self.expires)
             .finish_non_exhaustive()
     }

@@ -129,6 +129,8 @@ struct State {
     losses: Vec<String>,
     /// The agents whose present process got `SIGTERM`, with the time.
     stopping: BTreeMap<usize, Duration>,
+    /// The agents of a second fleet.
+    strangers: Vec<usize>,
     /// Unlike the trace, these are not pushed out by messages.
     events: Vec<(Duration, String)>,
 }
@@ -167,6 +169,13 @@ impl Fleet {
         }
     }
 
+    /// Starts a second fleet, which uses no leases. The name of the first one lists those that are `stale`, too.
+    pub(super) fn start_strangers(&self, agents: Vec<usize>, stale: Vec<usize>) {
+        self.apply(NemesisOp::SecondFleet { agents: agents.clone(), stale });
+        agents.iter().for_each(|agent| self.apply(NemesisOp::Restart(*agent)));
+        self.state.borrow_mut().strangers = agents;
+    }
+
     /// Sends `SIGTERM` to replicas.
     pub(super) fn stop(&self, agents: impl IntoIterator<Item = usize>) {
         for agent in agents {
@@ -200,6 +209,7 @@ impl Fleet {
         let state = self.state.borrow();
         (0..MACHINES)
             .filter(|agent| self.has_process(*agent) && !state.stopping.contains_key(agent))
+            .filter(|agent| !state.strangers.contains(agent))
             .collect()
     }
 

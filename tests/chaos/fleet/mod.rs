@@ -6,6 +6,8 @@
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
+//! | `small_sizes.rs` | one to five replicas after stops and crashes |
+//! | `name_services.rs` | short answers, and addresses that have gone to another fleet |
 //! | `returning.rs` | agents with data directories that stop and return at once |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `any_pace.rs` | random scaling with random faults |
@@ -17,13 +19,15 @@ use self::harness::{Setup, Storage};
 mod any_pace;
 mod forming;
 mod harness;
+mod name_services;
 mod observer;
 mod older_clusters;
 mod returning;
 mod scaling;
+mod small_sizes;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 7] = [
+pub(crate) const BUGS: [InjectedBug; 10] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -31,6 +35,9 @@ pub(crate) const BUGS: [InjectedBug; 7] = [
     InjectedBug::StopsWithoutLeaving,
     InjectedBug::OlderLeasesIgnored,
     InjectedBug::OlderClusterGoesOn,
+    InjectedBug::ForgetsAfterOneAnswer,
+    InjectedBug::FormsWithoutEvidence,
+    InjectedBug::JoinsStranger,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -50,6 +57,9 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::StopsWithoutLeaving => memory.run(scaling::grow_and_shrink),
         InjectedBug::OlderLeasesIgnored => disks.run(older_clusters::meet_an_old_client),
         InjectedBug::OlderClusterGoesOn => memory.run(older_clusters::hide_the_voters),
+        InjectedBug::ForgetsAfterOneAnswer => memory.run(name_services::grow_beyond_an_answer),
+        InjectedBug::FormsWithoutEvidence => memory.run(small_sizes::hide_the_only_voter),
+        InjectedBug::JoinsStranger => memory.run(name_services::meet_strangers),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -60,7 +70,10 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
 fn bugs_of_a_fleet_are_found() {
     for bug in BUGS {
         let expected = match bug {
-            InjectedBug::FormsAfterTimeout | InjectedBug::FormsWithoutListedAgent => "two clusters",
+            InjectedBug::FormsAfterTimeout
+            | InjectedBug::FormsWithoutListedAgent
+            | InjectedBug::FormsWithoutEvidence => "two clusters",
+            InjectedBug::ForgetsAfterOneAnswer => "has forgotten its cluster",
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
             _ => "two holders",

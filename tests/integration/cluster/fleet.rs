@@ -161,3 +161,21 @@ async fn settings_that_contradict_discovery_are_refused() {
         assert_eq!(error.faults, [expected]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_that_was_shut_down_is_not_ready() {
+    let agent = replica(&free_addresses(1)).start_in_background().await.unwrap();
+    agent.init().await.unwrap();
+    agent.ready().await.unwrap();
+    agent.shutdown().await;
+    assert!(matches!(agent.ready().await, Err(StartError::Stopped)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_agent_more_than_the_list_has_ports_is_told_of_all_of_them() {
+    let addresses = free_addresses(2);
+    let agents = start(&replica(&addresses), 2).await;
+    let error = replica(&addresses).start_in_background().await.unwrap_err().to_string();
+    assert!(error.contains(&addresses.join(", ")) && error.contains("per_host()"), "{error}");
+    join_all(agents.iter().map(Agent::shutdown)).await;
+}

@@ -13,6 +13,9 @@ pub(crate) struct ConnectArgs {
     /// or LEASEHOLD_DISCOVER]
     #[arg(long, env = "LEASEHOLD_CONNECT", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) connect: Vec<String>,
+    /// Connect only to agents that have this --cluster-name [default: that in the ticket]
+    #[arg(long, env = "LEASEHOLD_CLUSTER_NAME", value_name = "NAME")]
+    pub(crate) cluster_name: Option<String>,
     /// Use this user's cluster on this machine alone, and start it if it doesn't run
     #[arg(long, env = "LEASEHOLD_LOCAL", conflicts_with = "connect")]
     pub(crate) local: bool,

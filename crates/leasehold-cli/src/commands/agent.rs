@@ -144,6 +144,9 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     if let Some(name) = &args.name {
         builder = builder.name(name);
     }
+    if let Some(name) = &args.cluster_name {
+        builder = builder.cluster_name(name);
+    }
     if let Some(address) = &args.listen {
         builder = builder.listen(address);
     }

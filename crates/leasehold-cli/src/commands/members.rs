@@ -39,7 +39,11 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
         table.add_row([
             member.agent.clone(),
             member.address.clone(),
-            if member.may_vote { member.role.to_string() } else { "learner only".to_owned() },
+            match member.role {
+                role if member.may_vote => role.to_string(),
+                MemberRole::Learner => "learner only".to_owned(),
+                role => format!("{role}, to be replaced"),
+            },
             match last_contact {
                 None => "none yet".to_owned(),
                 Some(ago) if ago < Duration::from_secs(1) => format!("{} ms ago", ago.as_millis()),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{HolderArgs, LeasesArgs, QueryArgs},
     connect::{Connector, connect},
-    error::{CliError, NO_MAJORITY},
+    error::{CliError, NO_MAJORITY, NO_MAJORITY_IN_MEMORY},
     output::{self, Table},
     runtime,
 };
@@ -31,7 +31,13 @@ type StatusResult = Result<(StatusReport, Option<DateTime<Utc>>), ReadError>;
 pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
     let connector = Connector::new(&args.connect, None)?;
-    let client = connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await?;
+    let client =
+        match connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await {
+            Ok(client) => client,
+            Err(failure) => {
+                return Err(show_waiting_agents(&connector, args.json).await?.unwrap_or(failure.error));
+            }
+        };
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
     let remaining =
@@ -53,14 +59,33 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     });
     let results = futures_util::future::join_all(requests).await;
     client.close().await;
-    if args.json {
-        output::print_json_lines(results.iter().map(|(address, result)| status_json(address, result)))?;
-    } else {
-        status_table(&results).print()?;
-        describe_cluster(&results).map_or(Ok(()), |line| output::print_line(&line))?;
-        find_problems(&results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))?;
-    }
+    print_statuses(&results, args.json)?;
     check_health(client.addresses(), &results)
+}
+
+fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), CliError> {
+    if json {
+        return output::print_json_lines(
+            results.iter().map(|(address, result)| status_json(address, result)),
+        );
+    }
+    status_table(results).print()?;
+    describe_cluster(results).map_or(Ok(()), |line| output::print_line(&line))?;
+    find_problems(results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))
+}
+
+/// Shows agents that have no cluster yet, and returns the error of the command. `None` if there is no such agent.
+async fn show_waiting_agents(connector: &Connector, json: bool) -> Result<Option<CliError>, CliError> {
+    let Some(builder) = connector.builder() else { return Ok(None) };
+    let asked = builder.short_lived().connect_within(STATUS_TIMEOUT - CONNECT_TIMEOUT).statuses().await;
+    let without_expiry =
+        |(address, result): (_, Result<_, _>)| (address, result.map(|status| (status, None)));
+    let results: Vec<(String, StatusResult)> = asked.into_iter().flatten().map(without_expiry).collect();
+    let Some(wait) = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for()) else {
+        return Ok(None);
+    };
+    print_statuses(&results, json)?;
+    Ok(Some(CliError::new(format!("no agent is ready: {wait}"))))
 }
 
 /// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs.
@@ -105,6 +130,7 @@ fn check_health(asked_addresses: &[String], results: &[(String, StatusResult)]) 
         Some(status) => {
             format!("agent {} lacks {} log entries; wait until it has caught up", status.agent, status.behind)
         }
+        None if asked.iter().all(|status| !status.durable) => NO_MAJORITY_IN_MEMORY.to_owned(),
         None => NO_MAJORITY.to_owned(),
     }))
 }
@@ -152,6 +178,9 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
                     },
                 ),
             ]),
+            Err(error) if error.waiting_for().is_some() => {
+                table.add_row(["?".to_owned(), address.clone(), "starting".to_owned()]);
+            }
             Err(_) => table.add_row(["?".to_owned(), address.clone(), "no answer".to_owned()]),
         }
     }
@@ -177,6 +206,10 @@ fn describe_cluster(results: &[(String, StatusResult)]) -> Option<String> {
 fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
     let mut problems = Vec::new();
     for (address, result) in results {
+        if let Some(wait) = result.as_ref().err().and_then(ReadError::waiting_for) {
+            problems.push(format!("{address} is starting: {wait}"));
+            continue;
+        }
         match result {
             Err(ReadError::Unavailable { detail }) => {
                 problems.push(format!("{address} doesn't answer: {detail}"))
@@ -212,7 +245,9 @@ fn status_json(address: &str, result: &StatusResult) -> Value {
             json["certificate_expires"] = expiry.map(json::time).into();
             json
         }
-        Err(error) => json!({ "address": address, "reachable": false, "detail": error.to_string() }),
+        Err(error) => {
+            json!({ "address": address, "reachable": false, "detail": error.to_string(), "waiting_for": error.waiting_for() })
+        }
     }
 }
 

@@ -29,6 +29,9 @@ pub(crate) struct TicketArgs {
     /// The addresses or DNS names of agents to put into the ticket [default: LEASEHOLD_DISCOVER, or none]
     #[arg(long, env = "LEASEHOLD_CONNECT", value_delimiter = ',', value_name = "HOST:PORT,…")]
     connect: Vec<String>,
+    /// Let the client connect only to agents that have this --cluster-name
+    #[arg(long, env = "LEASEHOLD_CLUSTER_NAME", value_name = "NAME")]
+    cluster_name: Option<String>,
     #[command(flatten)]
     secret: SecretFileArgs,
 }
@@ -65,6 +68,10 @@ pub(crate) fn ticket(args: &TicketArgs) -> Result<(), CliError> {
     let addresses = connect::addresses_or_discovered(&args.connect);
     let ticket =
         existing(&args.secret)?.ticket(&args.name, role, addresses, valid_for).map_err(CliError::usage)?;
+    let ticket = match &args.cluster_name {
+        Some(name) => ticket.with_cluster_name(name).map_err(CliError::usage)?,
+        None => ticket,
+    };
     output::print_line(&ticket.reveal())
 }
 

@@ -19,6 +19,7 @@ mod disaster_recovery;
 mod documented_commands;
 mod errors;
 mod fleet;
+mod fleet_operations;
 mod full_disk;
 mod guard;
 mod harness;

@@ -3,6 +3,9 @@
 //! Many members may stop at once. A new leader observes the members for a moment before it changes anything. So a leader that stops
 //! first serves all others that have asked: otherwise leadership could pass from one stopping member to the next, and none would
 //! get its answer.
+//!
+//! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
+//! leader gives the vote to the next learner. When the member starts again, it registers as before.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +14,7 @@ use tokio::sync::oneshot;
 use super::{MembershipManager, refused, view::MembershipView};
 use crate::{
     agent::membership::planner::MembershipChange,
-    raft::Membership,
+    raft::{ConfigChange, Member, Membership},
     rpc::RequestError,
     runtime::lock,
     types::{Moment, NodeId},
@@ -85,10 +88,25 @@ impl MembershipManager {
                 None if in_memory || node == manager.node => {
                     refused("it leads, or too few voters can be reached")
                 }
-                None => Ok(()),
+                None => manager.note_goodbye(&view, node).await,
             }
         })
         .await
+    }
+
+    /// Notes in the membership that this leader stops, although it keeps its vote.
+    pub(crate) async fn say_goodbye(self: &Arc<Self>) -> Result<(), RequestError> {
+        self.run_change(|manager, view| async move { manager.note_goodbye(&view, manager.node).await }).await
+    }
+
+    async fn note_goodbye(&self, view: &MembershipView, node: NodeId) -> Result<(), RequestError> {
+        match view.membership.members.get(&node) {
+            Some((member, true)) if !member.learner_only => {
+                let member = Member { learner_only: true, ..member.clone() };
+                self.propose(view.term, &view.membership, ConfigChange::Set(node, member)).await
+            }
+            _ => Ok(()),
+        }
     }
 
     fn change_for_stop(

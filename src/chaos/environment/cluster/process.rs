@@ -10,7 +10,6 @@ use crate::{
     chaos::{
         environment::{
             backend::{ApplyRecorder, SimBackend},
-            dns::DNS_NAME,
             network::ProcessEnd,
         },
         executor::{MachineClock, MachineState},
@@ -79,6 +78,7 @@ impl SimCluster {
         #[cfg(feature = "test-support")]
         executor.install_program(machine(agent), self.choose_release(agent));
         let disk = self.0.disks[agent].clone();
+        let dns_name = network.dns().name_of(agent);
         network.dns().add(agent, address.clone(), disk.clone(), tracer.now());
         let (incarnation, joins, learner_only, founders, missing) = {
             let mut slots = self.0.slots.borrow_mut();
@@ -119,7 +119,7 @@ impl SimCluster {
             .backend(Arc::new(backend));
         let builder = match joins {
             _ if discovers => {
-                let builder = builder.discover([DNS_NAME]).learner_only(learner_only);
+                let builder = builder.discover([dns_name]).learner_only(learner_only);
                 if let Some(expect) = expect { builder.expect(expect) } else { builder }
             }
             false => builder

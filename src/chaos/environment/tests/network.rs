@@ -67,8 +67,15 @@ struct TwoMachines {
 fn identity(node: u64) -> watch::Receiver<LocalIdentity> {
     let agent = AgentName::new(format!("agent-{node}")).unwrap();
     let node = Some(NodeId::from_bits(node));
-    watch::channel(LocalIdentity { cluster: None, node, role: Role::Member, agent, version: FORMAT_VERSION })
-        .1
+    watch::channel(LocalIdentity {
+        cluster_name: None,
+        cluster: None,
+        node,
+        role: Role::Member,
+        agent,
+        version: FORMAT_VERSION,
+    })
+    .1
 }
 
 impl TwoMachines {

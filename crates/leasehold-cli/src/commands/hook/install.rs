@@ -124,6 +124,7 @@ fn flags(
     if !connect.connect.is_empty() {
         flags.push(("--connect", Some(connect.connect.join(","))));
     }
+    flags.extend(connect.cluster_name.clone().map(|name| ("--cluster-name", Some(name))));
     let paths = [
         ("--ticket-file", &connect.ticket_file),
         ("--secret-file", &connect.secret.secret_file),

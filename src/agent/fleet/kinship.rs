@@ -1,0 +1,145 @@
+//! Which agents and clusters are of this agent's fleet. Pure.
+//!
+//! A listed address may have gone to an agent of another fleet with the same secret. Joining its cluster, or giving up the own one for
+//! it, would give a name two holders. The handshake refuses an agent with another cluster name. Without such names there is only
+//! evidence:
+//!
+//! - An agent with a name to discover in common is of this fleet.
+//! - Other names prove nothing, because one fleet can have several. But the names of a fleet list all of its agents. So if its
+//!   discovery doesn't list this agent, it is a stranger.
+//! - One member's word doesn't decide for a cluster: it may have joined by mistake. The others are asked, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::meetings::Round;
+use crate::{
+    rpc::{Introduction, KnownCluster},
+    runtime::injected_bug::injected,
+    types::{ClusterId, ClusterName, NodeId},
+};
+
+/// The start of the entry in [`Introduction::discover`] that has the cluster name. No address looks like it, so older releases only
+/// compare it.
+const CLUSTER_NAME_PREFIX: &str = "cluster-name=";
+
+/// The value of [`Introduction::discover`].
+pub(crate) fn fleet_names(discover: &[String], cluster_name: Option<&ClusterName>) -> Vec<String> {
+    discover.iter().cloned().chain(cluster_name.map(|name| format!("{CLUSTER_NAME_PREFIX}{name}"))).collect()
+}
+
+/// Whether two values of [`Introduction::discover`] have an entry in common.
+pub(crate) fn share_a_name(one: &[String], other: &[String]) -> bool {
+    one.iter().any(|name| other.contains(name))
+}
+
+fn cluster_name(agent: &Introduction) -> Option<&str> {
+    agent.discover.iter().find_map(|name| name.strip_prefix(CLUSTER_NAME_PREFIX))
+}
+
+/// Whether another agent is of this fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kinship {
+    Same,
+    /// Nothing speaks against it: it lists this agent, has no discovery, or only one of the two has a cluster name.
+    Possible,
+    /// It has other names, and nothing is known about their hosts.
+    Doubtful,
+    Stranger,
+}
+
+/// Whether a cluster is that of this fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Ours,
+    /// Most of its members that answer are of this fleet, but the silent ones could outnumber them.
+    Unconfirmed,
+    /// Its members have other names or none, which may be names of this fleet.
+    Plausible,
+    Strangers,
+}
+
+/// A cluster at some of the hosts of a round.
+#[derive(Debug)]
+pub(crate) struct SeenCluster<'a> {
+    /// With the most that any of its agents knows.
+    pub(crate) known: KnownCluster,
+    /// Those that hear a leader come first.
+    pub(crate) hosts: Vec<&'a String>,
+    pub(crate) verdict: Verdict,
+}
+
+/// An agent, and what it has learned in one round.
+#[derive(Clone, Copy)]
+pub(crate) struct View<'a> {
+    pub(crate) own: &'a Introduction,
+    pub(crate) round: &'a Round,
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn kinship(self, other: &Introduction) -> Kinship {
+        injected!(JoinsStranger => return Kinship::Same);
+        let own = self.own;
+        let is_own = |host: &String| *host == own.member.addr || self.round.own_hosts.contains(host);
+        let lists_this_agent = other.listed.as_ref().map(|hosts| hosts.iter().any(is_own));
+        match (cluster_name(own), cluster_name(other)) {
+            (Some(ours), Some(theirs)) if ours == theirs => Kinship::Same,
+            (Some(_), Some(_)) => Kinship::Stranger,
+            (None, None) if share_a_name(&own.discover, &other.discover) => Kinship::Same,
+            _ if share_a_name(&own.discover, &other.discover) || other.discover.is_empty() => {
+                Kinship::Possible
+            }
+            _ => match lists_this_agent {
+                Some(true) => Kinship::Possible,
+                // An agent that never votes needs no listing.
+                Some(false) if !own.member.learner_only => Kinship::Stranger,
+                Some(false) | None => Kinship::Doubtful,
+            },
+        }
+    }
+
+    /// The clusters of the agents that answered.
+    pub(crate) fn clusters(self) -> Vec<SeenCluster<'a>> {
+        let mut clusters: BTreeMap<ClusterId, SeenCluster<'a>> = BTreeMap::new();
+        for (host, known) in self.round.agents.iter().filter_map(|(host, agent)| Some((host, agent.cluster?)))
+        {
+            let seen = clusters.entry(known.id).or_insert_with(|| SeenCluster {
+                known,
+                hosts: Vec::new(),
+                verdict: self.verdict(known.id),
+            });
+            seen.hosts.insert(if known.has_leader { 0 } else { seen.hosts.len() }, host);
+            seen.known.has_leader |= known.has_leader;
+            seen.known.tokens_above = seen.known.tokens_above.max(known.tokens_above);
+        }
+        clusters.into_values().collect()
+    }
+
+    fn verdict(self, cluster: ClusterId) -> Verdict {
+        let agents = self.round.agents.values().chain(&self.round.witnesses);
+        let members = agents.filter(|agent| agent.cluster.is_some_and(|it| it.id == cluster));
+        let members: BTreeMap<NodeId, Kinship> =
+            members.map(|agent| (agent.node, self.kinship(agent))).collect();
+        let count = |kind| members.values().filter(|it| **it == kind).count();
+        let (same, strangers) = (count(Kinship::Same), count(Kinship::Stranger));
+        let against = strangers + count(Kinship::Doubtful);
+        match () {
+            () if same > against + self.round.silent_voters.get(&cluster).copied().unwrap_or(0) => {
+                Verdict::Ours
+            }
+            () if same > against => Verdict::Unconfirmed,
+            () if strangers > same + count(Kinship::Possible) => Verdict::Strangers,
+            () => Verdict::Plausible,
+        }
+    }
+
+    /// The clusters whose voters must be asked, too: an agent of this fleet vouches for them, and there is another cluster.
+    pub(crate) fn contested(self) -> Vec<SeenCluster<'a>> {
+        let own = self.own.cluster.map(|it| it.id);
+        let mut clusters = self.clusters();
+        let ids: BTreeSet<ClusterId> = clusters.iter().map(|it| it.known.id).chain(own).collect();
+        clusters.retain(|it| {
+            ids.len() > 1 && Some(it.known.id) != own && it.known.has_leader && it.verdict == Verdict::Ours
+        });
+        clusters
+    }
+}

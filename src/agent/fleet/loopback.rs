@@ -1,0 +1,49 @@
+//! Addresses that only this machine can reach. Debian and Ubuntu resolve a machine's own name to 127.0.1.1, so a list of names has
+//! such an address on each machine.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+fn parse_loopback(address: &str) -> Option<SocketAddr> {
+    address.parse().ok().filter(|address: &SocketAddr| address.ip().to_canonical().is_loopback())
+}
+
+/// Whether this is an IP address that leads each machine to itself.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    parse_loopback(address).is_some()
+}
+
+/// The first of these addresses that belongs to another machine. Names don't count.
+pub(crate) fn find_remote<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Option<SocketAddr> {
+    // Only addresses of this machine can be bound.
+    let is_remote = |address: &SocketAddr| {
+        let mut any_port = *address;
+        any_port.set_port(0);
+        !address.ip().to_canonical().is_loopback() && UdpSocket::bind(any_port).is_err()
+    };
+    addresses.into_iter().filter_map(|address| address.parse().ok()).find(is_remote)
+}
+
+/// The address from which this machine calls that one. Sends nothing.
+fn source_for(remote: SocketAddr) -> Option<SocketAddr> {
+    let any: IpAddr =
+        if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(remote).and_then(|()| socket.local_addr()).ok()
+}
+
+/// These hosts as the `others` see them, if one of those is on another machine: this machine has its address in their network.
+/// Without a route to them it has none.
+pub(crate) fn as_seen_by<'a>(
+    others: impl IntoIterator<Item = &'a String>,
+    hosts: Vec<String>,
+) -> Vec<String> {
+    let remote = hosts.iter().any(|host| is_loopback(host)).then(|| find_remote(others)).flatten();
+    let Some(source) = remote.map(source_for) else { return hosts };
+    let replace = |host: String| {
+        let Some(loopback) = parse_loopback(&host) else { return Some(host) };
+        let mut address = source?;
+        address.set_port(loopback.port());
+        Some(address.to_string())
+    };
+    hosts.into_iter().filter_map(replace).collect()
+}

@@ -1,0 +1,343 @@
+//! Which cluster an agent belongs to: drawn situations, and rules for thousands of random ones.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use proptest::prelude::*;
+
+use crate::{
+    agent::fleet::{
+        belonging::{Decision, Evidence, Loss, OwnCluster, decide},
+        discovery::Listing,
+        forming::Newcomer,
+        kinship::{View, fleet_names},
+        meetings::Round,
+        voters::{Sightings, Voters},
+    },
+    config::Timing,
+    raft::Member,
+    rpc::{Introduction, KnownCluster},
+    types::{ClusterId, ClusterName, NodeId, Token},
+};
+
+const LONG: Duration = Duration::from_secs(60);
+
+/// A larger number has larger tokens.
+fn cluster(number: u8) -> ClusterId {
+    ClusterId::from_random(u128::from(number))
+}
+
+fn own_cluster(number: u8) -> OwnCluster {
+    OwnCluster { id: cluster(number), last_token: Some(Token::new(number.into())) }
+}
+
+fn member(host: char) -> Member {
+    Member { agent: format!("agent-{host}"), addr: host.into(), in_memory: true, ..Member::default() }
+}
+
+/// The agent at host `a`, and its round.
+#[derive(Debug)]
+struct Scene {
+    own: Introduction,
+    round: Round,
+}
+
+impl Scene {
+    /// The agent at `a` expects three, and has asked the hosts from `b` on. Each has a word:
+    ///
+    /// - `-` is silent;
+    /// - `k` has the same name to discover, `f` has founders, and `o` has another name and an older release;
+    /// - `l` has another name that lists the same hosts, and `s` one that lists others;
+    /// - a digit follows if it has that cluster, and then `?` if it hears no leader.
+    fn drawn(words: &str) -> Self {
+        let words: Vec<(char, &str)> = ('b'..).zip(words.split_whitespace()).collect();
+        let hosts: BTreeSet<String> = ('a'..).take(1 + words.len()).map(String::from).collect();
+        let agent = |host: char, word: &str| {
+            let (discover, listed) = match &word[..1] {
+                "k" => (vec!["app"], Some(hosts.iter().cloned().collect())),
+                "l" => (vec!["alias"], Some(hosts.iter().cloned().collect())),
+                "s" => (vec!["test"], Some(vec![host.into(), "z".to_owned()])),
+                "o" => (vec!["alias"], None),
+                _ => (vec![], None),
+            };
+            let known = |number: u8| KnownCluster {
+                id: cluster(number),
+                has_leader: !word.ends_with('?'),
+                tokens_above: own_cluster(number).last_token,
+            };
+            Introduction {
+                node: NodeId::from_bits(host.into()),
+                member: member(host),
+                timing: Timing::default(),
+                discover: discover.into_iter().map(String::from).collect(),
+                expect: Some(3),
+                listed,
+                cluster: word.get(1..2).map(|digit| known(digit.parse().unwrap())),
+            }
+        };
+        let listing = Listing { hosts: hosts.clone(), ..Listing::default() };
+        let mut round =
+            Round { listing, hosts: hosts.clone(), own_hosts: vec!["a".to_owned()], ..Round::default() };
+        for (host, word) in words {
+            match word {
+                "-" => drop(round.silent.insert(host.into(), "silent".to_owned())),
+                word => drop(round.agents.insert(host.into(), agent(host, word))),
+            }
+        }
+        Self { own: agent('a', "k"), round }
+    }
+
+    fn view(&self) -> View<'_> {
+        View { own: &self.own, round: &self.round }
+    }
+
+    fn newcomer(&self) -> Newcomer<'_> {
+        Newcomer { view: self.view(), voters_max: 5, is_commanded: false, steady_for: LONG, survived: None }
+    }
+
+    fn as_member_of(&self, number: u8) -> String {
+        describe(&Evidence::Member { view: self.view(), cluster: own_cluster(number), is_in_use: true })
+    }
+}
+
+fn describe(evidence: &Evidence<'_>) -> String {
+    let number = |id| (1..10).find(|number| cluster(*number) == id).unwrap();
+    match decide(evidence) {
+        Decision::Continue => "continue".to_owned(),
+        Decision::Wait(wait) => format!("{} {:?}", wait.what, wait.failures),
+        Decision::Form(founders) => format!("form {} of {}", founders.voters.len(), founders.members.len()),
+        Decision::Join { cluster, .. } => format!("join {}", number(cluster)),
+        Decision::GiveUp(Loss::Replaced(newer)) => format!("give up for {}", number(newer)),
+        Decision::GiveUp(loss) => format!("give up: {loss}"),
+    }
+}
+
+fn step(newcomer: Newcomer<'_>) -> String {
+    describe(&Evidence::Newcomer(newcomer))
+}
+
+#[test]
+fn newcomer_joins_its_own_fleet_and_forms_only_with_all_listed_hosts() {
+    for (words, expected) in [
+        ("k k", "form 3 of 3"),
+        ("k k k", "form 3 of 4"),
+        ("l l", "form 3 of 3"),
+        ("k", "lists 2 of the 3"),
+        ("k k -", "waiting for the agents that discovery lists"),
+        ("k k f", "start it with --discover"),
+        ("k1 - -", "join 1"),
+        ("k1? k1", "join 1"),
+        ("k1? k k", "waiting for a leader"),
+        ("k1 k2", "join 2"),
+        ("k1 k2?", "join 1"),
+        // An address has gone to another fleet.
+        ("k1 k1 s2", "join 1"),
+        ("k1? s2 s2", "waiting for a leader"),
+        ("k k s2", "another fleet"),
+        ("k k s", "another fleet"),
+        ("s2 s2", "another fleet"),
+        ("- - o2", "which cluster is that of this fleet"),
+        ("k1 o2 o2", "join 1"),
+        // One of this fleet has joined the strangers.
+        ("k1 k2 s2", "join 1"),
+        // The same fleet has other names, or still has founders.
+        ("l1 l1 -", "join 1"),
+        ("o1 o1", "join 1"),
+        ("f1 f1 k", "join 1"),
+    ] {
+        let found = step(Scene::drawn(words).newcomer());
+        assert!(found.contains(expected), "{words}: {found}");
+    }
+}
+
+#[test]
+fn command_forms_a_cluster_without_silent_hosts_and_strangers() {
+    for (words, expected) in [("", "form 1 of 1"), ("k k - s2 s", "form 3 of 3"), ("k k1", "join 1")] {
+        let scene = Scene::drawn(words);
+        assert_eq!(step(Newcomer { is_commanded: true, ..scene.newcomer() }), expected, "{words}");
+    }
+}
+
+#[test]
+fn cluster_forms_when_the_hosts_of_all_agents_have_stopped_growing() {
+    let mut scene = Scene::drawn("k k");
+    let after = |scene: &Scene, seconds| {
+        step(Newcomer { steady_for: Duration::from_secs(seconds), ..scene.newcomer() })
+    };
+    assert!(after(&scene, 0).contains("no new agent for 1s"));
+    assert_eq!(after(&scene, 1), "form 3 of 3");
+    scene.round.listing.hosts.remove("c");
+    assert!(after(&scene, 4).contains("no new agent for 5s"));
+    assert_eq!(after(&scene, 5), "form 3 of 3");
+    scene.round.agents.get_mut("b").unwrap().listed = Some(vec!["b".to_owned(), "x".to_owned()]);
+    assert!(after(&scene, 60).contains("discovery lists other agents for it"));
+}
+
+#[test]
+fn founder_needs_an_address_that_the_others_reach() {
+    let mut scene = Scene::drawn("k k");
+    scene.round.agents.get_mut("b").unwrap().member.addr = "127.0.1.1:7100".to_owned();
+    assert!(step(scene.newcomer()).contains("only its own machine"));
+}
+
+#[test]
+fn cluster_name_outweighs_the_names_to_discover() {
+    let name = |agent: &mut Introduction| {
+        agent.discover = fleet_names(&agent.discover, Some(&ClusterName::new("prod").unwrap()));
+    };
+    let mut scene = Scene::drawn("s1 k2 k2");
+    name(&mut scene.own);
+    assert_eq!(step(scene.newcomer()), "join 2", "a running cluster can get a name");
+    assert_eq!(scene.as_member_of(1), "continue");
+    name(scene.round.agents.get_mut("b").unwrap());
+    assert_eq!(step(scene.newcomer()), "join 1");
+}
+
+/// The voters of an earlier cluster in memory, which had other node ids.
+fn voters(hosts: &str) -> Voters {
+    let members = hosts.chars().map(|host| (NodeId::from_bits(1_000 + u64::from(host)), member(host)));
+    let members: std::collections::BTreeMap<_, _> = members.collect();
+    Voters { sets: vec![members.keys().copied().collect()], members }
+}
+
+#[test]
+fn survivor_forms_with_a_majority_of_the_expected_agents_only_with_proof() {
+    let after = |words, survived: &Voters| {
+        let scene = Scene::drawn(words);
+        step(Newcomer { survived: Some(survived), ..scene.newcomer() })
+    };
+    for (words, earlier, expected) in [
+        ("k", "b", "form 1 of 2"),
+        ("k", "abx", "form 1 of 2"),
+        // The silent voters may be a majority.
+        ("k", "x", "lists 2 of the 3"),
+        ("k", "axy", "lists 2 of the 3"),
+        ("k", "abxyz", "lists 2 of the 3"),
+        ("k -", "b", "waiting for the agents that discovery lists"),
+        ("", "a", "lists 1 of the 3"),
+    ] {
+        let found = after(words, &voters(earlier));
+        assert!(found.contains(expected), "{words} after {earlier}: {found}");
+    }
+    let mut with_data = voters("b");
+    with_data.members.values_mut().for_each(|voter| voter.in_memory = false);
+    assert!(after("k", &with_data).contains("lists 2 of the 3"));
+}
+
+#[test]
+fn member_gives_up_only_for_a_newer_cluster_of_its_fleet_that_has_a_leader() {
+    for (words, as_member, from_disk) in [
+        ("k2 k2", "continue", "continue"),
+        ("k1 k1", "continue", "continue"),
+        ("k3 k2", "give up for 3", "give up for 3"),
+        ("k3? k2", "continue", "waiting for a leader of a cluster that is newer"),
+        ("s3 s3", "continue", "continue"),
+        ("l3 o3 f3", "continue", "continue"),
+        ("k3 s3", "continue", "continue"),
+        ("k3 k3 s3", "give up for 3", "give up for 3"),
+    ] {
+        let scene = Scene::drawn(words);
+        assert_eq!(scene.as_member_of(2), as_member, "{words}");
+        let found =
+            describe(&Evidence::Stored { view: scene.view(), cluster: own_cluster(2), has_waited: true });
+        assert!(found.starts_with(from_disk), "{words}: {found}");
+    }
+}
+
+#[test]
+fn word_of_one_member_does_not_decide_for_its_cluster() {
+    let mut scene = Scene::drawn("k3");
+    scene.own.cluster = Some(KnownCluster { id: cluster(2), has_leader: true, tokens_above: None });
+    assert_eq!(scene.view().contested().len(), 1);
+    scene.round.silent_voters.insert(cluster(3), 2);
+    assert_eq!(scene.as_member_of(2), "continue");
+    scene.round.silent_voters.clear();
+    for (witnesses, expected) in
+        [("- s3 s3", "continue"), ("- o3 o3", "continue"), ("- k3 k3", "give up for 3")]
+    {
+        scene.round.witnesses = Scene::drawn(witnesses).round.agents.into_values().collect();
+        assert_eq!(scene.as_member_of(2), expected, "{witnesses}");
+    }
+}
+
+#[test]
+fn directory_without_a_grant_is_given_up_when_all_others_have_started_over() {
+    let cluster = OwnCluster { last_token: None, ..own_cluster(1) };
+    for (words, has_waited, gives_up) in
+        [("k k", true, true), ("k k", false, false), ("k -", true, false), ("k k1?", true, false)]
+    {
+        let scene = Scene::drawn(words);
+        let decision = decide(&Evidence::Stored { view: scene.view(), cluster, has_waited });
+        assert_eq!(decision == Decision::GiveUp(Loss::NeverFormed), gives_up, "{words}");
+    }
+}
+
+#[test]
+fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
+    let voters = voters("abc");
+    let set = |hosts: &str| hosts.chars().map(String::from).collect();
+    // (voters that answer, addresses with another agent, unlisted addresses, whether it is lost)
+    for (running, taken, unlisted, is_lost) in [
+        ("a", "", "", false),
+        ("a", "b", "", false),
+        ("a", "", "b", false),
+        ("a", "bc", "", true),
+        ("a", "b", "c", true),
+        ("ab", "b", "bc", false),
+    ] {
+        let answering = voters.members.iter().filter(|(_, voter)| running.contains(&voter.addr));
+        let running = answering.map(|(node, voter)| (voter.agent.clone(), *node)).collect();
+        let sightings = Sightings { running, taken: set(taken), unlisted: set(unlisted) };
+        for has_living_member in [false, true] {
+            let evidence = Evidence::Leaderless {
+                voters: &voters,
+                sightings: &sightings,
+                has_living_member,
+                has_commands: true,
+            };
+            let is_given_up = decide(&evidence) == Decision::GiveUp(Loss::MajorityEnded);
+            assert_eq!(is_given_up, is_lost && !has_living_member, "{sightings:?}");
+        }
+    }
+}
+
+/// The words of a [`Scene`]. Strangers have the cluster 9.
+const WORDS: &str = r"((k|k|k|k|-|[lof]|[klof][1-3]\??|s|s9) ){0,6}";
+
+proptest! {
+    #[test]
+    fn cluster_forms_by_itself_only_with_enough_agents_that_all_answer_and_know_none(words in WORDS, seconds in 0_u64..3) {
+        let scene = Scene::drawn(&words);
+        let newcomer = Newcomer { steady_for: Duration::from_secs(seconds), ..scene.newcomer() };
+        let may_form = words.split_whitespace().all(|word| word == "k" || word == "l") && scene.round.agents.len() >= 2;
+        match decide(&Evidence::Newcomer(newcomer)) {
+            Decision::Form(founders) => {
+                prop_assert!(may_form && seconds > 0);
+                prop_assert_eq!(founders.members.len(), scene.round.hosts.len());
+                prop_assert!(founders.voters.len() % 2 == 1 && founders.voters.contains(&scene.own.node));
+            }
+            _ => prop_assert!(!may_form || seconds == 0),
+        }
+    }
+
+    #[test]
+    fn newcomer_joins_only_a_cluster_with_a_leader_and_never_strangers(words in WORDS, is_commanded: bool) {
+        let scene = Scene::drawn(&words);
+        match decide(&Evidence::Newcomer(Newcomer { is_commanded, ..scene.newcomer() })) {
+            Decision::Join { host, cluster: id } => {
+                prop_assert!(id != cluster(9));
+                prop_assert!(scene.round.agents[&host].cluster.is_some_and(|it| it.id == id && it.has_leader));
+            }
+            Decision::Form(_) => prop_assert!(!words.contains(['1', '2', '3'])),
+            decision => prop_assert!(matches!(decision, Decision::Wait(_))),
+        }
+    }
+
+    /// So two clusters never give up for each other.
+    #[test]
+    fn member_gives_up_only_for_larger_tokens_and_a_strangers_answer_changes_nothing(words in WORDS, own in 1_u8..4) {
+        let found = Scene::drawn(&words).as_member_of(own);
+        let newer = found.strip_prefix("give up for ").map(|number| number.parse::<u8>().unwrap());
+        prop_assert!(found == "continue" || newer.is_some_and(|newer| (own + 1..4).contains(&newer)));
+        prop_assert_eq!(found, Scene::drawn(&words.replace("s9", "-")).as_member_of(own));
+    }
+}

@@ -18,8 +18,9 @@ pub(crate) use self::{
     cluster_history::ClusterHistory,
     fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
     message::{
-        BOOTSTRAP, BatchedRequest, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QueueStatus, REQUEST,
-        RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest, code,
+        BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
+        QueueStatus, REQUEST, RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest,
+        code,
     },
     query::{QUERY, Query, QueryReply},
     watch_event::{Changes, Filter},

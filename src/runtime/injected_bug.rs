@@ -173,6 +173,12 @@ mod switch {
         RelayConfirmsRenewal,
         /// A leader whose quorum answers slowly takes it for lost, and expires no lease.
         ExpiriesPauseOnSlowLinks,
+        /// A host counts as gone when one answer of the name service lacks it.
+        ForgetsAfterOneAnswer,
+        /// A majority of the expected agents forms a cluster, without proof that the last one has ended.
+        FormsWithoutEvidence,
+        /// Every agent at a listed address counts as one of the same fleet.
+        JoinsStranger,
     }
 
     thread_local! {

@@ -1,6 +1,7 @@
 //! Value types that the whole library uses, and its limits.
 
 pub(crate) mod block_map;
+mod cluster_name;
 mod delays;
 pub(crate) mod fifo_map;
 mod id;
@@ -19,6 +20,7 @@ mod token;
 #[cfg(feature = "http")]
 pub(crate) use self::permissions::is_same_secret;
 pub(crate) use self::{
+    cluster_name::ClusterName,
     delays::{Deadline, DelayEstimate, backoff},
     name_set::{NameSet, SetMember, is_below, roots_above},
     permissions::{LeaseScope, LeaseUse, Rights},

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{
     connection::{Reply, SimConnection},
-    dns::DNS_NAME,
+    dns::{DNS_NAME, SECOND_DNS_NAME},
     network::{Endpoint, Shared, lock},
 };
 use crate::{
@@ -43,15 +43,15 @@ struct Connector {
     round_trip: Arc<RecentDelay>,
 }
 
-fn look_up(shared: &Arc<Shared>, asker: usize) -> BoxFuture<'static, io::Result<Vec<String>>> {
-    let shared = Arc::clone(shared);
+fn look_up(shared: &Arc<Shared>, name: &str, asker: usize) -> BoxFuture<'static, io::Result<Vec<String>>> {
+    let (shared, name) = (Arc::clone(shared), name.to_owned());
     Box::pin(async move {
         let (delay, fails) = lock(&shared.dns).fate_of_query();
         sleep(delay).await;
         if fails {
             return Err(io::Error::other("temporary failure in name resolution"));
         }
-        lock(&shared.dns).answer(asker, shared.tracer.now())
+        lock(&shared.dns).answer(&name, asker, shared.tracer.now())
     })
 }
 
@@ -150,7 +150,7 @@ impl Connector {
         address: &str,
         class: ConnectionClass,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
-        let look_up = || look_up(&self.shared, self.endpoint.agent);
+        let look_up = || look_up(&self.shared, address, self.endpoint.agent);
         let has_cluster = self.endpoint.identity.borrow().cluster.is_some();
         let hosts = match address {
             DNS_NAME if has_cluster => {
@@ -246,10 +246,10 @@ impl Transport for SimTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
-        if address != DNS_NAME {
+        if ![DNS_NAME, SECOND_DNS_NAME].contains(&address) {
             return Ok(vec![address.to_owned()]);
         }
-        self.lookups.fresh(address, || look_up(&self.shared, self.endpoint.agent)).await
+        self.lookups.fresh(address, || look_up(&self.shared, address, self.endpoint.agent)).await
     }
 
     fn last_hosts(&self, address: &str) -> Option<Vec<String>> {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     args::QueryArgs,
     connect::Connector,
-    error::{CliError, NO_MAJORITY},
+    error::{CliError, NO_MAJORITY, NO_MAJORITY_IN_MEMORY},
     output::{self, Table},
     runtime,
 };
@@ -39,7 +39,13 @@ type StatusResult = Result<Answer, ReadError>;
 pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let start = SystemClock.now();
     let connector = Connector::new(&args.connect, None)?;
-    let client = connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await?;
+    let client =
+        match connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await {
+            Ok(client) => client,
+            Err(failure) => {
+                return Err(show_waiting_agents(&connector, args.json).await?.unwrap_or(failure.error));
+            }
+        };
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
     let remaining = || {
@@ -63,14 +69,33 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let mut results = join_all(requests).await;
     client.close().await;
     remove_aliases(&mut results, &mut asked);
-    if args.json {
-        output::print_json_lines(results.iter().map(|(address, result)| status_json(address, result)))?;
-    } else {
-        status_table(&results).print()?;
-        describe_cluster(&results).map_or(Ok(()), |line| output::print_line(&line))?;
-        find_problems(&results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))?;
-    }
+    print_statuses(&results, args.json)?;
     check_health(&asked, &results)
+}
+
+fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), CliError> {
+    if json {
+        return output::print_json_lines(
+            results.iter().map(|(address, result)| status_json(address, result)),
+        );
+    }
+    status_table(results).print()?;
+    describe_cluster(results).map_or(Ok(()), |line| output::print_line(&line))?;
+    find_problems(results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))
+}
+
+/// Shows agents that have no cluster yet, and returns the error of the command. `None` if there is no such agent.
+async fn show_waiting_agents(connector: &Connector, json: bool) -> Result<Option<CliError>, CliError> {
+    let Some(builder) = connector.builder() else { return Ok(None) };
+    let asked = builder.short_lived().connect_within(STATUS_TIMEOUT - CONNECT_TIMEOUT).statuses().await;
+    let answer = |status| Answer { status, expiry: None, slowdowns: Vec::new() };
+    let results: Vec<(String, StatusResult)> =
+        asked.into_iter().flatten().map(|(address, result)| (address, result.map(answer))).collect();
+    let Some(wait) = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for()) else {
+        return Ok(None);
+    };
+    print_statuses(&results, json)?;
+    Ok(Some(CliError::new(format!("no agent is ready: {wait}"))))
 }
 
 async fn ask(client: &Client, address: &str) -> StatusResult {
@@ -155,6 +180,8 @@ fn check_health(
     if asked.iter().any(|status| status.is_healthy() && has_quorum(status)) {
         return Ok(());
     }
+    let no_majority =
+        if asked.iter().any(|status| status.durable) { NO_MAJORITY } else { NO_MAJORITY_IN_MEMORY };
     Err(CliError::new(match asked.iter().find(|status| status.stopped.is_none() && has_quorum(status)) {
         _ if asked.is_empty() => "no agent answered; check that the agents run and can be reached".to_owned(),
         Some(status) => {
@@ -163,9 +190,9 @@ fn check_health(
         None => match asked.iter().find(|status| is_cut_off(status, results)) {
             Some(status) => describe_cut_off(status),
             None if results.iter().any(|(_, result)| result.is_err()) => {
-                format!("unless only this host is cut off from the agents that don't answer, {NO_MAJORITY}")
+                format!("unless only this host is cut off from the agents that don't answer, {no_majority}")
             }
-            None => NO_MAJORITY.to_owned(),
+            None => no_majority.to_owned(),
         },
     }))
 }
@@ -213,6 +240,9 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
                     },
                 ),
             ]),
+            Err(error) if error.waiting_for().is_some() => {
+                table.add_row(["?".to_owned(), address.clone(), "starting".to_owned()]);
+            }
             Err(_) => table.add_row(["?".to_owned(), address.clone(), "no answer".to_owned()]),
         }
     }
@@ -237,6 +267,10 @@ fn describe_cluster(results: &[(String, StatusResult)]) -> Option<String> {
 fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
     let mut problems = Vec::new();
     for (address, result) in results {
+        if let Some(wait) = result.as_ref().err().and_then(ReadError::waiting_for) {
+            problems.push(format!("{address} is starting: {wait}"));
+            continue;
+        }
         match result {
             Err(ReadError::Unavailable { detail }) => {
                 problems.push(format!("{address} doesn't answer: {detail}"))
@@ -282,7 +316,9 @@ fn status_json(address: &str, result: &StatusResult) -> Value {
             json["certificate_expires"] = expiry.map(json::time).into();
             json
         }
-        Err(error) => json!({ "address": address, "reachable": false, "detail": error.to_string() }),
+        Err(error) => {
+            json!({ "address": address, "reachable": false, "detail": error.to_string(), "waiting_for": error.waiting_for() })
+        }
     }
 }
 

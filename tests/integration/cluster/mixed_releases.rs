@@ -50,7 +50,7 @@ async fn restart(cluster: &mut Cluster, n: usize, release: &Handle) {
 }
 
 fn start(cluster: &Cluster, n: usize, release: &Handle) -> impl Future<Output = Result<Agent, StartError>> {
-    let builder = cluster.builder(n);
+    let builder = cluster.builder(n).share_runtime(true);
     let release = release.clone();
     async move { run_on(&release, builder.start()).await }
 }

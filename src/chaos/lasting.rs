@@ -61,7 +61,8 @@ impl LastingFaults {
             Fault::Disk(..) | Fault::CutLink(..) | Fault::CutOneWay(..) => self.disruptions += 1,
             _ => {
                 self.cut_off.insert(agent);
-                self.disruptions += 1;
+                // An agent whose links flap can return during the election, and spoil it or win it.
+                self.disruptions += if matches!(fault, Fault::Flap(..)) { 2 } else { 1 };
             }
         }
     }

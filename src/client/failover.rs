@@ -346,7 +346,7 @@ impl FailoverClient {
         // The agent before the next one, while an earlier copy has no answer.
         let mut missed_at: Option<String> = None;
         // Each open attempt owns its address.
-        let mut sent_to: Vec<Weak<str>> = Vec::new();
+        let mut sent_to: Vec<(Weak<str>, Stopwatch)> = Vec::new();
         let mut failures = 0;
         let mut connection = self.connection();
         if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
@@ -376,13 +376,15 @@ impl FailoverClient {
                 (at.to_owned(), hosts.current().to_owned())
             };
             let suspicion = self.suspicion(request, patience.unwrap_or((left / 2).max(timeout / 4)), left);
-            // A change may wait for disks, and two copies of it at one agent would only wait together.
-            sent_to.retain(|address| address.strong_count() > 0);
-            let is_there = |address: &Weak<str>| address.upgrade().is_some_and(|address| *address == *at);
+            // A change may wait for disks, and two copies of it at one agent would only wait together. But an answer can be lost.
+            sent_to
+                .retain(|(address, sent)| address.strong_count() > 0 && sent.elapsed() < ANSWER_TIME_MAX / 2);
+            let is_there =
+                |(address, _): &(Weak<str>, _)| address.upgrade().is_some_and(|address| *address == *at);
             if !request.changes_log() || !sent_to.iter().any(is_there) {
                 let (updated, over) = (retries.updated(request), connection.clone());
                 let address = Arc::<str>::from(at.as_str());
-                sent_to.push(Arc::downgrade(&address));
+                sent_to.push((Arc::downgrade(&address), Stopwatch::start()));
                 attempts.start(async move {
                     self.attempt(
                         &over,

@@ -69,8 +69,13 @@ impl LeaderContact {
     }
 
     /// Notes a message that was accepted from a leader. A rejected one may come from a leader that was deposed long ago.
-    pub(super) fn note_message(&self) {
+    ///
+    /// On a slow disk, that is known long after the message has `arrived`. If a later one was noted meanwhile, it is no sign of life.
+    pub(super) fn note_message(&self, arrived: Instant) {
         let mut state = self.state();
+        if state.last_message > Some(arrived) {
+            return;
+        }
         state.note_message();
         state.round_trip.take_if(|(round_trip, told)| told.elapsed() > self.leader_lease + *round_trip);
     }

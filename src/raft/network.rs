@@ -323,9 +323,10 @@ impl Receiver {
         let response = match method {
             APPEND => match codec::decode(payload) {
                 Ok(rpc) => {
+                    let arrived = Types::now();
                     let response = consensus.raft.append_entries(rpc).await;
                     if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
-                        self.consensus.contact.note_message();
+                        self.consensus.contact.note_message(arrived);
                     }
                     response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
                 }
@@ -419,10 +420,11 @@ impl Receiver {
             SnapshotResponse::new(vote)
         } else {
             let snapshot = Snapshot { meta, snapshot: data.freeze() };
+            let arrived = Types::now();
             let response = self.consensus.raft.install_full_snapshot(vote, snapshot).await;
             let response = response.map_err(|error| ReceiveError::Stopped(error.to_string()))?;
             if response.vote == vote {
-                self.consensus.contact.note_message();
+                self.consensus.contact.note_message(arrived);
             }
             response
         };

@@ -176,10 +176,15 @@ impl ReplicaHandler {
                 leader.filter(|it| *it != self.node).and_then(|it| self.consensus.address_of(it))
             {
                 let is_replaced = leadership.wait_for(|now| now.leader != leader);
+                // A wait that a bad link has dropped would last for its whole time.
+                let catches_up =
+                    async { drop(state.wait_for(|state| *state == ReplicaState::Current).await) };
+                let is_in_vain = runtime::select2(is_replaced, catches_up);
                 // Boxed, because it is rare, and would make the futures of all waiters larger.
-                match Box::pin(runtime::select2(at_leader(address, left), is_replaced)).await {
+                match Box::pin(runtime::select2(at_leader(address, left), is_in_vain)).await {
                     Either::First(result @ (Ok(_) | Err(RequestError::Refused(_)))) => return result,
-                    Either::First(Err(_)) | Either::Second(_) => {}
+                    Either::Second(Either::Second(())) => continue,
+                    Either::First(Err(_)) | Either::Second(Either::First(_)) => {}
                 }
             }
             runtime::sleep(RETRY_PAUSE).await;

@@ -78,7 +78,9 @@ pub fn l11(history: &History) -> Vec<Violation> {
     // A slow leader takes a while to hand over.
     let calm = faults.settled + Duration::from_secs(15) + faults.disruptions * faults.election_max();
     let late: Vec<_> = history.leaders.iter().filter(|leader| (calm..end).contains(&leader.from)).collect();
-    if let [.., _, last] = late.as_slice() {
+    // A loss can break a connection, and the handshake of the next one can be lost, too. Without a spare voter, that costs the leader.
+    let elections_max = if faults.has_loss { 2 } else { 0 };
+    if let Some(last) = late.last().filter(|_| late.len() > 1 + elections_max) {
         let text =
             format!("terms keep growing: {} leaders after {calm:?}, up to term {}", late.len(), last.term);
         found.push(Violation::new("L11", last.from, text));

@@ -1,6 +1,12 @@
 //! [`lasting`]: programs that expect progress while faults last.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::future::{join, join_all};
 
@@ -28,11 +34,11 @@ pub async fn lasting(sim: Sim) {
         let (task_sim, handle) = (sim.clone(), sim.ready(agent).await);
         drop(sim.spawn_on(agent, async move {
             let sim = task_sim;
-            let embedded = Program { sim: &sim, agent, cluster: &handle }.run();
+            let embedded = Program::new(&sim, agent, &handle).run();
             let remote = async {
                 loop {
                     if let Ok(client) = sim.client(agent, &format!("client-{agent}")).connect().await {
-                        return Program { sim: &sim, agent, cluster: &client }.run().await;
+                        return Program::new(&sim, agent, &client).run().await;
                     }
                     sim.sleep(S).await;
                 }
@@ -50,9 +56,15 @@ struct Program<'a> {
     /// The machine that it runs on.
     agent: usize,
     cluster: &'a ClusterHandle,
+    /// Whether the cluster has refused [`LONG_TTL`]. Asking again would take round trips that no rule allows for.
+    is_long_ttl_refused: AtomicBool,
 }
 
-impl Program<'_> {
+impl<'a> Program<'a> {
+    fn new(sim: &'a Sim, agent: usize, cluster: &'a ClusterHandle) -> Self {
+        Self { sim, agent, cluster, is_long_ttl_refused: AtomicBool::new(false) }
+    }
+
     async fn run(self) {
         let holders = join_all(TTLS.map(|ttl| self.hold(ttl)));
         join(holders, join(self.take_free_names(), self.succeed_dead_holders())).await;
@@ -112,12 +124,15 @@ impl Program<'_> {
 
     /// Acquires the name, and releases it in the background.
     async fn acquire(&self, name: &str) {
-        let mut request = self.cluster.lease(name).ttl(LONG_TTL);
-        while let Err(error) = request.acquire().await {
-            request = self.cluster.lease(name);
-            if !matches!(error, AcquireError::Refused { .. }) {
-                request = request.ttl(LONG_TTL);
-                self.sim.sleep(S / 10).await;
+        loop {
+            let request = self.cluster.lease(name);
+            let may_be_long = !self.is_long_ttl_refused.load(Ordering::Relaxed);
+            match if may_be_long { request.ttl(LONG_TTL) } else { request }.acquire().await {
+                Ok(_) => return,
+                Err(AcquireError::Refused { .. }) if may_be_long => {
+                    self.is_long_ttl_refused.store(true, Ordering::Relaxed);
+                }
+                Err(_) => self.sim.sleep(S / 10).await,
             }
         }
     }

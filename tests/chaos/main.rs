@@ -7,6 +7,7 @@
 //! | `batching.rs` | requests take few messages and commits |
 //! | `bootstrap.rs` | agents found one cluster, even with faults |
 //! | `membership.rs` | members join, leave and come back |
+//! | `narrow_windows.rs` | faults in the short moments of a start, a return and a change of voters |
 //! | `copied_disks.rs` | agents recognize copied disks |
 //! | `deployment.rs` | restarts, new addresses, replaced and missing machines, and a client that takes all memory |
 //! | `redeployment.rs` | clusters without data directories survive restarts |
@@ -52,6 +53,7 @@ mod loss_before_grant;
 mod many_agents;
 mod membership;
 mod mixed_releases;
+mod narrow_windows;
 mod random_script;
 mod redeployment;
 mod replay;

@@ -30,6 +30,8 @@ PACKAGE = Path(__file__).resolve().parent
 REPOSITORY = PACKAGE.parents[1]
 WHEEL_DATA = PACKAGE / "leasehold._native.data"
 """maturin adds the folder with this name to the wheel."""
+SHARED_FEATURES = ["--features", "program"]
+"""With these arguments, the builds of the program and of the module share all compiled dependencies."""
 
 os.environ["MATURIN_NO_MISSING_BUILD_BACKEND_WARNING"] = "1"
 
@@ -38,16 +40,16 @@ def build_wheel(
     wheel_directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     wheels, metadata = os.path.abspath(wheel_directory), metadata_directory and os.path.abspath(metadata_directory)
-    with _program_in_wheel(config_settings), _in_package():
-        return maturin.build_wheel(wheels, config_settings, metadata)
+    with _program_in_wheel(config_settings) as settings, _in_package():
+        return maturin.build_wheel(wheels, settings, metadata)
 
 
 def build_editable(
     wheel_directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     wheels, metadata = os.path.abspath(wheel_directory), metadata_directory and os.path.abspath(metadata_directory)
-    with _program_in_wheel(config_settings), _in_package():
-        return maturin.build_editable(wheels, config_settings, metadata)
+    with _program_in_wheel(config_settings) as settings, _in_package():
+        return maturin.build_editable(wheels, settings, metadata)
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Settings = None) -> str:
@@ -91,31 +93,34 @@ def _in_package() -> Iterator[None]:
 
 
 @contextmanager
-def _program_in_wheel(settings: Settings) -> Iterator[None]:
+def _program_in_wheel(settings: Settings) -> Iterator[Settings]:
+    """Yields the settings for maturin."""
     try:
         # The program needs Unix.
         if sys.platform != "win32":
-            program = (settings or {}).get("program") or _build_program(settings)
+            program = (settings or {}).get("program")
+            if not program:
+                program = _build_program(settings)
+                arguments = [*SHARED_FEATURES, *maturin.get_maturin_pep517_args(settings)]
+                settings = {**(settings or {}), "maturin.build-args": arguments}
             if not os.path.isfile(program):
                 sys.exit(f"there is no program {program!r}; give the whole path of a built `leasehold`")
             (WHEEL_DATA / "scripts").mkdir(parents=True, exist_ok=True)
             shutil.copy(program, WHEEL_DATA / "scripts/leasehold")
-        yield
+        yield settings
     finally:
         shutil.rmtree(WHEEL_DATA, ignore_errors=True)
 
 
 def _build_program(settings: Settings) -> str:
-    """Builds with the profile and the target of the module, and without symbols. Returns the path."""
+    """Builds with the profile and the target of the module, and in its workspace. Returns the path."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--profile", default="release")
     parser.add_argument("--target")
     chosen, _ = parser.parse_known_args(maturin.get_maturin_pep517_args(settings))
-    command = ["cargo", "rustc", "--locked", "--package", "leasehold-cli", "--bin", "leasehold"]
+    command = ["cargo", "build", "--locked", "--package", "leasehold-python", "--package", "leasehold-cli"]
+    command += ["--bin", "leasehold", *SHARED_FEATURES, "--message-format", "json-render-diagnostics"]
     command += ["--profile", chosen.profile, *(["--target", chosen.target] if chosen.target else [])]
-    command += ["--message-format", "json-render-diagnostics", "--", "-C", "strip=symbols"]
-    # In the module's folder, so that both use the same compiled dependencies where they can.
-    variables = {"CARGO_TARGET_DIR": str(PACKAGE / "target"), **os.environ}
-    output = subprocess.check_output(command, cwd=REPOSITORY, env=variables)
+    output = subprocess.check_output(command, cwd=PACKAGE)
     programs: list[str] = [path for line in output.splitlines() if (path := json.loads(line).get("executable"))]
     return programs[-1]

@@ -8,7 +8,7 @@
 //! | `code_style.rs` | reasons for disabled checks, short files, whitespace, limits |
 //! | `docs.rs` | the documents name only things that exist, and have no broken links |
 //! | `front_page.rs` | the documentation shows every public type, and few on its front page |
-//! | `supply_chain.rs` | licences, sources and pinned versions of all packages match `deny.toml` |
+//! | `versions.rs` | all workspaces use the same versions, and pinned ones are exact |
 //! | `source_files.rs` | reads the source files |
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail as loudly as tests")]
@@ -20,4 +20,4 @@ mod docs;
 mod front_page;
 mod import_order;
 mod source_files;
-mod supply_chain;
+mod versions;

@@ -1,0 +1,50 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  # New advisories and new versions of dependencies come without a commit.
+  schedule:
+    - cron: "17 4 * * 1"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  linux:
+    name: ${{ matrix.command }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - .ci/run
+          - .ci/full oldest-rust
+          - .ci/full newest-dependencies
+          - .ci/tool cargo-deny --workspace --locked check advisories
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The checks compare with the commits of earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: ${{ matrix.command }}
+
+  macos:
+    name: the tests of the README on macOS
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: cargo run --locked -p demo
+      - run: cargo test --locked --test integration --test chaos

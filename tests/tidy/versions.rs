@@ -1,0 +1,73 @@
+//! The versions in the manifests and lock files agree. cargo-deny checks licences, sources and banned packages.
+
+use std::{collections::BTreeSet, fs};
+
+use crate::source_files::repository_root;
+
+/// Packages whose versions are pinned: each release of an alpha can change its interface, and stored data must stay
+/// readable.
+const PINNED_PACKAGES: [&str; 6] =
+    ["openraft", "openraft-macros", "openraft-rt", "openraft-rt-tokio", "bincode", "sled"];
+
+fn read(file: &str) -> String {
+    fs::read_to_string(repository_root().join(file)).unwrap()
+}
+
+/// The fuzzer and the Python package must use the versions that the library is tested with. They also have packages of
+/// their own.
+#[test]
+fn other_workspaces_use_the_same_versions_of_packages() {
+    const FUZZER_PACKAGES: &[&str] = &["arbitrary", "jobserver", "leasehold-fuzz", "libfuzzer-sys"];
+    const PYTHON_PACKAGES: &[&str] = &[
+        "leasehold-python",
+        "pyo3",
+        "pyo3-build-config",
+        "pyo3-ffi",
+        "pyo3-macros",
+        "pyo3-macros-backend",
+        "target-lexicon",
+    ];
+    let ours = read("Cargo.lock");
+    // Compares name, version, source and checksum, but not the dependencies.
+    let packages = |lock: &str| -> BTreeSet<String> {
+        let blocks = lock.split("[[package]]").skip(1);
+        blocks.map(|package| package.split("dependencies = [").next().unwrap().trim().to_owned()).collect()
+    };
+    let ours = packages(&ours);
+    for (folder, own_packages) in [("fuzz", FUZZER_PACKAGES), ("bindings/python", PYTHON_PACKAGES)] {
+        let theirs = packages(&read(&format!("{folder}/Cargo.lock")));
+        assert!(theirs.len() > 100, "only {} packages", theirs.len());
+        for package in theirs.difference(&ours) {
+            let name = package.split('"').nth(1).unwrap();
+            assert!(
+                own_packages.contains(&name),
+                "copy Cargo.lock to {folder}/Cargo.lock and build there again: {package}"
+            );
+        }
+    }
+}
+
+#[test]
+fn versions_of_pinned_packages_are_exact() {
+    let (manifest, lock) = (read("Cargo.toml"), read("Cargo.lock"));
+    let mut versions = BTreeSet::new();
+    for name in PINNED_PACKAGES {
+        let line = manifest.lines().find(|line| line.starts_with(&format!("{name} = "))).unwrap();
+        let version = line.split("version = \"=").nth(1).unwrap_or_else(|| panic!("not pinned: {line}"));
+        let version = version.split('"').next().unwrap();
+        let locked: Vec<&str> =
+            lock.split("[[package]]").filter(|p| p.contains(&format!("name = \"{name}\"\n"))).collect();
+        assert_eq!(locked.len(), 1, "{name}");
+        assert!(locked[0].contains(&format!("version = \"{version}\"")), "{name}: {}", locked[0]);
+        if name.starts_with("openraft") {
+            versions.insert(version.to_owned());
+        }
+    }
+    assert_eq!(versions.len(), 1, "{versions:?}");
+    let version = versions.first().unwrap();
+    assert_eq!(
+        read("deny.toml").matches(&format!("{version}\"")).count(),
+        2,
+        "deny.toml must ban all other versions of openraft"
+    );
+}

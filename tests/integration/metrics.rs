@@ -43,6 +43,7 @@ async fn use_leases(snapshotter: Snapshotter) {
         .founders(["127.0.0.1:7101"])
         .timing(Timing::fast_lan())
         .network(&network)
+        .share_runtime(true)
         .start()
         .await
         .unwrap();

@@ -387,7 +387,10 @@ fn cluster_with_an_older_format_refuses_sets_and_says_why() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(2).enable_all().on_thread_start(|| set_newest_version(1));
     runtime.build().unwrap().block_on(async {
-        let mut cluster = Cluster::start_in_process(3).await;
+        // Only the threads of this runtime have the older version.
+        let mut cluster = Cluster::new_in_process(3);
+        let starts = (0..3).map(|n| cluster.builder(n).share_runtime(true).start());
+        cluster.agents = futures_util::future::try_join_all(starts).await.unwrap();
         let http = Listeners::open(&cluster).await;
         for (n, field) in ["names", "subtrees", "any_of"].into_iter().enumerate() {
             let problem = http.acquire(n, &request("ada", json!({ field: ["a", "b"] })), 422).await;

@@ -47,7 +47,7 @@ impl Load {
     /// The clients run on these runtimes, in turn.
     pub async fn start(cluster: &Cluster, runtimes: &[Handle]) -> Self {
         let connect = |name: String| {
-            let builder = Client::builder(name).agents(&cluster.addresses);
+            let builder = Client::builder(name).agents(&cluster.addresses).share_runtime(true);
             async move { builder.connect().await.unwrap() }
         };
         let mut holders = Vec::new();

@@ -18,7 +18,7 @@ use super::{
 /// The present format version. The runtime of the test belongs to this release.
 const PRESENT_VERSION: u8 = ARTIFICIAL_VERSION - 1;
 
-/// A runtime whose threads belong to the newer release.
+/// A runtime whose threads belong to the newer release. Its agents and clients must share it.
 struct NewerRelease(Option<Runtime>);
 
 impl NewerRelease {
@@ -50,7 +50,7 @@ async fn restart(cluster: &mut Cluster, n: usize, release: &Handle) {
 }
 
 fn start(cluster: &Cluster, n: usize, release: &Handle) -> impl Future<Output = Result<Agent, StartError>> {
-    let builder = cluster.builder(n);
+    let builder = cluster.builder(n).share_runtime(true);
     let release = release.clone();
     async move { run_on(&release, builder.start()).await }
 }

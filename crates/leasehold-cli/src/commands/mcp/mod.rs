@@ -64,12 +64,19 @@ pub(crate) async fn mcp(args: McpArgs) -> Result<(), CliError> {
         Either::Second(_) => return Ok(()),
     };
     let background = select2(session.sweep(), select2(session.watch_revocations(), session.serve_hooks()));
-    let served = match select2(serve(session.clone()), select2(signals.next(), background)).await {
-        Either::First(served) => served,
-        Either::Second(_) => Ok(()),
+    let end = select2(serve(session.clone()), select2(signals.next(), background)).await;
+    let (served, has_signal) = match end {
+        Either::First(served) => (served, false),
+        Either::Second(_) => (Ok(()), true),
     };
-    // A second signal ends the program at once.
-    let _ = select2(session.close(), signals.next()).await;
+    // A second signal ends the program at once. A client may send the first one right after it has closed the input.
+    let second_signal = async {
+        if !has_signal {
+            signals.next().await;
+        }
+        signals.next().await
+    };
+    let _ = select2(session.close(), second_signal).await;
     served
 }
 

@@ -145,6 +145,20 @@ fn next_server_tells_each_caller_once_what_has_ended_with_the_last_one() {
 }
 
 #[test]
+fn server_that_gets_a_signal_right_after_the_end_of_its_input_releases_its_claims() {
+    let project = Project::new();
+    // The signal must come while the release is under way.
+    for micros in [0, 200, 500, 1_000, 2_000] {
+        let mut server = project.lasting_server("ada");
+        server.call("claim", of("a", "task")).succeeds("is yours");
+        drop(server.process.stdin.take());
+        std::thread::sleep(std::time::Duration::from_micros(micros));
+        stop(server, Signal::TERM);
+    }
+    project.server("bob").call("holder", of("b", "task")).succeeds("is free");
+}
+
+#[test]
 fn next_edit_tells_of_claims_that_have_ended_with_the_server() {
     let project = Project::new();
     let mut old = project.server("ada");

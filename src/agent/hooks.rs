@@ -35,6 +35,16 @@ impl Agent {
 
 #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
 impl Agent {
+    /// On standby, the agent has given its vote to others as far as it would at a shutdown, and goes on as a member that wants none.
+    pub(crate) async fn set_standby(&self, is_standby: bool) {
+        let Some(node) = self.current_node() else { return };
+        // Before the registration changes: in memory, this ends the membership, and the change makes the agent register again.
+        if is_standby {
+            node.give_up_vote().await;
+        }
+        node.registration().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
+    }
+
     /// Whether there is a lease, a waiter or a lock delay.
     pub(crate) fn has_deadlines(&self) -> bool {
         self.current_node()

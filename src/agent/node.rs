@@ -163,6 +163,18 @@ impl Node {
         }
     }
 
+    /// The same for a node that goes on, if it has a vote and there are other members.
+    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+    pub(super) async fn give_up_vote(&self) {
+        let members = self.consensus().membership().members;
+        let votes = members.len() > 1 && members.get(&self.id()).is_some_and(|(_, is_voter)| *is_voter);
+        if let Some(departure) = self.context.settings.departure_on_stop().filter(|_| votes) {
+            let start_number = self.registration.start_number();
+            departure::give_up_vote(&self.context, &self.router, &self.manager, departure, start_number)
+                .await;
+        }
+    }
+
     /// Stops the node after a fatal error: its leases are lost, and it refuses all requests.
     fn fail(&self, reason: String) {
         let NodeContext { settings, lifecycle, journal, tasks, .. } = &self.context;

@@ -31,7 +31,7 @@ pub struct ClientBuilder {
     addresses: Vec<String>,
     cluster_name: Option<String>,
     connect_within: Duration,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
@@ -197,7 +197,7 @@ impl ClientBuilder {
         })
     }
 
-    async fn connector(mut self) -> Result<Connector, ConfigError> {
+    pub(super) async fn connector(mut self) -> Result<Connector, ConfigError> {
         self.security = self.security.for_identity(&self.name);
         let mut faults = self.security.faults(Role::Reader, &self.name).await;
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);

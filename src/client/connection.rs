@@ -43,6 +43,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause after all addresses have failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// The cluster of a client that has not found one yet (`hooks.rs`). No agent has it.
+pub(super) const NO_CLUSTER: ClusterId = ClusterId::from_bits(0);
+
 /// See the module's documentation.
 pub(super) struct ClusterConnection {
     pub(super) cluster: ClusterId,
@@ -253,6 +256,9 @@ impl Connector {
         old: ClusterId,
         ttl: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
+        if old == NO_CLUSTER {
+            return self.connect(&runtime::clock::SystemClock, ATTEMPT_TIMEOUT).await.ok();
+        }
         let (transport, identity) = self.transport();
         let hosts = self.hosts(transport.as_ref()).await;
         let leases = Call::older_leases(OlderLeases {

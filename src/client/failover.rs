@@ -169,10 +169,12 @@ impl FailoverClient {
             if let Some((hosts, new)) =
                 self.connector.find_successor(old.cluster, renewer.longest_ttl()).await
             {
-                tracing::warn!(
-                    client = %self.connector.name, old = %old.cluster, new = %new.cluster,
-                    "another cluster has replaced the one of this client; its leases are lost"
-                );
+                if old.cluster != super::connection::NO_CLUSTER {
+                    tracing::warn!(
+                        client = %self.connector.name, old = %old.cluster, new = %new.cluster,
+                        "another cluster has replaced the one of this client; its leases are lost"
+                    );
+                }
                 // In this order, no lease of the old cluster outlives the change: `Lease::new` ends those that arrive
                 // later.
                 renewer.end_all(&LossReason::ClusterLost);

@@ -1,7 +1,48 @@
 //! What `local/` needs from a client, beyond its public interface.
 
-use super::Client;
-use crate::runtime::Tasks;
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    Client, ClientBuilder,
+    connection::{ClusterConnection, NO_CLUSTER},
+    failover::FailoverClient,
+    hosts::Hosts,
+};
+use crate::{
+    config::Timing,
+    error::ConnectError,
+    runtime::{self, Tasks},
+    types::NodeId,
+};
+
+/// How long [`ClientBuilder::connect_now_or_later`] waits for an agent.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ClientBuilder {
+    /// Connects if an agent `is_ready` and answers. Otherwise the client begins with a cluster that no agent has, and moves to the first
+    /// one that it finds, as it would to a successor. `timing` is that of the agents.
+    pub(crate) async fn connect_now_or_later(
+        self,
+        is_ready: bool,
+        timing: Timing,
+    ) -> Result<Client, ConnectError> {
+        let clock = Arc::clone(&self.clock);
+        let connector = self.connector().await?;
+        let connected = if is_ready { Some(connector.connect(&*clock, CONNECT_TIMEOUT).await) } else { None };
+        let (hosts, connection) = match connected {
+            Some(result) if !result.as_ref().is_err_and(ConnectError::is_retryable) => result?,
+            _ => {
+                let (transport, identity) = connector.transport();
+                identity.send_modify(|identity| identity.cluster = Some(NO_CLUSTER));
+                let node = NodeId::from_bits(runtime::random_u64());
+                let connection = ClusterConnection { cluster: NO_CLUSTER, timing, node, transport };
+                (Hosts::new(connector.addresses.clone(), 0), connection)
+            }
+        };
+        let tasks = Tasks::new();
+        Ok(Client::new(FailoverClient::new(connector, hosts, connection, clock, tasks.clone()), tasks))
+    }
+}
 
 impl Client {
     /// The client's tasks. They stop when it has been closed and its leases have ended, and `close` waits for them.

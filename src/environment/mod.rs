@@ -4,6 +4,8 @@
 //! [`ClientBuilder::from_env`](crate::ClientBuilder::from_env) read the same variables as the program `leasehold`.
 //! [Configuration](crate::operations::configuration#environment-variables) lists them.
 
+#[cfg(feature = "tls")]
+mod agent_variables;
 mod builders;
 mod duration;
 mod names;
@@ -15,6 +17,8 @@ mod security;
 mod security;
 mod variables;
 
+#[cfg(feature = "tls")]
+pub(crate) use self::agent_variables::AgentVariables;
 pub use self::names::unknown_variables;
 
 /// For the command line, which must read values in the same way. Not part of the public interface.

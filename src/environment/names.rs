@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub(super) const PREFIX: &str = "LEASEHOLD_";
 
 /// The settings of agents and clients.
-const SETTINGS: &[&str] = &[
+pub(super) const SETTINGS: &[&str] = &[
     "ADVERTISE",
     "AGENT_NAME",
     "ALLOW_CLIENT",

@@ -2,8 +2,11 @@
 //!
 //! [`Local`] connects to a cluster of one agent that belongs to this user, and starts it if it doesn't run.
 //! [The guide](crate::guide::one_machine) describes it.
+//!
+//! [`PerHost`] does the same for this machine's agent of a fleet, whose leases hold on all of its machines.
 
 mod error;
+mod per_host;
 #[cfg(any(target_os = "linux", target_vendor = "apple"))]
 #[path = "unix/mod.rs"]
 mod system;
@@ -13,7 +16,13 @@ mod system;
 
 use std::{path::PathBuf, time::Duration};
 
-pub use self::error::LocalError;
+#[cfg(any(target_os = "linux", target_vendor = "apple"))]
+#[doc(hidden)]
+pub use self::system::HostAgent;
+pub use self::{
+    error::LocalError,
+    per_host::{PerHost, PerHostError},
+};
 use crate::{
     client::Client,
     runtime::{self, BoxFuture},
@@ -28,6 +37,9 @@ const UNREACHABLE_WAIT: Duration = Duration::from_secs(15);
 /// The subcommand of the `leasehold` program that calls [`serve`].
 #[doc(hidden)]
 pub const SERVER_COMMAND: &str = "local-server";
+/// The subcommand that runs the agent of [`PerHost`].
+#[doc(hidden)]
+pub const HOST_AGENT_COMMAND: &str = "host-agent";
 
 /// Connects to the cluster of this user on this machine. All programs of the user share it, and no other user can use it.
 ///

@@ -1,6 +1,10 @@
 //! [`Handle`]: the calls of an agent or a client.
 
-use std::time::Duration;
+use std::{
+    pin::pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
 use leasehold::{Agent, HolderInfo, MemberReport, Mode, Name, Token, WaiterInfo};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -228,6 +232,25 @@ impl Handle {
                 None => Ok(()),
             }
         })
+    }
+
+    /// Waits until an agent has stopped, and returns the reason.
+    fn stopped(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let agent = connection.agent().ok_or_else(|| Failure::rejected("this is no agent".to_owned()))?;
+            Ok::<_, Failure>(agent.stopped().await)
+        })
+    }
+
+    /// The same without waiting.
+    fn stop_reason(&self) -> PyResult<Option<String>> {
+        let connection = self.connection()?;
+        let poll = |agent: &Agent| match pin!(agent.stopped()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(reason) => Some(reason),
+            Poll::Pending => None,
+        };
+        Ok(connection.agent().and_then(poll))
     }
 
     fn has_quorum(&self) -> PyResult<bool> {

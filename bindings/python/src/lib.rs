@@ -48,7 +48,7 @@ mod _native {
         process::{after_fork, begin_exit, next_events},
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},
-        settings::{connect, connect_local, init_cluster, start_agent, unknown_variables},
+        settings::{connect, connect_local, connect_per_host, init_cluster, start_agent, unknown_variables},
         shards::{ShardWorker, shard_of},
         test_cluster::TestCluster,
         watch::{Observer, Watch},

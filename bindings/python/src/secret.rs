@@ -54,15 +54,26 @@ pub(crate) fn issue_ticket(
     role: &str,
     addresses: Vec<String>,
     valid_for: f64,
+    cluster_name: Option<&str>,
 ) -> PyResult<String> {
     let role: Role = role.parse().map_err(rejected)?;
-    Ok(secret.read()?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?.reveal())
+    let ticket = secret.read()?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?;
+    Ok(cluster_name.into_iter().try_fold(ticket, Ticket::with_cluster_name).map_err(rejected)?.reveal())
 }
 
-/// Checks the ticket, and returns its name, role, addresses, and its end in seconds since 1970.
+/// The name, role, addresses and cluster name of a ticket, and its end in seconds since 1970.
+type TicketFields = (String, &'static str, Vec<String>, Option<String>, i64);
+
+/// Checks the ticket.
 #[pyfunction]
-pub(crate) fn read_ticket(ticket: TicketSource) -> PyResult<(String, &'static str, Vec<String>, i64)> {
+pub(crate) fn read_ticket(ticket: TicketSource) -> PyResult<TicketFields> {
     let ticket = ticket.read()?;
     let (name, role) = (ticket.name().to_string(), ticket.role().as_str());
-    Ok((name, role, ticket.addresses().to_vec(), ticket.expires().timestamp()))
+    Ok((
+        name,
+        role,
+        ticket.addresses().to_vec(),
+        ticket.cluster_name().map(str::to_owned),
+        ticket.expires().timestamp(),
+    ))
 }

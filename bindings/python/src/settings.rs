@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use leasehold::{
     Client, Role, Timing, Tls,
-    local::Local,
+    local::{Local, PerHost},
     settings::{AgentBuilder, ClientBuilder},
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -47,6 +47,7 @@ trait With: Sized {
 
 impl With for AgentBuilder {}
 impl With for ClientBuilder {}
+impl With for PerHost {}
 
 /// The warnings about variables that begin with `LEASEHOLD_` and mean nothing.
 #[pyfunction]
@@ -59,6 +60,7 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 pub(crate) struct ClientSettings {
     from_env: bool,
     agents: Vec<String>,
+    cluster_name: Option<String>,
     name: Option<String>,
     default_name: String,
     connect_within: Option<f64>,
@@ -84,6 +86,7 @@ impl ClientSettings {
         };
         Ok(builder
             .with(self.name, ClientBuilder::name)
+            .with(self.cluster_name, ClientBuilder::cluster_name)
             .with(Some(self.agents).filter(|agents| !agents.is_empty()), ClientBuilder::agents)
             .with(self.connect_within.map(duration).transpose()?, ClientBuilder::connect_within)
             .with(tls, ClientBuilder::tls)
@@ -114,6 +117,16 @@ pub(crate) fn connect_local(py: Python<'_>, name: String, program: Option<PathBu
     })
 }
 
+/// Connects a client to this host's agent of the fleet in the environment.
+#[pyfunction]
+pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: PathBuf) -> PyResult<Call> {
+    let process = Process::current(py)?;
+    let host = PerHost::from_env().map_err(rejected)?.program(program).with(name, PerHost::name);
+    Call::start(py, async move {
+        host.connect().await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+    })
+}
+
 /// Makes agents form a cluster. Returns its id.
 #[pyfunction]
 pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
@@ -129,6 +142,7 @@ pub(crate) struct AgentSettings {
     listen: Option<String>,
     discover: Option<Vec<String>>,
     expect: Option<usize>,
+    cluster_name: Option<String>,
     founders: Option<Vec<String>>,
     join: Option<Vec<String>>,
     missing_founders: Option<Vec<String>>,
@@ -160,6 +174,7 @@ impl AgentSettings {
             .with(self.listen, AgentBuilder::listen)
             .with(self.discover, AgentBuilder::discover)
             .with(self.expect, AgentBuilder::expect)
+            .with(self.cluster_name, AgentBuilder::cluster_name)
             .with(self.founders, AgentBuilder::founders)
             .with(self.join, AgentBuilder::join)
             .with(self.missing_founders, AgentBuilder::missing_founders)

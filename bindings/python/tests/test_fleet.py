@@ -181,3 +181,35 @@ def test_forked_child_does_not_keep_the_default_port(run: Run) -> None:
         start().close()
     """, QUIET)
     assert program.end() == (0, "")
+
+
+def test_cluster_name_keeps_clients_of_another_deployment_out() -> None:
+    addresses, secret = free_addresses(1), Secret.generate()
+    with closing(Agent(discover=addresses, secret=secret, cluster_name="app")) as agent:
+        agent.init()
+        ticket = secret.ticket("job", agents=addresses, cluster_name="app")
+        assert leasehold.Ticket(ticket.reveal()).cluster_name == "app"
+        connect([], ticket=ticket).close()
+        with pytest.raises(leasehold.Unavailable, match='has the cluster name "app"'):
+            leasehold.connect(addresses, secret=secret, cluster_name="test", connect_within=2)
+
+
+def test_agent_whose_disk_has_failed_says_so(tmp_path: Path) -> None:
+    """A limit on the size of files stands in for a full disk."""
+    code = f"""{QUIET}
+import asyncio, resource, leasehold, pytest
+agent = leasehold.Agent(discover={free_addresses(1)!r}, data_dir={str(tmp_path)!r})
+agent.init()
+agent.ready()
+assert agent.stopped(0) is None and agent.stopped(0.05) is None
+resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
+with pytest.raises(leasehold.Error):
+    agent.lock("x", blocking_timeout=2).__enter__()
+assert agent.stopped() == agent.stopped(0) == asyncio.run(agent.astopped())
+with pytest.raises(leasehold.Rejected, match="has stopped: its storage failed"):
+    agent.ready()
+print(agent.stopped(0))
+"""
+    program = Program("-c", code)
+    assert "storage failed" in program.line()
+    assert program.end()[0] == 0

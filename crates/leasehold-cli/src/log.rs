@@ -18,8 +18,8 @@ const DEFAULT_LOG_LEVEL: &str = "info";
 /// RUST_LOG can still set a level for `openraft`.
 const OPENRAFT_LOG_LEVEL: &str = "openraft=error";
 
-/// Turns the log on.
-pub(crate) fn init(format: LogFormat) {
+/// The levels to log, and the mistake in RUST_LOG if it has one.
+fn filter() -> (Targets, Option<String>) {
     let filter = |levels: &str| Targets::from_str(&format!("{OPENRAFT_LOG_LEVEL},{levels}"));
     let levels = std::env::var("RUST_LOG").unwrap_or_default();
     let levels: Vec<&str> = levels.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
@@ -27,17 +27,40 @@ pub(crate) fn init(format: LogFormat) {
     let mistake = requested.as_ref().and_then(|requested| requested.as_ref().err()).map(ToString::to_string);
     let filter =
         requested.and_then(Result::ok).or_else(|| filter(DEFAULT_LOG_LEVEL).ok()).unwrap_or_default();
+    (filter, mistake)
+}
+
+/// Turns the log on.
+pub(crate) fn init(format: LogFormat) {
+    let (filter, mistake) = filter();
     standard_error::set_drop_notice(match format {
         LogFormat::Text => drop_notice_as_text,
         LogFormat::Json => drop_notice_as_json,
     });
     // The subscriber would write its own errors directly, and could block.
-    let lines = fmt::layer().with_writer(|| LineWriter).log_internal_errors(false);
+    let to_standard_error = || LineWriter(|line: &[u8]| standard_error::write(Kind::Message, line));
+    let lines = fmt::layer().with_writer(to_standard_error).log_internal_errors(false);
     let log = tracing_subscriber::registry().with(filter);
     match format {
         LogFormat::Text => log.with(lines.with_ansi(output::use_colour(&io::stderr()))).init(),
         LogFormat::Json => log.with(lines.json()).init(),
     }
+    warn_of(mistake);
+}
+
+/// Turns the log on, and gives each line to this function instead. A line begins with its level.
+pub(crate) fn init_with(write: impl Fn(&str) + Clone + Send + Sync + 'static) {
+    let (filter, mistake) = filter();
+    let write = move |line: &[u8]| write(&String::from_utf8_lossy(line));
+    let lines = fmt::layer().with_writer(move || LineWriter(write.clone())).log_internal_errors(false);
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(lines.without_time().with_target(false).with_ansi(false))
+        .init();
+    warn_of(mistake);
+}
+
+fn warn_of(mistake: Option<String>) {
     if let Some(error) = mistake {
         tracing::warn!(error, "RUST_LOG is ignored; write levels such as debug, or info,leasehold=debug");
     }
@@ -58,11 +81,11 @@ fn timestamp() -> String {
 }
 
 /// The subscriber passes each line in one call.
-struct LineWriter;
+struct LineWriter<F>(F);
 
-impl io::Write for LineWriter {
+impl<F: Fn(&[u8])> io::Write for LineWriter<F> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        standard_error::write(Kind::Message, line);
+        self.0(line);
         Ok(line.len())
     }
 

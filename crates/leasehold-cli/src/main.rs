@@ -44,7 +44,7 @@ use tokio::runtime::Builder;
 
 use crate::{
     args::{Command, GuardArgs},
-    commands::{local_server, run::guard},
+    commands::{host_agent, local_server, run::guard},
     error::CliError,
 };
 
@@ -58,6 +58,10 @@ fn main() -> ExitCode {
         local_server::detach();
         let server = local_server::local_server(&args[2..]);
         block_on(Builder::new_multi_thread().worker_threads(2), server).map(|()| ExitCode::SUCCESS)
+    } else if args.get(1).is_some_and(|arg| arg == leasehold::local::HOST_AGENT_COMMAND) {
+        local_server::detach();
+        block_on(Builder::new_multi_thread().worker_threads(2), host_agent::host_agent())
+            .map(|()| ExitCode::SUCCESS)
     } else {
         let command = config_file::parse(args).map(|cli| cli.command);
         is_long_running = command.as_ref().is_ok_and(Command::is_long_running);

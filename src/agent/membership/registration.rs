@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -67,6 +67,8 @@ pub(crate) struct Registration {
     member: Member,
     /// The present start number.
     start_number: AtomicU64,
+    /// Whether it wants no vote for now, because its process may be killed soon.
+    pub(in crate::agent) is_standby: AtomicBool,
     is_founder: bool,
     identity_store: Option<Arc<dyn IdentityStore>>,
     lifecycle: Arc<Lifecycle>,
@@ -88,6 +90,7 @@ impl Registration {
             node_id,
             member,
             start_number,
+            is_standby: AtomicBool::new(false),
             is_founder,
             identity_store,
             lifecycle,
@@ -114,6 +117,7 @@ impl Registration {
         let all_know_limit = membership.members.values().all(|(member, _)| member.version >= FLEET_VERSION);
         Member {
             addr: self.settings.address.get(),
+            learner_only: self.member.learner_only || self.is_standby.load(Ordering::Acquire),
             start_number: self.start_number(),
             ttl_max_ms: if all_know_limit { self.member.ttl_max_ms } else { 0 },
             ..self.member.clone()

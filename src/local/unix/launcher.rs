@@ -130,11 +130,15 @@ impl Launcher {
     }
 }
 
+/// A command that finds the program also from another directory.
+pub(super) fn command(program: &Path) -> io::Result<Command> {
+    let is_in_path = program.components().count() == 1;
+    Ok(Command::new(if is_in_path { program.to_owned() } else { std::path::absolute(program)? }))
+}
+
 /// Starts a server process that keeps nothing of this one in use. It leaves the session and closes inherited files itself.
 fn spawn(program: &Path, directory: &Directory) -> io::Result<Child> {
-    let is_in_path = program.components().count() == 1;
-    let mut command =
-        Command::new(if is_in_path { program.to_owned() } else { std::path::absolute(program)? });
+    let mut command = command(program)?;
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LEASEHOLD_"))
     {
@@ -145,7 +149,7 @@ fn spawn(program: &Path, directory: &Directory) -> io::Result<Child> {
 }
 
 /// Waits for the process in the background, so that it leaves no zombie. Sends its exit code, if it has one.
-fn reap(mut child: Child) -> oneshot::Receiver<Option<i32>> {
+pub(super) fn reap(mut child: Child) -> oneshot::Receiver<Option<i32>> {
     let (sender, receiver) = oneshot::channel();
     Spawner::current().spawn(async move {
         let mut pause = PAUSE;

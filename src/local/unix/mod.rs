@@ -9,6 +9,7 @@
 //! | `network.rs` | a server that a sandbox has started in a network of its own |
 //! | `reserve.rs` | space for a start on a full disk |
 //! | `session.rs` | a client that follows the server, and starts it again |
+//! | `per_host/` | the agent that the workers of one host share; it has only the launching in common with the rest |
 //!
 //! # Why it needs no wait
 //!
@@ -26,8 +27,10 @@ mod claims;
 mod directory;
 mod launcher;
 mod network;
+mod per_host;
 mod reserve;
 mod server;
 mod session;
 
-pub(super) use self::{server::serve, session::connect};
+pub use self::per_host::HostAgent;
+pub(super) use self::{per_host::connect as connect_per_host, server::serve, session::connect};

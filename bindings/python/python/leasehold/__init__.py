@@ -1,7 +1,7 @@
 """Distributed locks with fencing tokens.
 
-`Agent` runs a member of the cluster in this process, `connect` uses a cluster that runs elsewhere, and `local` the one
-of this machine:
+`Agent` runs a member of the cluster in this process, and `per_host` one for all worker processes of a server.
+`connect` uses a cluster that runs elsewhere, and `local` the one of this machine:
 
     import leasehold
 
@@ -19,7 +19,7 @@ PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported befor
 
 from . import _native
 from ._agent import Agent
-from ._client import Client, aconnect, ainit, alocal, connect, init, local
+from ._client import Client, aconnect, ainit, alocal, aper_host, connect, init, local, per_host
 from ._cluster import Cluster, Election, Tls
 from ._errors import (
     AlreadyFormed,
@@ -83,8 +83,10 @@ __all__ = [
     "aconnect",
     "ainit",
     "alocal",
+    "aper_host",
     "connect",
     "init",
     "local",
+    "per_host",
     "shard_of",
 ]

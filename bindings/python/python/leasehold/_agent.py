@@ -36,6 +36,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     check_name(given.get("name"))
     conversions: list[tuple[str, Callable[[Any], object]]] = [
         ("name expect profile learner_only leave_on_stop voters_max", lambda value: value),
+        ("cluster_name", lambda name: refuse_secret(name, "the cluster name")),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
         ("data_dir", expanded_path),
@@ -82,12 +83,14 @@ class Agent(Cluster):
     The constructor opens the port and the data directory. Then the agent starts in the background, together with the
     others. `with`, `async with` and `ready` wait until it can acquire leases.
 
-    Identical replicas need only `discover`, `expect` and the secret.
+    Identical replicas need only `discover`, `expect` and the secret. A server with several worker processes uses
+    `per_host` instead.
 
     - `name`: the name that others see as the holder. Give each agent its own. The default is the name in the
       certificate, or that of the host.
     - `discover`: DNS names or addresses of all agents, `host:port`. The agent asks them again and again.
     - `expect`: with `discover`, so many agents form the cluster. Without it, they wait for `init`.
+    - `cluster_name`: a name for this deployment. The agent refuses agents and clients that have another one.
     - `secret`, `secret_file`: the secret of the cluster, which encrypts all connections.
     - `ttl_max`: the longest ttl. A new cluster waits for so long before its first grant, because leases of an
       earlier one may still be held. With `expect`, the default is 10 seconds.
@@ -115,6 +118,7 @@ class Agent(Cluster):
         *,
         discover: str | Iterable[str] = (),
         expect: int | None = None,
+        cluster_name: str | None = None,
         secret: str | Secret | None = None,
         secret_file: str | os.PathLike[str] | None = None,
         ttl_max: Duration | None = None,
@@ -181,7 +185,10 @@ class Agent(Cluster):
         return await result(self._handle.init())
 
     def ready(self, timeout: Duration | None = None) -> None:
-        """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds."""
+        """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds.
+
+        Raises `Rejected` if the agent has `stopped`.
+        """
         try:
             wait(self._handle.ready(), timeout_seconds(timeout))
         except TimeoutError as error:
@@ -192,6 +199,23 @@ class Agent(Cluster):
     async def aready(self) -> None:
         """`ready` for asyncio."""
         await result(self._handle.ready())
+
+    def stopped(self, timeout: Duration | None = None) -> str | None:
+        """Waits until the agent has stopped for good, and returns why: its storage failed, or it was closed.
+
+        Returns `None` if it still runs after `timeout` seconds, so `stopped(0)` suits a liveness check. After a
+        failure, fix the cause, close the agent, and start a new one.
+        """
+        if (reason := self._handle.stop_reason()) is not None or (limit := timeout_seconds(timeout)) == 0:
+            return reason
+        try:
+            return wait(self._handle.stopped(), limit)
+        except TimeoutError:
+            return None
+
+    async def astopped(self) -> str:
+        """`stopped` for asyncio."""
+        return await result(self._handle.stopped())
 
     def has_quorum(self) -> bool:
         """Whether a majority of the voters is connected, as far as this agent knows. For health checks."""

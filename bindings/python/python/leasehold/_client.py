@@ -12,6 +12,7 @@ from ._arguments import (
     LONGEST_TIMEOUT,
     Duration,
     address_list,
+    refuse_secret,
     timeout_seconds,
     variable_is_on,
 )
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Client(Cluster):
-    """A client of a cluster that runs elsewhere. Made by `connect`, `local` and `from_env`."""
+    """A client of a cluster that runs elsewhere. Made by `connect`, `local`, `per_host` and `from_env`."""
 
     @classmethod
     def from_env(
@@ -60,6 +61,7 @@ def _client_settings(
     danger_plaintext: bool = False,
     secret: Secret | None = None,
     ticket: Ticket | None = None,
+    cluster_name: str | None = None,
 ) -> dict[str, Any]:
     refuse_eventlet()
     check_name(name)
@@ -70,6 +72,7 @@ def _client_settings(
         "from_env": False,
         "agents": address_list(agents),
         "name": name,
+        "cluster_name": cluster_name and refuse_secret(cluster_name, "the cluster name"),
         "default_name": _default_name(),
         "connect_within": LONGEST_TIMEOUT if limit is None else limit,
         "tls": tls and tls._fields(),
@@ -104,6 +107,7 @@ def connect(
     ticket_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
+    cluster_name: str | None = None,
 ) -> Client:
     """Connects to a cluster.
 
@@ -116,9 +120,10 @@ def connect(
     - `ticket`, `ticket_file`: instead of the secret, a ticket, which gives the rights of its role.
     - `tls`: instead of these, certificates. Without any of them, every address must be on this machine.
     - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+    - `cluster_name`: the client connects only to agents that have this one. The default is the one in the ticket.
     """
     secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
-    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket)
+    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name)
     return Client(wait(_native.connect(settings)))
 
 
@@ -133,22 +138,28 @@ async def aconnect(
     ticket_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
+    cluster_name: str | None = None,
 ) -> Client:
     """`connect` for asyncio."""
     secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
-    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket)
+    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name)
     return Client(await result(_native.connect(settings)))
+
+
+def _program(purpose: str) -> str:
+    if (program := installed_program()) is None:
+        raise Rejected(
+            f"{purpose} needs the program `leasehold`, which this installation of the package lacks; "
+            "install the package with pip, on Linux or macOS"
+        )
+    return program
 
 
 def _connect_local(name: str | None) -> _native.Call[_native.Handle]:
     refuse_eventlet()
     check_name(name)
     # Without the program, the library would run the agent in this process, where a fork would inherit its locks.
-    if (program := installed_program()) is None:
-        raise Rejected(
-            "the cluster of this machine needs the program `leasehold`, which this installation of the package lacks; "
-            "install the package with pip, on Linux or macOS"
-        )
+    program = _program("the cluster of this machine")
     return _native.connect_local(_default_name() if name is None else name, program)
 
 
@@ -164,6 +175,33 @@ def local(*, name: str | None = None) -> Client:
 async def alocal(*, name: str | None = None) -> Client:
     """`local` for asyncio."""
     return Client(await result(_connect_local(name)))
+
+
+def _connect_per_host(name: str | None) -> _native.Call[_native.Handle]:
+    refuse_eventlet()
+    check_name(name)
+    warn_of_unknown_variables()
+    return _native.connect_per_host(name, _program("the agent of this host"))
+
+
+def per_host(*, name: str | None = None) -> Client:
+    """Connects to this host's agent of a fleet, and starts it if it doesn't run.
+
+    For the worker processes of gunicorn, uvicorn and Celery: call it in each of them. The agent is a process of its
+    own, so workers can come and go. Its settings are the variables of `leasehold agent`, such as `LEASEHOLD_DISCOVER`,
+    `LEASEHOLD_EXPECT` and `LEASEHOLD_SECRET`.
+
+    It doesn't wait for the other hosts: until they have formed a cluster, a lock does. `name` is what others see as the
+    holder. The default is host and process id.
+
+    Raises `Rejected` if the agent can't start, or if it has other workers with other settings.
+    """
+    return Client(wait(_connect_per_host(name)))
+
+
+async def aper_host(*, name: str | None = None) -> Client:
+    """`per_host` for asyncio."""
+    return Client(await result(_connect_per_host(name)))
 
 
 def init(

@@ -53,14 +53,17 @@ class Secret:
         role: Literal["client", "reader"] = "client",
         agents: str | Iterable[str] = (),
         valid_for: Duration = timedelta(days=365),
+        cluster_name: str | None = None,
     ) -> Ticket:
         """A ticket for a client with this name.
 
         - `role`: a client acquires and revokes leases. A reader only reads.
         - `agents`: the addresses that the ticket contains. Without them, `connect` needs them.
         - `valid_for`: after how many seconds the ticket expires. Only a new secret ends it earlier.
+        - `cluster_name`: the client connects only to agents that have this one.
         """
-        return Ticket(_native.issue_ticket(self, name, role, address_list(agents), seconds(valid_for) or 0.0))
+        addresses, valid_seconds = address_list(agents), seconds(valid_for) or 0.0
+        return Ticket(_native.issue_ticket(self, name, role, addresses, valid_seconds, cluster_name))
 
     def __repr__(self) -> str:
         return "<Secret>" if self._path is None else f"<Secret in {self._path!r}>"
@@ -72,7 +75,7 @@ class Ticket:
     `text` is what `reveal` has returned, or what `leasehold ticket` has printed. Raises `Rejected` if it is no ticket.
     """
 
-    __slots__ = ("_text", "agents", "expires", "name", "role")
+    __slots__ = ("_text", "agents", "cluster_name", "expires", "name", "role")
 
     name: str
     """The only name under which the client can connect."""
@@ -80,11 +83,13 @@ class Ticket:
     """`"client"` or `"reader"`."""
     agents: list[str]
     """The addresses of agents."""
+    cluster_name: str | None
+    """The cluster name that the agents must have."""
     expires: datetime
 
     def __init__(self, text: str) -> None:
         self._text = _checked_text(text, "ticket").strip()
-        self.name, self.role, self.agents, expires = _native.read_ticket(self)
+        self.name, self.role, self.agents, self.cluster_name, expires = _native.read_ticket(self)
         self.expires = datetime.fromtimestamp(expires, timezone.utc)
 
     @classmethod

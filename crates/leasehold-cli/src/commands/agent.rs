@@ -21,6 +21,11 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
     for warning in unknown_variables() {
         tracing::warn!("{warning}");
     }
+    serve_until(args, async |_| std::future::pending().await).await
+}
+
+/// The same with a further reason to end. `end` is called as soon as the agent listens.
+pub(super) async fn serve_until(args: AgentArgs, end: impl AsyncFnOnce(&Agent)) -> Result<(), CliError> {
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
     let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);
@@ -48,10 +53,13 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
             reload(&agent, &args, secret.as_ref(), tls.as_ref());
         }
     });
-    match select2(run(&agent, &mut signals), background).await {
-        Either::First(result) => result,
+    let result = match select2(select2(run(&agent, &mut signals), end(&agent)), background).await {
+        Either::First(Either::First(result)) => result,
+        Either::First(Either::Second(())) => Ok(()),
         Either::Second(Either::First(never) | Either::Second(never)) => match never {},
-    }
+    };
+    agent.shutdown().await;
+    result
 }
 
 /// Reads the secret, the certificates and the permissions again. Invalid files change nothing.

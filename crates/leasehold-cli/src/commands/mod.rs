@@ -11,6 +11,7 @@ pub(crate) mod disaster_recovery;
 mod history;
 #[cfg(feature = "mcp")]
 pub(crate) mod hook;
+pub(crate) mod host_agent;
 mod init;
 pub(crate) mod is_current;
 pub(crate) mod local_server;

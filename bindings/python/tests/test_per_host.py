@@ -1,0 +1,160 @@
+"""The worker processes of a server share the agent of their host."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import leasehold
+import pytest
+from conftest import LONG, PATIENCE, QUIET, Program, free_addresses, wait_until
+from leasehold import Agent, Client, Secret
+from test_readme import block_with
+
+WORKER = QUIET + "import leasehold, sys; c = leasehold.per_host(); print(c.name, flush=True); sys.stdin.read()"
+
+
+class Fleet:
+    """The variables of a fleet with three addresses. This host's agent gets the first one."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.addresses, self.secret = free_addresses(3), Secret.generate()
+        monkeypatch.setenv("LEASEHOLD_SECRET", self.secret.reveal())
+        monkeypatch.setenv("LEASEHOLD_DISCOVER", ",".join(self.addresses))
+        monkeypatch.setenv("LEASEHOLD_AGENT_NAME", "host")
+
+    def agents(self) -> list[int]:
+        """The processes that `per_host` has started for this test."""
+        variable, found = f"LEASEHOLD_SECRET={self.secret.reveal()}".encode(), []
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                is_agent = b"host-agent" in (process / "cmdline").read_bytes().split(b"\0")
+                if is_agent and variable in (process / "environ").read_bytes().split(b"\0"):
+                    found.append(int(process.name))
+        return found
+
+    def init(self) -> str:
+        return leasehold.init(self.addresses[0], secret=self.secret, connect_within=PATIENCE)
+
+    def other_host(self, number: int) -> closing[Agent]:
+        address = self.addresses[number]
+        return closing(Agent(f"other-{number}", discover=self.addresses, listen=address, secret=self.secret))
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
+    fleet = Fleet(monkeypatch)
+    yield fleet
+    for agent in fleet.agents():
+        with suppress(ProcessLookupError):
+            os.kill(agent, signal.SIGKILL)
+
+
+def voters(cluster: Agent | Client) -> set[str]:
+    with suppress(leasehold.Unavailable):
+        return {member.agent for member in cluster.members() if member.role != "learner"}
+    return set()
+
+
+def test_workers_share_one_agent_that_outlives_them_and_need_no_cluster_to_start(fleet: Fleet) -> None:
+    workers = [Program("-c", WORKER) for _ in range(3)]
+    assert len({worker.line() for worker in workers}) == 3
+    wait_until(lambda: len(fleet.agents()) == 1)
+    agents = fleet.agents()
+    with asyncio.run(leasehold.aper_host(name="early")) as client:
+        with pytest.raises(leasehold.Unavailable):
+            client.lock("x", blocking_timeout=3).__enter__()
+        fleet.init()
+        with client.lock("x", ttl=LONG) as lease:
+            workers[0].kill()
+            assert [worker.end() for worker in workers[1:]] == [(0, "")] * 2
+            lease.extend()
+    with leasehold.per_host() as client, client.lock("x") as later:
+        assert later.token == lease.token + 1 and fleet.agents() == agents
+
+
+def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet: Fleet) -> None:
+    with ExitStack() as stack:
+        client = stack.enter_context(leasehold.per_host())
+        fleet.init()
+        other, _ = (stack.enter_context(fleet.other_host(number)) for number in (1, 2))
+        wait_until(lambda: len(voters(other)) == 3)
+        lease = client.lock("x", ttl=LONG).acquire()
+        [before] = [member.node for member in other.members() if member.agent == "host"]
+
+        os.kill(fleet.agents()[0], signal.SIGKILL)
+        wait_until(lambda: before not in [member.node for member in other.members()] and len(voters(other)) == 3)
+        lease.extend()
+        assert other.holder("x").token == lease.token
+
+        agents = fleet.agents()
+        client.close()
+        assert "host" not in voters(other) and fleet.agents() == agents
+        with leasehold.per_host():
+            wait_until(lambda: len(voters(other)) == 3)
+
+
+def test_other_settings_are_an_error_while_the_agent_has_workers(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    with leasehold.per_host():
+        [first] = fleet.agents()
+        monkeypatch.setenv("LEASEHOLD_TTL", "7s")
+        with pytest.raises(leasehold.Rejected, match="another LEASEHOLD_TTL;"):
+            leasehold.per_host()
+    with leasehold.per_host() as client:
+        fleet.init()
+        assert client.lock("x").acquire().ttl == 7 and first not in fleet.agents()
+
+
+def test_agent_that_cannot_start_says_why(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEASEHOLD_EXPECT", "0")
+    with pytest.raises(leasehold.Rejected, match="doesn't run: .*0 agents are expected"):
+        leasehold.per_host()
+    monkeypatch.delenv("LEASEHOLD_DISCOVER")
+    with pytest.raises(leasehold.Rejected, match="LEASEHOLD_DISCOVER"):
+        leasehold.per_host()
+
+
+def test_log_of_the_agent_reaches_a_worker(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "leasehold")
+    with leasehold.per_host():
+        fleet.init()
+        wait_until(lambda: "the agent of this host: the agent is ready" in caplog.text)
+
+
+def test_scheduler_of_the_readme_goes_on_after_a_reload_and_a_kill(fleet: Fleet, tmp_path: Path) -> None:
+    (tmp_path / "service.py").write_text(block_with("python", "def schedule("))
+    (tmp_path / "gunicorn.conf.py").write_text("control_socket_disable = True")
+    command = [sys.executable, "-m", "gunicorn", "--workers=2", "--bind=127.0.0.1:0", "service:app"]
+    variables = {**os.environ, "LEASEHOLD_TTL": "2s"}
+    with subprocess.Popen(
+        command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE, text=True, start_new_session=True
+    ) as server:
+        ticks: list[tuple[int, int]] = []
+
+        def read() -> None:
+            for line in server.stdout:
+                ticks.append((int(line.split()[0].rsplit("/")[-1]), int(line.split()[-1])))
+
+        reader = threading.Thread(target=read)
+        reader.start()
+        try:
+            fleet.init()
+            first, _ = wait_until(lambda: ticks and ticks[-1])
+            server.send_signal(signal.SIGHUP)
+            second = wait_until(lambda: ticks[-1][0] != first and ticks[-1][0])
+            with suppress(ProcessLookupError):
+                os.kill(second, signal.SIGKILL)
+            wait_until(lambda: ticks[-1][0] not in (first, second))
+            assert server.poll() is None and len(fleet.agents()) == 1
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+            reader.join()
+    tokens = [token for _, token in ticks]
+    assert tokens == sorted(tokens) and tokens[-1] - tokens[0] < 100, "a new cluster starts with much larger tokens"

@@ -1,0 +1,45 @@
+//! [`AgentVariables`]: tells whether two processes would start the same agent.
+
+use std::collections::BTreeMap;
+
+use super::names::{PREFIX, SETTINGS};
+use crate::config;
+
+/// The settings that don't matter to an agent of `local::PerHost`.
+const IGNORED: [&str; 6] = ["CONNECT", "LOCAL", "LOCAL_DIR", "LOG_FORMAT", "TICKET", "TICKET_FILE"];
+const PATHS: [&str; 8] =
+    ["CONFIG", "DATA_DIR", "HTTP_TOKEN_FILE", "PERMISSIONS", "SECRET_FILE", "TLS_CA", "TLS_CERT", "TLS_KEY"];
+
+/// The settings of an agent in the environment, unchecked.
+pub(crate) struct AgentVariables {
+    /// The names to discover, sorted, and in their usual form.
+    pub(crate) discover: Vec<String>,
+    /// For each variable that is set, a checksum of its value.
+    pub(crate) checksums: BTreeMap<String, u32>,
+}
+
+impl AgentVariables {
+    pub(crate) fn read() -> Self {
+        let value = |name: &str| {
+            let value = std::env::var_os(format!("{PREFIX}{name}"))?.to_string_lossy().trim().to_owned();
+            (!value.is_empty()).then_some(value)
+        };
+        let normalize = |name: String| config::normalize_address(&name, false).unwrap_or(name);
+        let mut discover: Vec<String> =
+            config::address_list(value("DISCOVER")).into_iter().map(normalize).collect();
+        discover.sort();
+        discover.dedup();
+        let checksum = |name: &&str| {
+            let value = match value(name)? {
+                _ if *name == "DISCOVER" => discover.join(","),
+                path if PATHS.contains(name) => {
+                    std::path::absolute(&path).map_or(path, |it| it.display().to_string())
+                }
+                value => value,
+            };
+            Some((format!("{PREFIX}{name}"), crc32fast::hash(value.as_bytes())))
+        };
+        let checksums = SETTINGS.iter().filter(|name| !IGNORED.contains(name)).filter_map(checksum).collect();
+        Self { discover, checksums }
+    }
+}

@@ -1,0 +1,151 @@
+//! [`PerHost`]: the worker processes of a server share one agent of a fleet.
+
+use std::{ffi::OsString, fmt, path::PathBuf};
+
+use super::system;
+use crate::{
+    client::{Client, ClientBuilder},
+    config::{ConfigError, ConfigFault},
+    environment::AgentVariables,
+    error::ConnectError,
+    lease::Error,
+    runtime::{self, BoxFuture},
+};
+
+/// Connects to this host's agent of a [fleet](crate::operations::fleet), and starts it if it doesn't run. For servers with several
+/// short-lived processes on each host, none of which could keep a vote.
+///
+/// The agent is a process of its own, with the settings in the environment. There is one for each user, network namespace and
+/// `LEASEHOLD_DISCOVER`. Its log becomes a part of one client's. It ends when it has had no client for a minute.
+///
+/// ```no_run
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
+/// // LEASEHOLD_SECRET=… LEASEHOLD_DISCOVER=app:7100 LEASEHOLD_EXPECT=3
+/// let client = leasehold::local::PerHost::from_env()?.connect().await?;
+/// let lease = client.acquire("scheduler").await?;
+/// lease.release().await?;
+/// client.close().await; // the last client of the host waits until the agent has given its vote to other hosts
+/// # Ok(()) }
+/// ```
+#[must_use = "call connect() to connect"]
+pub struct PerHost {
+    client: ClientBuilder,
+    agent: AgentCommand,
+}
+
+/// How to start the agent. It is that of the time when the settings were read.
+#[cfg_attr(
+    not(any(target_os = "linux", target_vendor = "apple")),
+    expect(dead_code, reason = "no agent is started there")
+)]
+pub(super) struct AgentCommand {
+    pub(super) program: PathBuf,
+    pub(super) settings: AgentVariables,
+    pub(super) environment: Vec<(OsString, OsString)>,
+    pub(super) directory: Option<PathBuf>,
+}
+
+impl PerHost {
+    /// Reads the variables of `leasehold agent`, and those of [`ClientBuilder::from_env`] for the client.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if `LEASEHOLD_DISCOVER` is missing, or a variable of the client can't be read.
+    pub fn from_env() -> Result<Self, ConfigError> {
+        let settings = AgentVariables::read();
+        if settings.discover.is_empty() {
+            let detail = "it is not set; give it the DNS name of all hosts, such as app:7100; without other hosts, use local()";
+            let fault =
+                ConfigFault::Variable { name: "LEASEHOLD_DISCOVER".to_owned(), detail: detail.to_owned() };
+            return Err(ConfigError { faults: vec![fault] });
+        }
+        let (environment, directory) = (std::env::vars_os().collect(), std::env::current_dir().ok());
+        let agent = AgentCommand { program: "leasehold".into(), settings, environment, directory };
+        Ok(Self { client: ClientBuilder::from_env()?, agent })
+    }
+
+    /// The `leasehold` program, which runs the agent. The default is the one in `PATH`.
+    pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
+        self.agent.program = path.into();
+        self
+    }
+
+    /// The client's name. The default is `host/pid`, or the name in its certificate.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.client = self.client.name(name);
+        self
+    }
+
+    /// Returns a client as soon as the agent listens, also if the fleet has no cluster yet. Until it has, calls wait up to their
+    /// timeouts. If the agent ends, the client uses the other hosts, and starts it again.
+    ///
+    /// Needs a tokio runtime, as [`ClientBuilder::connect`] does. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`PerHostError`].
+    pub async fn connect(self) -> Result<Client, PerHostError> {
+        self.connect_boxed().await
+    }
+
+    fn connect_boxed(self) -> BoxFuture<'static, Result<Client, PerHostError>> {
+        Box::pin(runtime::run_start(system::connect_per_host(self.client, self.agent)))
+    }
+}
+
+/// Never prints the environment, which has the secret.
+impl fmt::Debug for PerHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PerHost").field("program", &self.agent.program).finish_non_exhaustive()
+    }
+}
+
+/// Why a client did not connect to the agent of its host. *No effect* on leases.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PerHostError {
+    /// The agent did not start.
+    #[error("the agent of this host doesn't run: {detail}")]
+    #[non_exhaustive]
+    Agent {
+        /// The reason.
+        detail: String,
+    },
+    /// The agent runs with other settings, and has clients.
+    #[error(
+        "the agent of this host has other clients, and runs with another {}; give all processes the same settings, or end those first",
+        variables.join(", ")
+    )]
+    #[non_exhaustive]
+    OtherSettings {
+        /// The variables that differ.
+        variables: Vec<String>,
+    },
+    /// A process runs the agent, and doesn't answer.
+    #[error(
+        "the agent of this host doesn't answer; if the process `leasehold host-agent` is suspended, resume or end it"
+    )]
+    NoAnswer,
+    /// The client's settings are wrong, or the agent refuses them.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// This operating system has no such agent.
+    #[error("an agent for each host needs Linux or macOS; start an agent, and connect to its address")]
+    Unsupported,
+}
+
+impl PerHostError {
+    /// Whether trying again can help, because the cause may pass by itself.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoAnswer => true,
+            Self::Connect(error) => error.is_retryable(),
+            Self::Agent { .. } | Self::OtherSettings { .. } | Self::Unsupported => false,
+        }
+    }
+}
+
+impl From<PerHostError> for Error {
+    fn from(error: PerHostError) -> Self {
+        Self::Other { is_retryable: error.is_retryable(), error: Box::new(error) }
+    }
+}

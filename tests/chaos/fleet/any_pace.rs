@@ -20,7 +20,7 @@ enum Kind {
     Gentle,
     /// Any fault within the assumption of discovery.
     Rough,
-    /// Discovery also hides running members.
+    /// Discovery also hides running members, or gives only a few addresses.
     Beyond,
 }
 
@@ -149,6 +149,7 @@ impl Scaler<'_> {
         if self.kind != Kind::Beyond {
             return self.fleet.apply(NemesisOp::Dns(conditions));
         }
+        self.fleet.apply(NemesisOp::DnsAnswerMax(self.pick(&[None, None, Some(2), Some(3)]).unwrap()));
         let hidden = if self.one_in(2) { self.fleet.running() } else { Vec::new() };
         self.fleet.apply(NemesisOp::Dns(DnsConditions { hides_members: true, hidden, ..conditions }));
     }
@@ -239,6 +240,7 @@ impl Scaler<'_> {
         }
         self.heal();
         fleet.apply(NemesisOp::Dns(DnsConditions::default()));
+        fleet.nemesis(NemesisOp::DnsAnswerMax(None));
         fleet.stopped().await;
         if self.kind != Kind::Gentle {
             // Enough replicas for a new cluster, and all disks, because any of them may be a voter's.

@@ -50,8 +50,9 @@ spec:
             # Unlike a variable, a file follows changes of the secret.
             - name: LEASEHOLD_SECRET_FILE
               value: /etc/leasehold/secret
+            # All addresses of the pod: IPv4, IPv6 or both.
             - name: LEASEHOLD_HTTP
-              value: 0.0.0.0:7180
+              value: "[::]:7180"
           ports:
             - name: agent
               containerPort: 7100

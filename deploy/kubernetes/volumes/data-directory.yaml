@@ -3,6 +3,10 @@ kind: StatefulSet
 metadata:
   name: leasehold
 spec:
+  # A rolling update of parallel pods stops the next one although another is down, which costs the majority. docs/kubernetes.md
+  # has the steps for an update.
+  updateStrategy:
+    type: OnDelete
   template:
     spec:
       containers:

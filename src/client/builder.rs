@@ -43,7 +43,7 @@ pub struct ClientBuilder {
     cluster_name: Option<String>,
     connect_within: Option<Duration>,
     slow_network_allowance: Option<Duration>,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
@@ -245,7 +245,7 @@ impl ClientBuilder {
         })
     }
 
-    async fn connector(mut self) -> Result<Connector, ConfigError> {
+    pub(super) async fn connector(mut self) -> Result<Connector, ConfigError> {
         self.security = self.security.for_identity(&self.name);
         let mut faults = self.security.faults(Role::Reader, &self.name).await;
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);

@@ -58,6 +58,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+#[cfg(all(feature = "tls", any(feature = "postgres", feature = "redis")))]
+pub(crate) use self::tls::crypto_provider;
 #[cfg(feature = "tls")]
 pub use self::tls::{Certificate, Secret, Ticket, Tls};
 pub use self::{error::BindError, in_process::InProcessNetwork};

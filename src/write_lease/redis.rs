@@ -167,7 +167,7 @@ impl StoreLease {
 fn install_crypto_provider() {
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         // Fails if another thread was faster, which is as good.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = crate::transport::crypto_provider().install_default();
     }
 }
 

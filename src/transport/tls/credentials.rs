@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use rustls::{
     ClientConfig, DistinguishedName, InconsistentKeys, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, IpAddr, PrivateKeyDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier},
     sign::CertifiedKey,
@@ -27,6 +27,15 @@ use crate::{
     runtime::clock,
     types::{AgentName, Role},
 };
+
+/// The cryptography of all TLS in this library.
+#[allow(
+    deprecated,
+    reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; the alternative needs CMake"
+)]
+pub(crate) fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// The ALPN protocol. It keeps clients of other services out before the handshake of this library.
 pub(in super::super) const ALPN: &[u8] = b"leasehold/1";
@@ -116,7 +125,7 @@ impl OwnCertificate {
             Some(verification_fault(&error, side, &cert_file, &ca_file))
         });
         let mut faults = Vec::from_iter(invalid);
-        match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
+        match CertifiedKey::from_der(chain, key, &crypto_provider()) {
             Ok(key) if faults.is_empty() => {
                 let authority_names = authorities.subjects();
                 Ok(Self { role, name, key: Arc::new(key), authorities, authority_names, is_of_secret: false })
@@ -150,7 +159,7 @@ impl Credentials {
         #[cfg(feature = "http")]
         let for_browsers = if first.is_of_secret && first.role == Role::Member {
             let Issued { certificate, key, .. } = authority::self_signed(&first.name)?;
-            let key = CertifiedKey::from_der(vec![certificate], key, &ring::default_provider());
+            let key = CertifiedKey::from_der(vec![certificate], key, &crypto_provider());
             Some(Arc::new(key.map_err(unusable)?))
         } else {
             None
@@ -216,7 +225,7 @@ fn verify_chain(
         ConnectionSide::Caller => KeyUsage::client_auth(),
         ConnectionSide::Callee => KeyUsage::server_auth(),
     };
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
     end_entity.verify_for_usage(algorithms, &authorities.roots, intermediates, now(), usage, None, None)?;
     if side == ConnectionSide::Callee {
         end_entity.verify_is_valid_for_subject_name(&member_host())?;
@@ -309,7 +318,7 @@ fn client_config(
     named: Vec<DistinguishedName>,
     choice: Arc<CertificateChoice>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
+    let provider: Arc<CryptoProvider> = Arc::new(crypto_provider());
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(authorities.clone()), provider.clone());
     let verifier: Arc<dyn ServerCertVerifier> = verifier.build().map_err(unusable)?;
@@ -332,7 +341,7 @@ fn server_config(
     protocol: &[u8],
     needs_certificate: bool,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
+    let provider: Arc<CryptoProvider> = Arc::new(crypto_provider());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(authorities.clone()), provider.clone());
     let verifier = if needs_certificate { verifier } else { verifier.allow_unauthenticated() };

@@ -40,6 +40,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::credentials::crypto_provider;
 pub use self::{certificate::Certificate, secret::Secret, ticket::Ticket};
 pub(super) use self::{
     certificate::identity_of,

@@ -60,7 +60,7 @@ impl Secret {
     pub fn generate() -> Self {
         let mut bits = SecretBits::default();
         // The system comes first, because the generator of a thread repeats itself in a forked process.
-        if rustls::crypto::ring::default_provider().secure_random.fill(&mut bits).is_err() {
+        if super::crypto_provider().secure_random.fill(&mut bits).is_err() {
             for half in bits.chunks_exact_mut(16) {
                 half.copy_from_slice(&runtime::random_u128().to_le_bytes());
             }

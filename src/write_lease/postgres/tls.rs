@@ -10,7 +10,6 @@ use std::{
 
 use rustls::{
     ClientConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, alg_id, pem::PemObject as _},
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
@@ -34,7 +33,7 @@ pub(super) struct PostgresTls(TlsConnector);
 impl PostgresTls {
     /// Reads the certificates and the key. Blocks on the disk.
     pub(super) fn new(settings: &TlsSettings) -> Result<Self, String> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crate::transport::crypto_provider());
         let (authorities, checks_host) = match settings.sslrootcert.as_deref() {
             // Anybody can get a certificate for some host from a public authority.
             None | Some("system") => (system_authorities()?, true),

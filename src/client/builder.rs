@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Client,
-    connection::{ConnectTime, Connector},
+    connection::{ConnectTime, Connector, SLOW_NETWORK_ALLOWANCE},
     failover::FailoverClient,
     same_fleet::Statuses,
 };
@@ -20,7 +20,6 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const SLOW_NETWORK_ALLOWANCE: Duration = Duration::from_secs(30);
 
 /// Configures a [`Client`]. Made by [`Client::builder`].
 ///
@@ -47,7 +46,7 @@ pub struct ClientBuilder {
     network: Option<super::connection::Network>,
     security: Security,
     is_short_lived: bool,
-    host: HostSettings,
+    pub(crate) host: HostSettings,
 }
 
 #[cfg(feature = "tls")]

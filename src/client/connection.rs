@@ -56,6 +56,9 @@ pub(super) struct ClusterConnection {
     pub(super) transport: Arc<dyn Transport>,
 }
 
+/// What slow lookups and links may add to the time for connecting, by default.
+pub(super) const SLOW_NETWORK_ALLOWANCE: Duration = Duration::from_secs(30);
+
 /// The time for connecting.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConnectTime {
@@ -285,7 +288,8 @@ impl Connector {
         ttl: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
         if old == NO_CLUSTER {
-            return self.connect(&runtime::clock::SystemClock, ATTEMPT_TIMEOUT).await.ok();
+            let time = ConnectTime { within: ATTEMPT_TIMEOUT, allowance_max: SLOW_NETWORK_ALLOWANCE };
+            return self.connect(&runtime::clock::SystemClock, time).await.ok();
         }
         let (transport, identity) = self.transport();
         let hosts = self.hosts(transport.as_ref()).await;

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Client, ClientBuilder,
-    connection::{ClusterConnection, NO_CLUSTER},
+    connection::{ClusterConnection, ConnectTime, NO_CLUSTER},
     failover::FailoverClient,
     hosts::Hosts,
 };
@@ -26,9 +26,11 @@ impl ClientBuilder {
         is_ready: bool,
         timing: Timing,
     ) -> Result<Client, ConnectError> {
-        let clock = Arc::clone(&self.clock);
+        let (clock, host) = (Arc::clone(&self.clock), runtime::Host::current(self.host));
+        // On a slow network, the client goes on to connect in the background.
+        let time = ConnectTime { within: CONNECT_TIMEOUT, allowance_max: Duration::ZERO };
         let connector = self.connector().await?;
-        let connected = if is_ready { Some(connector.connect(&*clock, CONNECT_TIMEOUT).await) } else { None };
+        let connected = if is_ready { Some(connector.connect(&*clock, time).await) } else { None };
         let (hosts, connection) = match connected {
             Some(result) if !result.as_ref().is_err_and(ConnectError::is_retryable) => result?,
             _ => {
@@ -40,7 +42,7 @@ impl ClientBuilder {
             }
         };
         let tasks = Tasks::new();
-        Ok(Client::new(FailoverClient::new(connector, hosts, connection, clock, tasks.clone()), tasks))
+        Ok(Client::new(FailoverClient::new(connector, hosts, connection, clock, tasks.clone()), tasks, host))
     }
 }
 

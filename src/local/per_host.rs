@@ -1,6 +1,6 @@
 //! [`PerHost`]: the worker processes of a server share one agent of a fleet.
 
-use std::{ffi::OsString, fmt, path::PathBuf};
+use std::{ffi::OsString, fmt, path::PathBuf, time::Duration};
 
 use super::system;
 use crate::{
@@ -75,6 +75,18 @@ impl PerHost {
         self
     }
 
+    /// See [`ClientBuilder::share_runtime`].
+    pub fn share_runtime(mut self, shares: bool) -> Self {
+        self.client = self.client.share_runtime(shares);
+        self
+    }
+
+    /// See [`ClientBuilder::hung_after`].
+    pub fn hung_after(mut self, span: Duration) -> Self {
+        self.client = self.client.hung_after(span);
+        self
+    }
+
     /// Returns a client as soon as the agent listens, also if the fleet has no cluster yet. Until it has, calls wait up to their
     /// timeouts. If the agent ends, the client uses the other hosts, and starts it again.
     ///
@@ -87,7 +99,7 @@ impl PerHost {
     }
 
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, PerHostError>> {
-        Box::pin(runtime::run_start(system::connect_per_host(self.client, self.agent)))
+        Box::pin(runtime::run_start(self.client.host, system::connect_per_host(self.client, self.agent)))
     }
 }
 

@@ -122,7 +122,8 @@ pub(crate) fn connect_local(py: Python<'_>, name: String, program: Option<PathBu
 #[pyfunction]
 pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: PathBuf) -> PyResult<Call> {
     let process = Process::current(py)?;
-    let host = PerHost::from_env().map_err(rejected)?.program(program).with(name, PerHost::name);
+    let host =
+        PerHost::from_env().map_err(rejected)?.program(program).share_runtime(true).with(name, PerHost::name);
     Call::start(py, async move {
         host.connect().await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
     })

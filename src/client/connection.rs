@@ -157,7 +157,18 @@ impl Connector {
             let hosts =
                 self.lookup.expand(transport, &self.addresses, NEXT_AGENT_DELAY.min(remaining / 4)).await;
             let timeout = remaining.min(ATTEMPT_TIMEOUT + slow_link_allowance(transport));
+            // Its first host has answered without a comparison with the others, and may be of another fleet.
+            let is_late_name = |address: &String| {
+                hosts.contains(address)
+                    && transport
+                        .last_hosts(address)
+                        .is_some_and(|all| all.len() > 1 && !all.contains(address))
+            };
             match self.ask_fleet(transport, &hosts, timeout).await {
+                Ok(_) if self.cluster_name.is_none() && self.addresses.iter().any(is_late_name) => {
+                    failure = self.unreachable("the DNS lookup has left no time to ask its hosts".to_owned());
+                    continue;
+                }
                 Err(error) if error.is_retryable() => failure = error,
                 Err(error) => return Err(error),
                 Ok((at, status)) => return Ok((Hosts::new(hosts, at), status)),
@@ -282,10 +293,12 @@ impl Connector {
     }
 
     /// Connects to the cluster that has replaced the old one. `None` if there is none. `ttl` is the longest that the client has had.
+    /// `allowance` is for slow links, which the new transport has not measured yet.
     pub(super) async fn find_successor(
         &self,
         old: ClusterId,
         ttl: Duration,
+        allowance: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
         if old == NO_CLUSTER {
             let time = ConnectTime { within: ATTEMPT_TIMEOUT, allowance_max: SLOW_NETWORK_ALLOWANCE };
@@ -300,8 +313,9 @@ impl Connector {
             is_forwarded: false,
         });
         let agents = join_all(hosts.iter().map(|address| async {
-            let status =
-                call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT).await.ok()?;
+            let status = call_once(transport.as_ref(), address, &Call::status(), ATTEMPT_TIMEOUT + allowance)
+                .await
+                .ok()?;
             if self.is_of_another_fleet(transport.as_ref(), address, status.cluster, old).await {
                 return None;
             }

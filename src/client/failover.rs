@@ -192,8 +192,9 @@ impl FailoverClient {
         runtime::select2(self.found_other_cluster.notified(), runtime::sleep(FOLLOW_PAUSE)).await;
         loop {
             let old = self.connection();
+            let allowance = slow_link_allowance(&*old.transport);
             if let Some((hosts, new)) =
-                self.connector.find_successor(old.cluster, renewer.longest_ttl()).await
+                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await
             {
                 if old.cluster != super::connection::NO_CLUSTER {
                     tracing::warn!(

@@ -85,6 +85,8 @@ impl<'a> View<'a> {
             (Some(ours), Some(theirs)) if ours == theirs => Kinship::Same,
             (Some(_), Some(_)) => Kinship::Stranger,
             (None, None) if share_a_name(&own.discover, &other.discover) => Kinship::Same,
+            // The fleet may have got its cluster name while this agent was down or cut off. Its old cluster must not go on then.
+            _ if share_a_name(&own.discover, &other.discover) && own.cluster.is_some() => Kinship::Same,
             _ if share_a_name(&own.discover, &other.discover) || other.discover.is_empty() => {
                 Kinship::Possible
             }
@@ -117,6 +119,10 @@ impl<'a> View<'a> {
     fn verdict(self, cluster: ClusterId) -> Verdict {
         let agents = self.round.agents.values().chain(&self.round.witnesses);
         let members = agents.filter(|agent| agent.cluster.is_some_and(|it| it.id == cluster));
+        let name = cluster_name(self.own);
+        if name.is_some() && members.clone().any(|agent| cluster_name(agent) == name) {
+            return Verdict::Ours;
+        }
         let members: BTreeMap<NodeId, Kinship> =
             members.map(|agent| (agent.node, self.kinship(agent))).collect();
         let count = |kind| members.values().filter(|it| **it == kind).count();

@@ -22,7 +22,7 @@ use crate::{
         settings::AgentSettings,
     },
     codec, config,
-    lease::try_call_once,
+    lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
     rpc::{Call, Introduction, KnownCluster, OlderLeases, RequestError},
     runtime::{clock, lock, watch},
@@ -288,6 +288,11 @@ impl Meetings {
         let call = Call::older_leases(leases);
         let tell = |address| try_call_once(&*self.transport, address, &call, self.answer_time());
         join_all(addresses.iter().map(String::as_str).map(tell)).await;
+    }
+
+    /// The time that an agent has for its answer, with the allowance for the links that were slow so far.
+    pub(crate) fn measured_answer_time(&self) -> Duration {
+        self.answer_time() + slow_link_allowance(&*self.transport)
     }
 
     fn answer_time(&self) -> Duration {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::{
     belonging::{self, Decision, Evidence, Loss, OwnCluster},
-    kinship::View,
+    kinship::{Verdict, View},
     meetings::{Meetings, Round},
 };
 use crate::{
@@ -53,13 +53,13 @@ impl OtherClusters {
                 OwnCluster { id: self.cluster, last_token: self.replica.read().table().last_token() };
             let is_in_use = has_leader || self.consensus.has_commands();
             let decision = belonging::decide(&Evidence::Member { view, cluster, is_in_use });
-            // A cluster that goes on beside another one has only the wrong address of a member, and nothing to tell.
-            if decision != Decision::Continue || !has_leader {
-                let newer = belonging::newer_for_member(view, cluster, is_in_use);
-                let hosts: Vec<String> = newer.into_iter().flat_map(|it| it.hosts).cloned().collect();
-                if !hosts.is_empty() {
-                    self.meetings.report(&hosts, self.leases()).await;
-                }
+            // A cluster that goes on beside another one may have only the wrong address of a member. It tells one that may be its successor.
+            let goes_on = decision == Decision::Continue && has_leader;
+            let mut newer = belonging::newer_for_member(view, cluster, is_in_use);
+            newer.retain(|it| !goes_on || it.verdict == Verdict::Unconfirmed);
+            let hosts: Vec<String> = newer.into_iter().flat_map(|it| it.hosts).cloned().collect();
+            if !hosts.is_empty() {
+                self.meetings.report(&hosts, self.leases()).await;
             }
             if let Decision::GiveUp(loss) = decision {
                 return loss;

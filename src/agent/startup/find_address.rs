@@ -16,7 +16,12 @@ pub(super) async fn run(
     let Some(discovery) = settings.discovery() else { return Ok(()) };
     transport.serve(server.clone());
     loop {
+        let answer_time = meetings.measured_answer_time();
         let mut round = meetings.round(discovery, &BTreeSet::new()).await;
+        // Members of a newer cluster may have been silent only because the round didn't know their slow links yet.
+        if stored.is_some() && !round.silent.is_empty() && meetings.measured_answer_time() > 2 * answer_time {
+            continue;
+        }
         let may_go_on = stored.map_or(Ok(true), |stored| stored.judge(startup, &round, false))?;
         if round.has_met_itself() || settings.learner_only && !config::is_unspecified(&settings.address.get())
         {

@@ -187,9 +187,17 @@ fn cluster_name_outweighs_the_names_to_discover() {
     let mut scene = Scene::drawn("s1 k2 k2");
     name(&mut scene.own);
     assert_eq!(step(scene.newcomer()), "join 2", "a running cluster can get a name");
-    assert_eq!(scene.as_member_of(1), "continue");
     name(scene.round.agents.get_mut("b").unwrap());
     assert_eq!(step(scene.newcomer()), "join 1");
+
+    let mut scene = Scene::drawn("k2 - -");
+    scene.own.cluster = Some(KnownCluster { id: cluster(1), has_leader: true, tokens_above: None });
+    name(&mut scene.own);
+    assert_eq!(scene.as_member_of(1), "give up for 2", "the successor may not have the name yet");
+    scene.round.silent_voters.insert(cluster(2), 2);
+    assert_eq!(scene.as_member_of(1), "continue");
+    name(scene.round.agents.get_mut("b").unwrap());
+    assert_eq!(scene.as_member_of(1), "give up for 2", "the name needs no witnesses");
 }
 
 /// The voters of an earlier cluster in memory, which had other node ids.

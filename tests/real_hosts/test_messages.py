@@ -49,6 +49,11 @@ def test_slow_links_are_named(cluster: Cluster) -> None:
     gauge = f'leasehold_slow_seconds{{agent="agent-{leader}",kind="link",target="agent-{follower}"'
     check_named(cluster, leader, f"the link between agent-{leader} and agent-{follower} is slow", gauge)
 
+    # Its first link, to the agent of its own host, is quick.
+    near = cluster.client(follower, "status", "--json")
+    assert near.process.wait() == 0
+    assert [json.loads(line)["reachable"] for line in near.stdout.read_text().splitlines()] == [True] * 3
+
 
 def test_cut_link_is_named(cluster: Cluster) -> None:
     leader, follower, third = cluster.roles()

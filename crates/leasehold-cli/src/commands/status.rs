@@ -1,6 +1,6 @@
 //! `status`: the agents of a cluster, and what is wrong with them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use chrono::{DateTime, Datelike as _, Utc};
 use futures_util::future::{join, join_all};
@@ -48,10 +48,8 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
         };
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
-    let remaining = || {
-        let left = within.saturating_sub(SystemClock.now().since(start));
-        left.max(client.timing().election_timeout_min) + ROUND_TRIPS * client.round_trip()
-    };
+    let remaining =
+        || within.saturating_sub(SystemClock.now().since(start)).max(client.timing().election_timeout_min);
     let silent = || ReadError::Unavailable {
         detail: format!(
             "no answer within {} ms; check that the agent runs, and the network to it",
@@ -59,11 +57,11 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
         ),
     };
     let mut asked: BTreeSet<String> = client.hosts().into_iter().collect();
-    let first = runtime::timeout(remaining(), client.status()).await.ok_or_else(silent)??;
+    let first = timeout_on_links(&client, remaining(), client.status()).await.ok_or_else(silent)??;
     let addresses: BTreeSet<String> =
         first.members.into_iter().map(|member| member.address).chain(asked.iter().cloned()).collect();
     let requests = addresses.into_iter().map(async |address| {
-        let answer = runtime::timeout(remaining(), ask(&client, &address)).await;
+        let answer = timeout_on_links(&client, remaining(), ask(&client, &address)).await;
         (address, answer.unwrap_or_else(|| Err(silent())))
     });
     let mut results = join_all(requests).await;
@@ -71,6 +69,22 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     remove_aliases(&mut results, &mut asked);
     print_statuses(&results, args.json)?;
     check_health(&asked, &results)
+}
+
+/// A timeout that grows with the round trip. The client may measure a slow link only while it connects over it.
+async fn timeout_on_links<T>(
+    client: &Client,
+    within: Duration,
+    answer: impl Future<Output = T>,
+) -> Option<T> {
+    let (start, mut answer) = (SystemClock.now(), pin!(answer));
+    loop {
+        let limit = within + ROUND_TRIPS * client.round_trip();
+        let left = limit.checked_sub(SystemClock.now().since(start))?;
+        if let Some(answer) = runtime::timeout(left, answer.as_mut()).await {
+            return Some(answer);
+        }
+    }
 }
 
 fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), CliError> {

@@ -24,6 +24,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
 /// A new connection with TLS and its first answer take this many round trips, and one more is spare.
 const ROUND_TRIPS: u32 = 5;
+/// A round trip that is longer by this much belongs to another link, and not to jitter.
+const SLOWER_LINK: Duration = Duration::from_millis(100);
 
 /// What an agent has answered.
 struct Answer {
@@ -113,7 +115,13 @@ async fn show_waiting_agents(connector: &Connector, json: bool) -> Result<Option
 }
 
 async fn ask(client: &Client, address: &str) -> StatusResult {
-    let (status, slowdowns) = join(client.status_of(address), client.slowdowns_of(address)).await;
+    let ask_once = || join(client.status_of(address), client.slowdowns_of(address));
+    let known_round_trip = client.round_trip();
+    let (status, slowdowns) = match ask_once().await {
+        // Its own timeout was set for a quicker link.
+        (Err(_), _) if client.round_trip() > known_round_trip + SLOWER_LINK => ask_once().await,
+        answers => answers,
+    };
     let expiry = client.certificate_of(address).map(|certificate| certificate.expires);
     // An agent of another cluster tells only its status.
     Ok(Answer { status: status?, expiry, slowdowns: slowdowns.unwrap_or_default() })

@@ -102,7 +102,8 @@ fn another_host_repeats_the_run_of_a_host_that_dies() {
 fn run_that_waited_for_the_cluster_counts_for_its_tick() {
     let mut cluster = Cluster::start("2s");
     wait_for("the newest format", || {
-        cluster.statuses().iter().all(|it| it["format_version"] != 1).then_some(())
+        // An agent that doesn't answer in time has no version.
+        cluster.statuses().iter().any(|it| it["format_version"].as_u64() > Some(1)).then_some(())
     });
     cluster.kill_all();
     let late = job(&cluster, 0, &[]);

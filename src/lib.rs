@@ -23,6 +23,7 @@
     allow(dead_code, reason = "only the model checker, which is an extended test, uses some test helpers")
 )]
 
+mod admission;
 mod agent;
 #[cfg(feature = "chaos")]
 pub mod chaos;

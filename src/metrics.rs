@@ -10,6 +10,7 @@
 //! | `leasehold_ended_total` | counter | `reason` | the leases that ended: `released`, `renewal_timeout`, `renewal_rejected`, `revoked`, `transferred`, `clock_went_back`, `cluster_lost` or `stopped` |
 //! | `leasehold_renewals_total` | counter | `outcome` | the renewals of leases and waiters: `extended`, `rejected`, or `unanswered` and sent again |
 //! | `leasehold_late_renewals_total` | counter | | the leases that were renewed with less than a third of their ttl left |
+//! | `leasehold_overload_total` | counter | | the requests that an agent has refused because it was overloaded |
 //! | `leasehold_commit_seconds` | histogram | | the time from the proposal of an acquire, release or other change to its result; only at the leader |
 //! | `leasehold_disk_write_seconds` | histogram | | the time until a log entry was durable on this agent's disk |
 //! | `leasehold_snapshot_seconds` | histogram | | the time to write a snapshot |
@@ -94,6 +95,11 @@ pub(crate) fn record_acquire(result: Result<(), &AcquireError>, duration: Durati
         Err(_) => "refused",
     };
     ::metrics::histogram!("leasehold_acquire_seconds", "outcome" => outcome).record(duration.as_secs_f64());
+}
+
+/// Counts a request that was not admitted.
+pub(crate) fn count_overload() {
+    ::metrics::counter!("leasehold_overload_total").increment(1);
 }
 
 /// Changes the number of leases in this process.

@@ -142,8 +142,8 @@ impl AgentBuilder {
     /// [`Agent::init`]. [`Agent::shutdown`] gives its vote to the others, so the cluster grows and shrinks with its agents. See
     /// [the manual](crate::operations::fleet).
     ///
-    /// The agent listens on the first of these ports that is free, and has the address at which it meets itself. It waits until
-    /// it is listed, unless it is [`learner_only`](Self::learner_only).
+    /// The agent listens on the first of these ports that is free. It finds its own address by calling each listed one. It waits
+    /// until it is listed, unless it is [`learner_only`](Self::learner_only).
     ///
     /// Hazard: if the names hide running agents of a cluster, new agents can form a second one. Tokens still fence.
     pub fn discover<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {

@@ -13,6 +13,7 @@ use super::{
     startup::StartHandle, status_report,
 };
 use crate::{
+    admission::{Class, Party},
     config::Timing,
     error::StartError,
     lease::{FinalResponse, Requester, UsualAnswers},
@@ -249,12 +250,21 @@ impl Requester for CurrentNode {
                 Ok(node) => node,
                 Err(error) => return FinalResponse::new(Response::Failed(error), false),
             };
-            let left = within.saturating_sub(self.settings.clock.now().since(start));
+            let left = || within.saturating_sub(self.settings.clock.now().since(start));
+            // Other requests may be in futures of the program, which could keep a turn without being polled.
+            let _ticket = if matches!(request, Request::Batch(_)) && Class::of(request) == Class::Acquire {
+                match self.settings.admission.admit(Party::Own, request, left()).await {
+                    Ok(ticket) => Some(ticket),
+                    Err(overloaded) => return FinalResponse::new(Response::Failed(overloaded.into()), false),
+                }
+            } else {
+                None
+            };
             // The lease id of an acquire, and its index, belong to one cluster.
             if request.has_acquire_of_other_than(node.id()) {
                 return FinalResponse::for_old_cluster(self.lost("ask again"), false);
             }
-            let answer = node.router().ask(request, left).await;
+            let answer = node.router().ask(request, left()).await;
             let has_stopped = matches!(answer.response, Response::Failed(RequestError::Stopped(_)));
             if !has_stopped || !node.lifecycle().has_lost_cluster() || self.is_stopping() {
                 return answer;

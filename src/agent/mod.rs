@@ -326,6 +326,11 @@ impl Agent {
         Ok(self.shared.current.node_within(within).await?.router().clone())
     }
 
+    #[cfg(feature = "http")]
+    pub(crate) fn admission(&self) -> &crate::admission::Admission {
+        &self.shared.current.settings().admission
+    }
+
     /// Replaces the [permissions](AgentBuilder::permissions), also those of [`AgentBuilder::allow`]. Returns whether they
     /// have changed. An open connection is closed at once if its caller may no longer connect, or has other permissions now.
     /// A lease that is held already stays until its holder fails to renew it.

@@ -11,6 +11,7 @@ use super::{
     membership::{departure::Departure, planner::MembershipPolicy},
 };
 use crate::{
+    admission::Admission,
     codec,
     config::Timing,
     lease::Renewer,
@@ -46,6 +47,7 @@ pub(crate) struct AgentSettings {
     pub(super) renewer: Arc<Renewer>,
     /// The same.
     pub(super) older_leases: OlderLeaseWait,
+    pub(super) admission: Admission,
     pub(super) backends: Backends,
 }
 
@@ -55,7 +57,7 @@ impl AgentSettings {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }
 
-    /// How long a batch of acquires or releases is sent: for two attempts, because the second one gets twice the time.
+    /// The shortest time for which a batch of acquires is sent: for two attempts, because the second one gets twice the time.
     pub(super) fn batch_timeout(&self) -> Duration {
         3 * self.attempt_timeout()
     }

@@ -62,6 +62,7 @@ impl SimBuilder {
                 expect: None,
                 voters_max: 5,
                 timing: Timing::default(),
+                quotas: Default::default(),
                 link_conditions: LinkConditions::default(),
                 disk_latency: DiskLatency::default(),
                 compaction: Compaction::default(),
@@ -203,6 +204,9 @@ impl SimBuilder {
     pub fn faults(mut self, faults: FaultPlan) -> Self {
         if faults.changes_members() && !self.has_set_spares {
             self.cluster.spares = SPARE_AGENTS;
+        }
+        if faults.is_overload() {
+            self.cluster.quotas.requests = super::lasting::OVERLOAD_REQUESTS;
         }
         self.faults = Some(faults);
         self

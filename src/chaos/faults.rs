@@ -147,6 +147,8 @@ pub enum Fault {
     SlowDns(Duration),
     /// The agent's process gets a tenth of a processor: it runs for a ninth of this time, and then pauses for this time.
     Throttle(Target, Duration),
+    /// Each agent needs this time for each message that it gets, and as much again for each 64 bytes from a member. It takes one at a time.
+    SlowProcessors(Duration),
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -188,6 +190,7 @@ impl Fault {
             | Self::BadLinks(_)
             | Self::AllDisks(_)
             | Self::SlowDns(_)
+            | Self::SlowProcessors(_)
             | Self::Failpoints(_) => None,
         }
     }
@@ -220,6 +223,7 @@ impl Fault {
             Self::CutLink(..) => "cut link",
             Self::CutOneWay(..) => "link that works one way",
             Self::SlowDns(_) => "slow DNS",
+            Self::SlowProcessors(_) => "slow processors",
             Self::Throttle(..) => "throttled processor",
             Self::Disk(_, fault) | Self::AllDisks(fault) => match fault {
                 DiskFault::Slow(_) | DiskFault::SyncTime(_) => "slow disk",
@@ -260,7 +264,7 @@ impl fmt::Display for Fault {
             Self::Disk(_, fault) => write!(f, " {fault:?}"),
             Self::AllDisks(fault) => write!(f, " {fault:?}, all agents"),
             Self::CutLink(_, other) | Self::CutOneWay(_, other) => write!(f, " to agent {other}"),
-            Self::SlowDns(time) => write!(f, ", {time:?}"),
+            Self::SlowDns(time) | Self::SlowProcessors(time) => write!(f, ", {time:?}"),
             Self::Failpoints(rule) => write!(f, ": {rule}"),
             Self::Join(_, true) => f.write_str(" as a learner"),
             Self::LoseDisk(_, true) => f.write_str(" and join"),
@@ -314,6 +318,7 @@ pub struct FaultPlan {
 enum Source {
     Swarm { beyond_drift_bound: bool, changes_members: bool },
     Lasting,
+    Overload,
     Scheduled(Vec<ScheduledFault>),
 }
 
@@ -360,8 +365,19 @@ impl FaultPlan {
         Self { source: Source::Lasting, only: None }
     }
 
+    /// [Lasting](Self::lasting) faults for [`workload::overload`](super::workload::overload): slow processors, and in some seeds
+    /// slow disks or the leader's death. The agents work on the fewest acquires at a time that their quotas can set.
+    #[must_use]
+    pub fn overload() -> Self {
+        Self { source: Source::Overload, only: None }
+    }
+
     pub(super) fn is_lasting(&self) -> bool {
-        self.source == Source::Lasting
+        matches!(self.source, Source::Lasting | Source::Overload)
+    }
+
+    pub(super) fn is_overload(&self) -> bool {
+        self.source == Source::Overload
     }
 
     /// These faults, with every seed.
@@ -405,7 +421,7 @@ impl FaultPlan {
     pub fn keeps_drift_bound(&self) -> bool {
         match &self.source {
             Source::Swarm { beyond_drift_bound, .. } => !beyond_drift_bound,
-            Source::Lasting => true,
+            Source::Lasting | Source::Overload => true,
             Source::Scheduled(faults) => !faults.iter().any(|scheduled| {
                 matches!(scheduled.fault, Fault::ClockForward(..))
                     || matches!(scheduled.fault, Fault::ClockRate(_, ppm) if ppm.abs() > DRIFT_BOUND_PPM)
@@ -424,6 +440,7 @@ impl FaultPlan {
                 faults
             }
             Source::Lasting => lasting::random_faults(seed, founders, span),
+            Source::Overload => lasting::overload_faults(seed, span),
             Source::Scheduled(faults) => faults.clone(),
         };
         faults.sort_by_key(|scheduled| scheduled.start);

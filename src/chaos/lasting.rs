@@ -19,13 +19,19 @@ const STALL: Duration = Duration::from_secs(15);
 /// A stall of one disk that outlasts every run.
 const HANG: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The quota `requests` in an overload. Each agent then works on one full batch of acquires at a time.
+pub(super) const OVERLOAD_REQUESTS: usize = 8_192;
+/// The work for such a batch and its releases, in messages.
+const BACKLOG: u32 = 256;
+
 /// The conditions of a run with [lasting faults](super::FaultPlan::lasting), for [rule L11](super::check::l11).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastingFaults {
     /// The agents that have no way to a majority, or don't run. The rule promises their programs nothing.
     pub cut_off: BTreeSet<usize>,
-    /// The longest round trip between two of the others, with the pauses of a throttled processor.
+    /// The longest round trip between two of the others, with the pauses of a throttled processor, and with the work that slow
+    /// processors have admitted.
     pub round_trip: Duration,
     /// The longest sync of a majority.
     pub sync: Duration,
@@ -51,6 +57,7 @@ impl LastingFaults {
                 self.has_loss |= links.loss > 0.0;
                 self.disruptions += u32::from(fault.target().is_some());
             }
+            Fault::SlowProcessors(time) => self.round_trip += *time * BACKLOG,
             Fault::SlowDns(lookup) => self.lookup = *lookup,
             Fault::AllDisks(DiskFault::SyncTime(sync)) => self.sync = *sync,
             Fault::AllDisks(_) => self.stall = STALL,
@@ -98,6 +105,23 @@ pub(super) fn random_faults(seed: u64, agents: usize, span: Duration) -> Vec<Sch
         ScheduledFault::new(start, span.saturating_sub(start), fault)
     };
     faults.into_iter().map(schedule).collect()
+}
+
+/// The faults of a seed with too much demand.
+pub(super) fn overload_faults(seed: u64, span: Duration) -> Vec<ScheduledFault> {
+    let mut rng = Rng::of(seed, RngStream::LastingFaults);
+    let mut faults =
+        vec![(Duration::ZERO, Fault::SlowProcessors(Duration::from_micros(rng.between(500, 2_000))))];
+    match rng.below(4) {
+        0 => faults
+            .push((between(&mut rng, 0, ONSET.min(span).as_millis() as u64), Fault::Crash(Target::Leader))),
+        1 => faults.push((Duration::ZERO, Fault::AllDisks(DiskFault::SyncTime(between(&mut rng, 5, 100))))),
+        _ => {}
+    }
+    faults
+        .into_iter()
+        .map(|(start, fault)| ScheduledFault::new(start, span.saturating_sub(start), fault))
+        .collect()
 }
 
 fn between(rng: &mut Rng, least_ms: u64, most_ms: u64) -> Duration {

@@ -371,6 +371,7 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         | Fault::CutOneWay(..)
         | Fault::MajoritiesRing => {}
         Fault::AllDisks(fault) => set_all_disks(sim, *fault),
+        Fault::SlowProcessors(time) => sim.nemesis(NemesisOp::MessageTime(*time)),
         Fault::SlowDns(time) => sim.nemesis(NemesisOp::DnsDelay(*time)),
         Fault::BadLinks(conditions) => sim.nemesis(NemesisOp::LinkConditions(conditions.clone())),
         Fault::BadLinksOf(_, conditions) => set_links_of(sim, agent, conditions),
@@ -410,6 +411,7 @@ fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
     match fault {
         Fault::Pause(_) | Fault::Suspend(_) | Fault::Throttle(..) => sim.nemesis(NemesisOp::Resume(agent)),
         Fault::AllDisks(_) => set_all_disks(sim, DiskFault::Repair),
+        Fault::SlowProcessors(_) => sim.nemesis(NemesisOp::MessageTime(Duration::ZERO)),
         Fault::SlowDns(_) => sim.nemesis(NemesisOp::DnsDelay(Duration::ZERO)),
         Fault::Isolate(_) | Fault::Flap(..) => sim.nemesis(NemesisOp::Rejoin(agent)),
         Fault::BadLinks(_) => sim.nemesis(NemesisOp::LinkConditions(LinkConditions::default())),

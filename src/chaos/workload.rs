@@ -1,15 +1,17 @@
 //! Workloads that use every operation on leases, and record the calls in the [history](super::history): [`leases`] with one
-//! name at a time, and [`sets`] with sets, subtrees and any one of several names. [`lasting()`] expects progress while faults last.
+//! name at a time, and [`sets`] with sets, subtrees and any one of several names. [`lasting()`] expects progress while faults last,
+//! and [`overload()`] while others ask for too much.
 
 mod bursts;
 mod lasting;
 mod overlapping;
+mod overload;
 mod watchers;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
 use self::watchers::{watch_agents_in_turn, watch_while_running};
-pub use self::{lasting::lasting, overlapping::sets};
+pub use self::{lasting::lasting, overlapping::sets, overload::overload};
 use super::{
     builder::SimBuilder,
     convergence::converge,

@@ -9,6 +9,9 @@
 //! twelfth of the ttl. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
 //! the client waits for twice the usual answer if that is longer, and moves on only when the next agent has answered first.
 //!
+//! An agent that refuses acquires because it is overloaded is not left at once: the others have the same leader. The client sends
+//! fewer instead (`src/admission/pace.rs`).
+//!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
 //! that may be behind, which costs time but no safety: a waiter renews its lease at the leader before it uses it, and
@@ -18,11 +21,13 @@
 //! that one has replaced the client's (`connection.rs`). Then the leases are lost, and the client continues with the new
 //! cluster. A request that refers to a lease or to a log index is not repeated at another one.
 
+mod following;
+
 use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -32,17 +37,18 @@ use tokio::sync::Notify;
 
 use super::{
     connection::{ClusterConnection, Connector},
-    hosts::{self, Hosts},
+    hosts::Hosts,
 };
 use crate::{
+    admission::{Class, Pace, Room},
     config::{Timing, timers::ANSWER_TIME_MAX},
     expiry::holder::LossReason,
     lease::{
-        AnswerTimes, Attempts, FinalResponse, RenewalRoom, Renewer, Requester, RetryState, UsualAnswers,
-        Waited, classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
+        AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
+        classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
     },
     rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
-    runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, watch},
+    runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     transport::CallError,
     types::{AgentName, LeaseId, NodeId},
 };
@@ -55,11 +61,10 @@ const SUSPICION_MAX: Duration = Duration::from_secs(2);
 /// The same if there is only one address.
 const ONLY_SUSPICION_MAX: Duration = Duration::from_secs(5);
 const SUSPICION_MIN: Duration = Duration::from_millis(50);
-
-/// The pause before and after looking for another cluster.
-const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
-/// How often a client with leases looks for a new cluster in the time that one waits, and for new members in a ttl.
-const LOOKS_PER_WAIT: u32 = 4;
+/// See [`Requester::batch_timeout`]. It leaves time for a second agent.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// After an agent has refused a batch, as one of release 0.1.1 does, requests are sent alone for this time.
+const WITHOUT_BATCHES: Duration = Duration::from_secs(10);
 
 /// See the module's documentation.
 pub(super) struct FailoverClient {
@@ -73,7 +78,10 @@ pub(super) struct FailoverClient {
     /// Notified when an agent has failed.
     agent_failed: Notify,
     answer_times: AnswerTimes,
-    room: RenewalRoom,
+    room: Room,
+    pace: Pace,
+    /// Since an agent has last refused a batch.
+    batch_refused: Mutex<Option<Stopwatch>>,
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
@@ -98,7 +106,9 @@ impl FailoverClient {
             hosts: watch::Sender::new(hosts),
             agent_failed: Notify::new(),
             answer_times: AnswerTimes::default(),
-            room: RenewalRoom::default(),
+            room: Room::default(),
+            pace: Pace::default(),
+            batch_refused: Mutex::default(),
             clock,
             tasks,
             lease_tasks: Tasks::new(),
@@ -186,93 +196,6 @@ impl FailoverClient {
         }
     }
 
-    /// Moves to the cluster that replaces the present one. Runs until it is dropped.
-    pub(super) async fn follow_cluster(self: Arc<Self>, renewer: Arc<Renewer>) {
-        // The first agent that answered may belong to an older generation, and never refuse the client.
-        runtime::select2(self.found_other_cluster.notified(), runtime::sleep(FOLLOW_PAUSE)).await;
-        loop {
-            let old = self.connection();
-            let allowance = slow_link_allowance(&*old.transport);
-            if let Some((hosts, new)) =
-                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await
-            {
-                if old.cluster != super::connection::NO_CLUSTER {
-                    tracing::warn!(
-                        client = %self.connector.name, old = %old.cluster, new = %new.cluster,
-                        "another cluster has replaced the one of this client; its leases are lost"
-                    );
-                }
-                // In this order, no lease of the old cluster outlives the change: `Lease::new` ends those that arrive
-                // later.
-                renewer.end_all(&LossReason::ClusterLost);
-                self.connection.send_replace(Arc::new(new));
-                self.hosts.send_replace(hosts);
-                renewer.resume();
-                if self.closing.load(Ordering::Acquire) {
-                    renewer.end_all(&LossReason::ClientClosed);
-                    self.connection().transport.shutdown().await;
-                }
-                // Ends the requests to the old cluster.
-                old.transport.shutdown().await;
-            }
-            runtime::sleep(FOLLOW_PAUSE).await;
-            runtime::select2(self.found_other_cluster.notified(), self.watch_over_long_leases(&renewer))
-                .await;
-        }
-    }
-
-    /// Asks an agent from time to time while the client has leases that are longer than a new cluster waits. Their renewals are
-    /// too rare to meet such a cluster before its first grant. Runs until it is dropped.
-    async fn watch_over_long_leases(&self, renewer: &Renewer) {
-        loop {
-            let wait = self.timing().memory_ttl_max;
-            runtime::sleep((wait / LOOKS_PER_WAIT).max(FOLLOW_PAUSE)).await;
-            if !wait.is_zero() && renewer.longest_ttl() > wait && renewer.has_entries() {
-                let _ = Call::applied_index().send(self, FOLLOW_PAUSE).await;
-            }
-        }
-    }
-
-    /// Looks the names up again when an agent has failed. Runs until it is dropped.
-    ///
-    /// The name service may be late or down just when the last known host stops. So a client that has leases, and a name with several
-    /// hosts, also asks for the members from time to time.
-    pub(super) async fn follow_names(self: Arc<Self>, renewer: Arc<Renewer>) {
-        let mut looked_up = self.hosts.borrow().all().to_vec();
-        let mut members: Vec<String> = Vec::new();
-        loop {
-            let is_fleet = !members.is_empty() || self.connector.lookup.has_many_hosts();
-            let interval = (self.timing().ttl / LOOKS_PER_WAIT).max(FOLLOW_PAUSE);
-            let is_due = async {
-                if is_fleet { runtime::sleep(interval).await } else { std::future::pending().await }
-            };
-            match runtime::select2(self.agent_failed.notified(), is_due).await {
-                Either::First(()) => looked_up = self.connector.hosts(&*self.connection().transport).await,
-                Either::Second(()) if !renewer.has_entries() => continue,
-                Either::Second(()) => {
-                    // One attempt: after a failure, the lookup must not wait for it.
-                    let at = self.hosts.borrow().current().to_owned();
-                    let Ok(status) = self
-                        .call_at(&at, &Call::status(), hosts::LOOKUP_PAUSE + 2 * self.usual_answers().other)
-                        .await
-                    else {
-                        continue;
-                    };
-                    let addresses: Vec<String> =
-                        status.members.into_iter().map(|member| member.address).collect();
-                    // Otherwise the members have addresses that aren't meant for this client.
-                    if addresses.contains(&at) {
-                        members = addresses;
-                    }
-                }
-            }
-            let unlisted = members.iter().filter(|member| !looked_up.contains(member));
-            let found = looked_up.iter().chain(unlisted).cloned().collect();
-            self.hosts.send_if_modified(|hosts| hosts.update(found));
-            runtime::sleep(hosts::LOOKUP_PAUSE).await;
-        }
-    }
-
     /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
     fn suspicion(&self, request: &Request, patience: Duration, remaining: Duration) -> Duration {
         let least = match self.hosts.borrow().count() {
@@ -316,7 +239,19 @@ impl FailoverClient {
         };
         let began = Stopwatch::start();
         let result = self.answer_times.measure(request, response).await;
+        let is_acquire = Class::of(request) == Class::Acquire;
+        if is_acquire && result.is_ok() {
+            self.pace.note_answer();
+        }
         match &result {
+            Err(failure) if is_acquire && failure.is_overload() => {
+                if self.pace.note_refusal() {
+                    self.move_on(at, failure);
+                }
+            }
+            Err(RequestError::Refused(_)) if matches!(request, Request::Batch(_)) => {
+                *lock(&self.batch_refused) = Some(Stopwatch::start());
+            }
             Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
             Ok(_) | Err(RequestError::Refused(_)) => {}
             // Others were asked long ago, and the agent may have recovered since.
@@ -352,7 +287,7 @@ impl FailoverClient {
         let mut sent_to: Vec<(Weak<str>, Stopwatch)> = Vec::new();
         let mut failures = 0;
         let mut connection = self.connection();
-        if matches!(request, Request::Acquire(acquire) if acquire.owner.node != connection.node) {
+        if request.has_acquire_of_other_than(connection.node) {
             return retries.finish_for_old_cluster();
         }
         loop {
@@ -403,6 +338,18 @@ impl FailoverClient {
             if request.wait_time().is_none() && attempts.has_open() {
                 missed_at = Some(at);
             }
+            if matches!(waited, Waited::Failed)
+                && retries.is_overloaded()
+                && Class::of(request) == Class::Acquire
+            {
+                let pause = self.pace.pause().min(retries.remaining(self.clock.now()).unwrap_or_default());
+                waited = attempts.wait(&mut retries, runtime::sleep(pause)).await;
+                if let Some(refusal) =
+                    retries.refusal().filter(|_| matches!(waited, Waited::Due) && !attempts.has_open())
+                {
+                    return FinalResponse::new(Response::Failed(refusal), false);
+                }
+            }
             failures += usize::from(matches!(waited, Waited::Failed));
             // Pause only after each address was tried once.
             let agents = self.hosts.borrow().count();
@@ -427,7 +374,9 @@ impl FailoverClient {
             FinalResponse::new(Response::Failed(failure), true)
         };
         // A closing client still releases its leases.
-        let is_release = matches!(request, Request::Release { .. } | Request::Cancel { .. });
+        let is_release =
+            matches!(request, Request::Release { .. } | Request::Cancel { .. } | Request::Batch(_))
+                && Class::of(request) == Class::Ending;
         if self.closing.load(Ordering::Acquire) && !is_release {
             return stopped();
         }
@@ -524,6 +473,20 @@ impl Requester for FailoverClient {
 
     fn node_id(&self) -> NodeId {
         self.connection.borrow().node
+    }
+
+    fn batch_timeout(&self) -> Option<Duration> {
+        lock(&self.batch_refused)
+            .is_none_or(|since| since.elapsed() > WITHOUT_BATCHES)
+            .then_some(BATCH_TIMEOUT)
+    }
+
+    fn acquires_max(&self) -> usize {
+        self.pace.acquires_max()
+    }
+
+    fn is_remote(&self) -> bool {
+        true
     }
 
     fn usual_answers(&self) -> UsualAnswers {

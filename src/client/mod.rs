@@ -55,10 +55,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// depend on a single agent: they stay valid while a majority of the cluster runs and one of the addresses is
 /// reachable.
 ///
-/// Every call that waits for a lease is a pending request, and an agent accepts 1,024 of them from clients of one
-/// name (`requests_per_peer` in [`Quotas`](crate::Quotas)). With more of them, there is no room for renewals. Then
-/// embed an agent instead, or distribute the calls over clients with different names.
-///
 /// Cheap to clone; all clones are the same client. Dropping the last clone closes the client in the background, and
 /// its leases are lost with [`LossReason::ClientClosed`](crate::LossReason::ClientClosed). [`close`](Self::close)
 /// waits for that.

@@ -54,12 +54,12 @@ pub struct Quotas {
     ///
     /// Hazard: all connections through a proxy come from the same host.
     pub handshakes_per_host: usize,
-    /// All client requests that the agent is working on. Default 65,536. A request of more than 32 KiB counts
-    /// several times. Each acquire that waits and each watch is such a request.
+    /// All client requests that the agent is working on, or that wait for their turn. Default 65,536. Each acquire that waits and each
+    /// watch is such a request. Renewals and releases count separately, so they always find room.
+    ///
+    /// The agent works on a 128th of this number of acquires at a time, but on at least 64.
     pub requests: usize,
     /// The same for the clients with one name. Default 1,024, which one connection can use up.
-    ///
-    /// Hazard: renewals are requests, too. While waiting acquires and watches use up this quota, those clients can lose leases.
     pub requests_per_peer: usize,
     /// All client requests of more than 2 KiB that are arriving, or that the agent is working on, in bytes. Default 256 MiB.
     pub large_request_bytes: usize,

@@ -59,13 +59,14 @@ use super::{
     whole_number::{self, WholeNumber},
 };
 use crate::{
+    admission::{Class, Party},
     expiry::holder::RENEWALS_PER_TTL,
     lease::Requester,
-    rpc::{Call, QueueStatus, RenewRejection, RenewResult},
+    rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     runtime,
     state_machine::{Acquire, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
     types::{
-        AgentName, LeaseId, Mode, Moment, Name, NameSet,
+        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role,
         limits::{HTTP_BODY_BYTES_MAX, HTTP_READ_TIMEOUT, REQUEST_TIMEOUT_MAX},
         look_alike,
     },
@@ -275,7 +276,7 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
     let body: ReleaseBody = read_json(body).await?;
     let lease_id = parse_lease_id(&body.lease_id)?;
     let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
-    let _work = shared.admit_work(1).await?;
+    let _work = shared.admit_work(Class::Ending, 1).await?;
     Call::release(lease_id, Some(body.exit_code)).send(&*node, LEADER_TIMEOUT).await.result?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -288,7 +289,12 @@ impl Shared {
         name: &Name,
         call: &Call<Outcome>,
     ) -> Result<(), Problem> {
-        let _work = self.admit_work(1).await?;
+        let party = call
+            .request()
+            .claimed_name()
+            .map_or(Party::Http, |name| Party::Client(Role::Client, name.clone()));
+        let admitted = self.agent.admission().admit(party, call.request(), LEADER_TIMEOUT).await;
+        let _work = admitted.map_err(RequestError::from)?;
         let answer = call.send(node, LEADER_TIMEOUT).await;
         let problem = match answer.result {
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
@@ -313,7 +319,7 @@ impl Shared {
 
     /// Renews the lease id, and then looks up what it has.
     async fn renew_lease(&self, node: &dyn Requester, id: LeaseId) -> Result<RenewedLease, Problem> {
-        let _work = self.renewals.acquire().await.map_err(Problem::unavailable)?;
+        let _work = self.admit_work(Class::Renewal, 1).await?;
         let renewed_at = node.clock().now();
         if let RenewResult::Rejected(rejection) =
             Call::renew_one(id).send(node, LEADER_TIMEOUT).await.result?

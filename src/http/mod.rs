@@ -36,7 +36,7 @@
 //! | <a id="too-large"></a>`too-large` | 413 | none | send less |
 //! | <a id="refused"></a>`refused` | 422 | none | follow the `detail`; the same request will be refused again |
 //! | <a id="too-many"></a>`too-many` | 429 | none | close a watch, or ask another agent |
-//! | <a id="unavailable"></a>`unavailable` | 503 | none | try again later |
+//! | <a id="unavailable"></a>`unavailable` | 503 | none | no leader answers, or the agent is overloaded; try again after the seconds in `Retry-After` |
 //! | <a id="unknown"></a>`unknown` | 503 | unknown | send the same request again, with the same lease id |
 
 mod access;
@@ -68,10 +68,7 @@ use self::{access::AccessRules, problem::Problem, queues::QueueHistory};
 use crate::{
     agent::Agent,
     runtime,
-    types::{
-        NodeId,
-        limits::{HTTP_WATCHES_MAX, HTTP_WORK_UNITS},
-    },
+    types::{NodeId, limits::HTTP_WATCHES_MAX},
 };
 
 /// Returns the metrics of this process as text.
@@ -105,10 +102,6 @@ struct Shared {
     metrics: Option<RenderMetrics>,
     /// The owner of the leases that are acquired over HTTP; `leases.rs` says why this is not the agent's own node id.
     node: NodeId,
-    /// Limits the requests that the agent works on at the same time, by their costs.
-    work: Semaphore,
-    /// The same for renewals, which must not wait behind changes.
-    renewals: Semaphore,
     watches: Arc<Semaphore>,
     queues: Mutex<QueueHistory>,
     /// Those in the last metrics.
@@ -173,8 +166,6 @@ impl HttpApi {
             access: self.access,
             metrics: self.metrics,
             node: NodeId::from_bits(runtime::random_u64()),
-            work: Semaphore::new(HTTP_WORK_UNITS as usize),
-            renewals: Semaphore::new(HTTP_WORK_UNITS as usize),
             watches: Arc::new(Semaphore::new(HTTP_WATCHES_MAX)),
             queues: Mutex::default(),
             slowdowns: Mutex::default(),

@@ -1,6 +1,6 @@
 //! Queries about the cluster and its leases.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
@@ -11,11 +11,12 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Problem, Shared, access::HttpCaller, json, whole_number};
 use crate::{
-    rpc::{Call, ClusterHistory, Filter, Request},
+    admission::{Class, Party, Ticket},
+    rpc::{Call, ClusterHistory, Filter, Request, RequestError},
     runtime::clock,
     state_machine::HolderInfo,
     transport::open_files::{self, Room},
@@ -25,13 +26,15 @@ use crate::{
     },
 };
 
-/// The cost of a list: up to a thousand leases are read, copied and encoded. Any other request costs one unit.
 const LIST_COST: u32 = HTTP_WORK_UNITS / 2;
+/// How long a request waits for its turn.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Shared {
     /// Waits until the agent may work on a request with this cost. Cancel-safe.
-    pub(super) async fn admit_work(&self, units: u32) -> Result<SemaphorePermit<'_>, Problem> {
-        self.work.acquire_many(units).await.map_err(Problem::unavailable)
+    pub(super) async fn admit_work(&self, class: Class, cost: u32) -> Result<Ticket<'_>, Problem> {
+        let admitted = self.agent.admission().admit_work(Party::Http, class, cost, ADMISSION_TIMEOUT).await;
+        Ok(admitted.map_err(RequestError::from)?)
     }
 
     /// Admits a request that keeps its connection for long: a watch, or an acquire that waits.
@@ -81,7 +84,7 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>) -> Json<Value> {
 }
 
 pub(super) async fn members(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Problem> {
-    let _work = shared.admit_work(1).await?;
+    let _work = shared.admit_work(Class::Query, 1).await?;
     let members = shared.agent.members().await?;
     Ok(Json(json!({ "members": members.iter().map(json::member).collect::<Value>() })))
 }
@@ -100,7 +103,7 @@ pub(super) async fn holder(
 ) -> Result<Json<Value>, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
     caller.check(&Request::NameReport { name: Name::new(&query.name).map_err(Problem::invalid)? })?;
-    let _work = shared.admit_work(LIST_COST).await?;
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let mut report = shared.agent.inspect(&query.name).await?;
     report.holders.truncate(count_fitting(report.holders.iter().map(|holder| &holder.metadata)));
     // A queue is listed in full, as its callers expect. So the metadata is left out where it doesn't fit.
@@ -131,7 +134,7 @@ pub(super) async fn is_current(
     let token = query.token.parse().map(Token::new).map_err(|_| {
         Problem::invalid("`token` must be a fencing token: a decimal number of at most 64 bits")
     })?;
-    let _work = shared.admit_work(1).await?;
+    let _work = shared.admit_work(Class::Query, 1).await?;
     let is_current = shared.agent.is_current(&query.name, token).await?;
     // An answer from the cache of a proxy would not be linearizable.
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(json!({ "current": is_current }))))
@@ -168,16 +171,16 @@ pub(super) async fn leases(
 ) -> Result<Json<Value>, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
     let after = query.check(&caller)?;
-    let work = shared.admit_work(LIST_COST).await?;
+    let work = shared.admit_work(Class::Query, LIST_COST).await?;
     let after = after.as_ref().map(|(name, token)| (name, Token::new(*token)));
     let (mut leases, more) = shared.agent.leases(&query.prefix, after, page_size(query.limit)).await?;
     let fitting = count_fitting(leases.iter().map(|(_, holder)| &holder.metadata));
     let has_more = more || fitting < leases.len();
     leases.truncate(fitting);
-    // Renewals must not wait for this round trip.
+    // Other reads must not wait for this round trip.
     drop(work);
     let time_left = shared.agent.time_left(&leases).await;
-    let _work = shared.admit_work(LIST_COST).await?;
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let with_time_left = |(name, holder): &(Name, HolderInfo)| {
         let mut lease = json::lease(name, holder);
         lease["expires_in_ms"] = time_left.get(&holder.token).copied().map(json::milliseconds).into();
@@ -198,7 +201,7 @@ pub(super) async fn waiters(
 ) -> Result<Json<Value>, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
     let after = query.check(&caller)?;
-    let _work = shared.admit_work(LIST_COST).await?;
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let after = after.as_ref().map(|(name, queued_at)| (name, *queued_at));
     let (mut waiters, more) = shared.agent.waiters(&query.prefix, after, page_size(query.limit)).await?;
     let fitting = count_fitting(waiters.iter().map(|(_, waiter)| &waiter.metadata));
@@ -235,7 +238,7 @@ pub(super) async fn history(
     let since_unix_ms = clock::wall_unix_ms().saturating_sub(query.within_ms.unwrap_or(DAY_MS));
     let call = Call::history(filter, since_unix_ms);
     caller.check(call.request())?;
-    let _work = shared.admit_work(LIST_COST).await?;
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let ClusterHistory { mut events, more, silent } = shared.agent.history(&call).await?;
     let left_out = events.len().saturating_sub(page_size(query.limit));
     events.drain(..left_out);

@@ -25,7 +25,9 @@ use super::{
     acquisition::{Acquisition, OnWait},
     call_batcher::CallBatcher,
     cancel_on_drop::OpenCancels,
+    grant_polls::GrantPolls,
     pending_releases::PendingReleases,
+    recent_index::RecentIndex,
     renewer::{RenewalPolicy, Renewer},
     request_batches::RequestBatches,
     requested_names::RequestedNames,
@@ -330,6 +332,7 @@ impl LeaseRequest {
             retry_failed: self.retry_failed,
             late_by: self.late_by,
             open_cancels: OpenCancels::default(),
+            overload: Default::default(),
         })
     }
 }
@@ -341,18 +344,22 @@ pub(crate) struct LeaseContext {
     pub(super) pending_releases: PendingReleases,
     pub(super) slots: AcquireSlots,
     pub(super) batches: RequestBatches,
+    pub(super) index: RecentIndex,
+    pub(super) grant_polls: GrantPolls,
     pub(super) renewals: CallBatcher<LeaseId, RenewResult>,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let (pending_releases, slots, batches) = Default::default();
+        let (pending_releases, slots, batches, index, grant_polls) = Default::default();
         Arc::new(Self {
             requester,
             renewer,
             pending_releases,
             slots,
             batches,
+            index,
+            grant_polls,
             renewals: CallBatcher::new(RENEW_MAX),
         })
     }

@@ -2,21 +2,21 @@
 //!
 //! The limit is half of the requests that a connection accepts. So renewals, releases and reads always find room,
 //! even while 100,000 acquires wait for a slot. An acquire needs a slot only until it is answered, not while it waits
-//! in the queue of its name.
+//! in the queue of its name. While its agent is overloaded, a client uses fewer slots (`src/admission/pace.rs`).
 
 use std::{
     future::Future,
     panic::{AssertUnwindSafe, resume_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::FutureExt as _;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use crate::{
-    runtime::{self, Either},
+    runtime::{self, Either, lock},
     types::limits::{ACQUIRES_IN_BATCHES_MAX, ACQUIRES_IN_FLIGHT_MAX, ACQUIRES_WITHOUT_TASK_MAX},
 };
 
@@ -24,12 +24,53 @@ use crate::{
 pub(super) struct AcquireSlots {
     /// Only tasks wait for one: a future of the caller could get it and then never be polled, which would block the acquires
     /// behind it.
-    slots: Arc<Semaphore>,
+    slots: Arc<Slots>,
     /// For acquires that run in the caller's future, which saves the time to spawn a task. Fewer than the slots, because such a
     /// future may not be polled again either.
     without_task: Semaphore,
     /// For more of them, if they can be in a batch.
     in_batches: Semaphore,
+}
+
+struct Slots {
+    free: Semaphore,
+    counts: Mutex<SlotCounts>,
+}
+
+#[derive(Default)]
+struct SlotCounts {
+    /// How many slots should be out of use, and how many are.
+    to_withhold: usize,
+    withheld: usize,
+    in_tasks: usize,
+}
+
+/// A slot in use.
+struct Slot<'a> {
+    slots: &'a Slots,
+    permit: Option<SemaphorePermit<'a>>,
+    is_in_task: bool,
+}
+
+impl Slots {
+    fn take<'a>(&'a self, permit: SemaphorePermit<'a>, is_in_task: bool) -> Slot<'a> {
+        if is_in_task {
+            lock(&self.counts).in_tasks += 1;
+        }
+        Slot { slots: self, permit: Some(permit), is_in_task }
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.slots.counts);
+        counts.in_tasks -= usize::from(self.is_in_task);
+        // The last slot of the tasks stays in use, because the others may belong to futures that are not polled.
+        if counts.withheld < counts.to_withhold && counts.in_tasks > 0 {
+            counts.withheld += 1;
+            self.permit.take().into_iter().for_each(SemaphorePermit::forget);
+        }
+    }
 }
 
 /// Why an acquire was not sent.
@@ -44,7 +85,7 @@ pub(super) enum SlotError {
 impl Default for AcquireSlots {
     fn default() -> Self {
         Self {
-            slots: Arc::new(Semaphore::new(ACQUIRES_IN_FLIGHT_MAX)),
+            slots: Arc::new(Slots { free: Semaphore::new(ACQUIRES_IN_FLIGHT_MAX), counts: Mutex::default() }),
             without_task: Semaphore::new(ACQUIRES_WITHOUT_TASK_MAX),
             in_batches: Semaphore::new(ACQUIRES_IN_BATCHES_MAX),
         }
@@ -54,7 +95,22 @@ impl Default for AcquireSlots {
 impl AcquireSlots {
     /// The number of acquires that have a slot.
     pub(super) fn taken(&self) -> usize {
-        ACQUIRES_IN_FLIGHT_MAX - self.slots.available_permits()
+        let counts = lock(&self.slots.counts);
+        (ACQUIRES_IN_FLIGHT_MAX - counts.withheld).saturating_sub(self.slots.free.available_permits())
+    }
+
+    /// Uses this many slots from now on, at least one. Acquires that have one go on.
+    pub(super) fn set_limit(&self, limit: usize) {
+        let mut counts = lock(&self.slots.counts);
+        counts.to_withhold = ACQUIRES_IN_FLIGHT_MAX.saturating_sub(limit.max(1));
+        if counts.withheld > counts.to_withhold {
+            self.slots.free.add_permits(counts.withheld - counts.to_withhold);
+            counts.withheld = counts.to_withhold;
+        } else if counts.withheld < counts.to_withhold {
+            let spare = self.slots.free.available_permits().saturating_sub(1);
+            counts.withheld +=
+                self.slots.free.forget_permits(spare.min(counts.to_withhold - counts.withheld));
+        }
     }
 
     /// Waits for a slot, then runs the future that `acquire` returns. The timeout limits only the wait for the slot.
@@ -69,19 +125,23 @@ impl AcquireSlots {
     ) -> Result<T, SlotError> {
         // While others wait for a slot, none is free. So this acquire doesn't overtake them.
         let in_batch = || fits_batch.then(|| self.in_batches.try_acquire().ok()).flatten();
-        if let Some(_without_task) = self.without_task.try_acquire().ok().or_else(in_batch)
-            && let Ok(_slot) = self.slots.try_acquire()
+        let has_all_slots = lock(&self.slots.counts).to_withhold == 0;
+        if has_all_slots
+            && let Some(_without_task) = self.without_task.try_acquire().ok().or_else(in_batch)
+            && let Ok(permit) = self.slots.free.try_acquire()
         {
+            let _slot = self.slots.take(permit, false);
             return Ok(acquire().await);
         }
         let (mut sender, receiver) = oneshot::channel();
         let (slots, acquire) = (self.slots.clone(), Box::pin(acquire()));
         spawn(Box::pin(async move {
             let output = async {
-                let _slot = match timeout {
-                    Some(timeout) => runtime::timeout(timeout, slots.acquire()).await.ok()?,
-                    None => slots.acquire().await,
+                let permit = match timeout {
+                    Some(timeout) => runtime::timeout(timeout, slots.free.acquire()).await.ok()?,
+                    None => slots.free.acquire().await,
                 };
+                let _slot = slots.take(permit.ok()?, true);
                 Some(AssertUnwindSafe(acquire).catch_unwind().await)
             };
             if let Either::Second(output) = runtime::select2(sender.closed(), output).await {
@@ -177,6 +237,21 @@ mod tests {
         assert_eq!(late.await, Ok(()));
         assert_eq!(harness.slots.taken(), 0);
         assert_eq!(harness.slots.without_task.available_permits(), ACQUIRES_WITHOUT_TASK_MAX);
+    }
+
+    #[tokio::test]
+    async fn lower_limit_holds_for_later_acquires_and_leaves_a_slot_beside_unpolled_futures() {
+        let harness = Harness::new();
+        let mut all: Vec<_> = (0..2 * MAX).map(|_| Box::pin(harness.acquire(None))).collect();
+        assert!(all.iter_mut().all(|acquire| acquire.as_mut().now_or_never().is_none()));
+        harness.run_tasks().await;
+        harness.slots.set_limit(8);
+        harness.permits.add_permits(MAX);
+        harness.run_tasks().await;
+        assert_eq!((harness.started(), harness.slots.taken()), (MAX + 1, ACQUIRES_WITHOUT_TASK_MAX + 1));
+        harness.slots.set_limit(MAX);
+        harness.run_tasks().await;
+        assert_eq!(harness.slots.taken(), MAX);
     }
 
     #[tokio::test]

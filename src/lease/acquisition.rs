@@ -30,10 +30,16 @@
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+mod waiting;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
+use self::waiting::QueuePosition;
 use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
@@ -45,10 +51,12 @@ use super::{
 use crate::{
     error::AcquireError,
     expiry::holder::HolderExpiry,
-    rpc::{BatchedRequest, Call, QueueStatus, RenewResult, RequestError},
-    runtime::{self, BoxFuture, Either, injected_bug::injected},
+    rpc::{BatchedRequest, Call, RenewResult, RequestError},
+    runtime::{self, BoxFuture, injected_bug::injected, lock},
     state_machine::{Acquire, CommandError, LockDelayInfo, Outcome, Owner},
-    types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token, floor_ms},
+    types::{
+        AgentName, LeaseId, Mode, Moment, Name, NameSet, Token, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX,
+    },
 };
 
 /// A lease that comes after a shorter wait is treated as granted at once. After a longer one, a renewal adds little.
@@ -57,16 +65,14 @@ const SHORT_WAIT: Duration = Duration::from_millis(100);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this many confirming renewals whose answers came too late, the acquisition fails.
 const LATE_ANSWERS_MAX: u32 = 10;
-/// How long an agent waits for the grant before it answers with the position in the queue.
-const GRANT_POLL: Duration = Duration::from_secs(5);
-/// The same if there is a callback for the position.
-const GRANT_POLL_WITH_CALLBACK: Duration = Duration::from_secs(1);
-/// How much longer the response to such a request may take.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the requests if the acquisition has none.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The pause before another attempt, when the cluster could not accept the request yet.
 const NOT_YET_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why an acquire was not sent in time, after agents have refused others.
+const NO_SLOT: &str = "the cluster is overloaded, and this process's earlier acquires took all the time; send fewer at a time, or allow \
+                       more time";
 
 /// A callback for the position in the queue.
 pub(super) type OnWait = Box<dyn FnMut(u64) + Send>;
@@ -95,6 +101,8 @@ pub(super) struct Acquisition {
     /// How long the job's tick was before `started_at`.
     pub(super) late_by: Duration,
     pub(super) open_cancels: OpenCancels,
+    /// The refusal of the last attempt, if the agent was overloaded.
+    pub(super) overload: Mutex<Option<RequestError>>,
 }
 
 /// The cluster's answer for a lease id.
@@ -241,7 +249,8 @@ impl Acquisition {
             }
             Outcome::TooOld { .. } => {
                 cancel.disarm();
-                // The asked agent is far behind. It may have caught up after the pause.
+                // The index is old, or the asked agent is far behind. It may have caught up after the pause.
+                self.context.index.forget();
                 runtime::sleep(NOT_YET_PAUSE).await;
                 Ok(Attempt::Retry)
             }
@@ -290,9 +299,13 @@ impl Acquisition {
         let request = || self.clone().request_lease();
         let spawn = |task| self.context.requester.spawn_abortable(task);
         let timeout = self.remaining();
-        let fits_batch = self.batch_timeout(timeout.unwrap_or(NO_TIMEOUT)).is_some();
+        let fits_batch =
+            self.fits_batch() && self.context.batch_timeout(timeout.unwrap_or(NO_TIMEOUT)).is_some();
         match self.context.slots.run(spawn, timeout, fits_batch, request).await {
             Ok(reply) => reply,
+            Err(SlotError::TimedOut) if self.context.requester.acquires_max() < ACQUIRES_IN_FLIGHT_MAX => {
+                Err(self.error_of(RequestError::Unavailable(NO_SLOT.to_owned())))
+            }
             Err(SlotError::TimedOut) => Err(self.timeout_error()),
             Err(SlotError::Stopped) => {
                 Err(AcquireError::Stopped { detail: "it accepts no new requests".to_owned() })
@@ -300,25 +313,25 @@ impl Acquisition {
         }
     }
 
-    /// The timeout of a batch, if the request can be in one. That of a run can't, because each copy says how late it is.
-    fn batch_timeout(&self, timeout: Duration) -> Option<Duration> {
-        let fits = BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0;
-        self.context.batch_timeout(timeout).filter(|_| fits)
+    /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
+    fn fits_batch(&self) -> bool {
+        BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0
     }
 
-    /// Draws a lease id, and requests the lease until there is an answer. `None` if another cluster has replaced the one
-    /// to which the lease id and its index belong.
+    /// Draws a lease id, and requests the lease until there is an answer. `None` if the agent is overloaded, or if another
+    /// cluster has replaced the one to which the lease id and its index belong.
     async fn request_lease(self: Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let requester = &self.context.requester;
         let timeout = || self.remaining_up_to(NO_TIMEOUT);
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
         let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
         // Read before the id is drawn. So the id can't have ended at this index or before.
-        let seen = requester.applied_index(timeout()?).await.map_err(|failure| match failure {
-            // Reading the index has no effect.
-            RequestError::Unknown(detail) => self.error_of(RequestError::Unavailable(detail)),
-            failure => self.error_of(failure),
-        })?;
+        let seen =
+            self.context.seen_index(owner.node, timeout()?).await.map_err(|failure| match failure {
+                // Reading the index has no effect.
+                RequestError::Unknown(detail) => self.error_of(RequestError::Unavailable(detail)),
+                failure => self.error_of(failure),
+            })?;
         let timeout = timeout()?;
         let id = LeaseId::from_bits(runtime::random_u128());
         let mut cancel = CancelOnDrop::new(&self, id, owner.node);
@@ -340,11 +353,15 @@ impl Acquisition {
             set: self.set.clone(),
             program: self.program.clone(),
         };
-        let answer = self.context.send_acquire(acquire, sent, timeout, self.batch_timeout(timeout)).await;
+        let answer = self.context.send_acquire(acquire, sent, timeout, self.fits_batch()).await;
         let repeated = answer.repeated;
+        self.context.slots.set_limit(requester.acquires_max());
+        let overload = answer.result.as_ref().err().filter(|failure| failure.is_overload());
+        *lock(&self.overload) = overload.cloned();
         match answer.result {
             Ok(outcome) => Ok(Some(AcquireReply { id, outcome, sent, repeated, cancel })),
-            Err(_) if answer.is_for_old_cluster => {
+            // The next attempt waits for a slot again, and its ttl counts from then.
+            Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
                 cancel.disarm();
                 Ok(None)
             }
@@ -408,7 +425,7 @@ impl Acquisition {
     /// Renews the granted lease once. The deadline of the holder counts from this renewal.
     async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
         injected!(NoConfirmingRenewal => return Ok(Attempt::Granted(self.create_lease(grant, self.now(), cancel))));
-        let (mut late_answers, mut age_max) = (0, self.ttl / 3);
+        let (mut late_answers, mut age_max, mut has_failed) = (0, self.ttl / 3, false);
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -418,8 +435,15 @@ impl Acquisition {
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
             let sent = self.now();
-            let answer = Call::renew_one(grant.id).send(&*self.context.requester, timeout).await;
-            match answer.result {
+            // Many grants can be late at once, so they share a message. Only a request of its own tells all kinds of failure apart.
+            let (result, is_unexpected) = if has_failed {
+                let answer = Call::renew_one(grant.id).send(&*self.context.requester, timeout).await;
+                (answer.result, answer.is_unexpected)
+            } else {
+                (self.context.renew(grant.id, timeout).await, false)
+            };
+            has_failed = result.is_err();
+            match result {
                 Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => {
                     return Ok(Attempt::Granted(self.create_lease(grant, sent, cancel)));
                 }
@@ -439,76 +463,11 @@ impl Acquisition {
                     }
                 }
                 Ok(RenewResult::Rejected(_)) => return Ok(Attempt::Retry),
-                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
-                    if !answer.is_unexpected =>
-                {
+                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail)) if !is_unexpected => {
                     tracing::debug!(name = %self.name, detail, "could not confirm a granted lease; trying again");
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
             }
-        }
-    }
-
-    /// Waits in the queue until the lease is granted.
-    async fn wait_for_grant(
-        &self,
-        id: LeaseId,
-        mut queue: QueuePosition<'_>,
-        sent: Moment,
-        repeated: bool,
-        cancel: CancelOnDrop,
-    ) -> Result<Attempt, AcquireError> {
-        tracing::debug!(name = %self.name, position = queue.position, "queued");
-        let mut waiter = self.context.renewer.add_waiter(id, self.ttl, sent);
-        let grant_poll = if queue.on_wait.is_some() { GRANT_POLL_WITH_CALLBACK } else { GRANT_POLL };
-        queue.report();
-        // A timer and not the clock, which may go back. The first poll starts it.
-        let mut short_wait = pin!(runtime::sleep(SHORT_WAIT));
-        // A lease without renewals needs its whole ttl.
-        let may_count_from_sent =
-            !repeated && self.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
-        loop {
-            if self.has_other_cluster(&cancel) {
-                return Ok(Attempt::Retry);
-            }
-            waiter.note_poll();
-            let poll = match self.remaining_up_to(grant_poll) {
-                Ok(poll) => poll,
-                Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
-            };
-            let timeout_ms = floor_ms(poll).max(1);
-            let call = Call::await_grant(id, timeout_ms);
-            let response_timeout = poll + RESPONSE_TIMEOUT;
-            let response_timeout =
-                self.remaining().map_or(response_timeout, |left| left.min(response_timeout));
-            let answer = call.send(&*self.context.requester, response_timeout);
-            let answer = match runtime::select2(answer, waiter.lost()).await {
-                Either::First(answer) => answer,
-                Either::Second(()) => return Ok(Attempt::Retry),
-            };
-            let grant = match answer.result {
-                Ok(QueueStatus::Holding(token)) => self.grant(id, token, None),
-                Ok(QueueStatus::HoldingAny { name, token }) => self.grant(id, token, Some(name)),
-                Ok(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),
-                Ok(QueueStatus::Waiting { position }) => {
-                    queue.update(position);
-                    continue;
-                }
-                Ok(QueueStatus::Unknown) => continue,
-                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
-                    if !answer.is_unexpected =>
-                {
-                    tracing::debug!(name = %self.name, detail, "could not ask for the position in the queue; trying again");
-                    continue;
-                }
-                Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
-            };
-            if !waiter.finish() {
-                // The lease was revoked, and may have been released already. A renewal must not hide that.
-                return Ok(Attempt::Retry);
-            }
-            let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
-            return self.accept_grant(grant, counts_from_sent.then_some(sent), cancel).await;
         }
     }
 
@@ -533,7 +492,12 @@ impl Acquisition {
     }
 
     fn timeout_error(&self) -> AcquireError {
-        AcquireError::TimedOut { name: self.name.clone(), within: self.timeout.unwrap_or_default() }
+        match lock(&self.overload).clone() {
+            Some(refusal) => self.error_of(refusal),
+            None => {
+                AcquireError::TimedOut { name: self.name.clone(), within: self.timeout.unwrap_or_default() }
+            }
+        }
     }
 
     /// The caller's error for a request that failed for good.
@@ -547,27 +511,6 @@ impl Acquisition {
             other @ RequestError::NotLeader { .. } => {
                 AcquireError::Unknown { name, detail: other.to_string(), ttl: self.ttl }
             }
-        }
-    }
-}
-
-/// The position in the queue, and the caller's callback for it.
-struct QueuePosition<'a> {
-    position: u64,
-    on_wait: &'a mut Option<OnWait>,
-}
-
-impl QueuePosition<'_> {
-    fn report(&mut self) {
-        if let Some(on_wait) = self.on_wait {
-            on_wait(self.position);
-        }
-    }
-
-    fn update(&mut self, position: u64) {
-        if self.position != position {
-            self.position = position;
-            self.report();
         }
     }
 }

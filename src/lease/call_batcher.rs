@@ -1,5 +1,5 @@
-//! [`CallBatcher`]: calls at the same time share one message. [`Lease::renew`](super::Lease::renew) uses it, and so do
-//! an agent's own acquires and releases (`request_batches.rs`), and those that a follower forwards
+//! [`CallBatcher`]: calls at the same time share one message. A process's own acquires, releases and single renewals use it
+//! (`request_batches.rs`), and so do the single requests that a follower forwards
 //! (`src/agent/requests/forwarder.rs`).
 //!
 //! The first call spawns a task, and later ones join it until it sends the message. So the message is sent after each of

@@ -103,7 +103,7 @@ impl Drop for CancelOnDrop {
         requester.spawn(Box::pin(async move {
             let requester = &*acquisition.context.requester;
             // A batch with the acquire is still sent for the others in it.
-            let timeout = acquisition.ttl + requester.batch_timeout().unwrap_or_default();
+            let timeout = acquisition.ttl + acquisition.context.batch_time_max();
             // After a failure the id stays open, and an acquisition that still runs tries again.
             let _ = acquisition.open_cancels.send(requester, id, timeout).await;
             drop(release);

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
-//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `call_batcher.rs` |
+//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `request_batches.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs` |
 //! | How does a request reach the cluster? | `request_batches.rs`, `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
@@ -22,8 +22,9 @@ mod cluster;
 mod election;
 mod error;
 mod fence;
+mod grant_polls;
 mod pending_releases;
-mod renewal_room;
+mod recent_index;
 mod renewal_schedule;
 mod renewer;
 mod request_batches;
@@ -51,7 +52,6 @@ pub(crate) use self::{
     acquire::LeaseContext,
     attempts::{AnswerTimes, Attempts, UsualAnswers, Waited},
     call_batcher::CallBatcher,
-    renewal_room::RenewalRoom,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
     retry::{
@@ -74,7 +74,7 @@ use self::{pending_releases::PendingRelease, renewer::RenewalPolicy, request_bat
 use crate::{
     error::{ReleaseError, RenewError},
     expiry::holder::{LeaseLost, LossReason},
-    rpc::{Call, RenewRejection, RenewResult, RequestError},
+    rpc::{RenewRejection, RenewResult, RequestError},
     runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
     types::{LeaseId, Name, NameSet, NodeId, Token},
 };
@@ -275,17 +275,8 @@ impl Lease {
     fn renew_boxed(&self) -> BoxFuture<'_, Result<(), RenewError>> {
         Box::pin(async move {
             self.check()?;
-            let requester = &self.context.requester;
-            let sent = requester.clock().now();
-            let timeout = self.ttl() / 3;
-            let renewal = self.context.renewals.call(self.grant.id, timeout, |batch| {
-                let sender = requester.clone();
-                requester.spawn_abortable(batch.send(move |leases| async move {
-                    let results = Call::renew(leases).send(&*sender, timeout).await.result?;
-                    Ok(results.into_iter().map(Ok).collect())
-                }));
-            });
-            match renewal.await {
+            let sent = self.context.requester.clock().now();
+            match self.context.renew(self.grant.id, self.ttl() / 3).await {
                 Ok(RenewResult::Extended) => {
                     Ok(self.state.handle_renewal(sent).map_err(|reason| self.loss(reason))?)
                 }

@@ -365,10 +365,17 @@ impl Renewer {
             let mut state = self.lock();
             let stop_reason = Some(state.stop_reason.clone().unwrap_or_else(|| reason.clone()));
             // The numbers continue, because late responses and transfers may still refer to the old ones.
-            let (last_message, last_transfer) = (state.last_message, state.last_transfer);
+            // And the task sleeps on, so a lease after `resume` must know whether to wake it.
+            let RenewerState { last_message, last_transfer, wakes_at, .. } = *state;
             std::mem::replace(
                 &mut *state,
-                RenewerState { stop_reason, last_message, last_transfer, ..RenewerState::default() },
+                RenewerState {
+                    stop_reason,
+                    last_message,
+                    last_transfer,
+                    wakes_at,
+                    ..RenewerState::default()
+                },
             )
         };
         let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();

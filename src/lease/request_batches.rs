@@ -1,9 +1,10 @@
-//! Sends acquires and releases. Those that an agent has at the same time share one request to the leader, also if the agent
-//! leads itself. Each request costs timers, allocations and switches of tasks, which take longer than its log entry.
+//! Sends acquires, releases and single renewals. Those that an agent or client has at the same time share one request, also if the
+//! agent leads itself. Each request costs timers, allocations and switches of tasks, which take longer than its log entry.
 //!
-//! A batch has a short timeout. What has no outcome after it is sent again alone, with all the usual retries and errors. That
-//! is harmless, as every repetition is (rule L7). A single acquire or release is sent alone at once, and so is one that has too
-//! little time for both. So concurrent acquires may reach the queue of a name in any order.
+//! A batch is sent for a fixed time, whatever its callers' timeouts are. An acquire that has no outcome after that joins the next
+//! one, so a slow cluster gets no more messages than a fast one. That is harmless, as every repetition is (rule L7). A single acquire or
+//! release is sent alone at once, and so is one that has too little time for a batch, or has failed in one. So concurrent acquires may
+//! reach the queue of a name in any order.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +18,11 @@ use super::{
     requester::{Answer, Requester},
 };
 use crate::{
-    rpc::{BatchedRequest, Call, RequestError},
+    config::timers::ANSWER_TIME_MAX,
+    rpc::{BatchedRequest, Call, RenewResult, RequestError},
     runtime::{self, BoxFuture},
     state_machine::{Acquire, Outcome},
-    types::{Moment, limits::BATCHED_REQUESTS_MAX},
+    types::{Deadline, LeaseId, Moment, limits::BATCHED_REQUESTS_MAX},
 };
 
 /// How long a release is sent again. After that, the lease expires.
@@ -50,7 +52,15 @@ impl Default for RequestBatches {
 impl LeaseContext {
     /// The timeout of a batch, if a request with this timeout can be in one.
     pub(super) fn batch_timeout(&self, timeout: Duration) -> Option<Duration> {
-        self.requester.batch_timeout().filter(|batch_timeout| *batch_timeout <= timeout / 2)
+        let shortest = self.requester.batch_timeout()?;
+        [shortest.max(ANSWER_TIME_MAX), shortest]
+            .into_iter()
+            .find(|batch_timeout| *batch_timeout <= timeout / 2)
+    }
+
+    /// The longest time for which a batch goes on after one of its callers has given up.
+    pub(super) fn batch_time_max(&self) -> Duration {
+        self.requester.batch_timeout().unwrap_or_default().max(ANSWER_TIME_MAX)
     }
 
     /// Sends an acquire until it is answered or the time is over. It has a [slot](super::acquire_slots), and `began` is now.
@@ -59,38 +69,68 @@ impl LeaseContext {
         acquire: Acquire,
         began: Moment,
         timeout: Duration,
-        batch_timeout: Option<Duration>,
+        fits_batch: bool,
     ) -> Answer<Outcome> {
-        let Some(batch_timeout) = batch_timeout.filter(|_| self.slots.taken() > 1) else {
-            return self.send_acquire_alone(acquire, timeout).await;
-        };
-        let in_batch = self.batches.acquires.start_call(
-            BatchedRequest::Acquire(acquire.clone()),
-            batch_timeout,
-            |batch| {
+        let (mut deadline, mut left, mut may_have_effect) = (Deadline::new(began, timeout), timeout, false);
+        let answer =
+            |result, repeated| Answer { result, repeated, is_for_old_cluster: false, is_unexpected: false };
+        while fits_batch
+            && self.slots.taken() > 1
+            && let Some(batch_timeout) = self.batch_timeout(left)
+        {
+            let request = BatchedRequest::Acquire(acquire.clone());
+            let in_batch = self.batches.acquires.start_call(request, batch_timeout, |batch| {
                 let requester = self.requester.clone();
                 let ask = move |acquires| ask_for_acquires(requester, acquires, batch_timeout);
                 self.requester.spawn_abortable(batch.send(ask));
-            },
-        );
-        let may_have_effect = match runtime::timeout(timeout, in_batch).await {
-            Ok(Ok(Ok((outcome, repeated)))) => {
-                return Answer {
-                    result: Ok(outcome),
-                    repeated,
-                    is_for_old_cluster: false,
-                    is_unexpected: false,
-                };
+            });
+            may_have_effect |= match runtime::timeout(left, in_batch).await {
+                Ok(Ok(Ok((outcome, repeated)))) => {
+                    return answer(Ok(outcome), repeated || may_have_effect || deadline.clock_went_back());
+                }
+                Ok(Ok(Err(failure))) if failure.is_overload() && !may_have_effect => {
+                    return answer(Err(failure), false);
+                }
+                Ok(Ok(Err(failure))) => matches!(failure, RequestError::Unknown(_)),
+                // The task of the batch was dropped, or doesn't run.
+                Ok(Err(_)) | Err(runtime::TimedOut) => true,
+            };
+            let before = std::mem::replace(
+                &mut left,
+                deadline.remaining(self.requester.clock().now()).unwrap_or_default(),
+            );
+            // It has failed for another reason than time, and gets its own retries and errors.
+            if before - left < batch_timeout / 2 {
+                break;
             }
-            Ok(Ok(Err(failure))) => matches!(failure, RequestError::Unknown(_)),
-            // The task of the batch was dropped, or doesn't run.
-            Ok(Err(_)) | Err(runtime::TimedOut) => true,
-        };
-        let now = self.requester.clock().now();
-        let mut answer = self.send_acquire_alone(acquire, timeout.saturating_sub(now.since(began))).await;
-        // As between two attempts of one request: after the clock went back, no ttl may count from `began` (rule L1).
-        answer.repeated |= now < began;
-        if may_have_effect { answer.after_unknown_attempt() } else { answer }
+        }
+        if !may_have_effect {
+            let mut answer = self.send_acquire_alone(acquire, left).await;
+            // As between two attempts of one request: after the clock went back, no ttl may count from `began` (rule L1).
+            answer.repeated |= deadline.clock_went_back();
+            return answer;
+        }
+        // The caller can't begin again with another id, so an overloaded agent is asked until it answers.
+        loop {
+            let answer = self.send_acquire_alone(acquire.clone(), left).await;
+            let is_refused = answer.result.as_ref().is_err_and(RequestError::is_overload);
+            match deadline.remaining(self.requester.clock().now()) {
+                Some(remaining) if is_refused => left = remaining,
+                _ => return answer.after_unknown_attempt(),
+            }
+        }
+    }
+
+    /// Renews one lease id. The message is sent after this call has begun. Cancel-safe.
+    pub(super) async fn renew(&self, id: LeaseId, timeout: Duration) -> Result<RenewResult, RequestError> {
+        let renewal = self.renewals.call(id, timeout, |batch| {
+            let requester = self.requester.clone();
+            self.requester.spawn_abortable(batch.send(move |leases| async move {
+                let results = Call::renew(leases).send(&*requester, timeout).await.result?;
+                Ok(results.into_iter().map(Ok).collect())
+            }));
+        });
+        renewal.await
     }
 
     /// Boxed, so that the futures of acquires in a batch stay small.
@@ -101,16 +141,15 @@ impl LeaseContext {
 
     /// Sends a release in a task. So it goes on if the receiver is dropped, or is never polled.
     pub(super) fn send_release(&self, release: PendingRelease, exit_code: Option<i32>) -> ReleaseReceiver {
-        let Some(timeout) = self.batch_timeout(RELEASE_TIMEOUT).filter(|_| !release.is_alone()) else {
+        if release.is_alone() || self.requester.batch_timeout().is_none() {
             let (sender, receiver) = oneshot::channel();
             let call = ((release, exit_code), sender);
             self.requester.spawn(Box::pin(release_alone(self.requester.clone(), call, RELEASE_TIMEOUT)));
             return receiver;
-        };
-        self.batches.releases.start_call((release, exit_code), timeout, |batch| {
+        }
+        self.batches.releases.start_call((release, exit_code), RELEASE_TIMEOUT, |batch| {
             let requester = self.requester.clone();
-            self.requester
-                .spawn(Box::pin(async move { release_all(requester, batch.close().await, timeout).await }));
+            self.requester.spawn(Box::pin(async move { release_all(requester, batch.close().await).await }));
         })
     }
 }
@@ -129,21 +168,21 @@ async fn ask_for_acquires(
 
 type ReleaseCall = call_batcher::Call<Release, ()>;
 
-async fn release_all(requester: Arc<dyn Requester>, calls: Vec<ReleaseCall>, timeout: Duration) {
+async fn release_all(requester: Arc<dyn Requester>, calls: Vec<ReleaseCall>) {
     let request = |((release, exit_code), _): &ReleaseCall| BatchedRequest::Release {
         lease_id: release.lease_id(),
         exit_code: *exit_code,
     };
     let began = requester.clock().now();
-    let answer = Call::batch(calls.iter().map(request).collect()).send(&*requester, timeout).await;
+    let answer = Call::batch(calls.iter().map(request).collect()).send(&*requester, RELEASE_TIMEOUT).await;
+    let left = RELEASE_TIMEOUT.saturating_sub(requester.clock().now().since(began));
     let mut results = match answer.result {
-        // Its leases have ended with it.
-        Err(failure) if answer.is_for_old_cluster => {
+        // The leases of an old cluster have ended with it.
+        Err(failure) if answer.is_for_old_cluster || left.is_zero() => {
             return calls.into_iter().for_each(|call| finish_release(call, Err(failure.clone())));
         }
         results => results.unwrap_or_default().into_iter(),
     };
-    let left = RELEASE_TIMEOUT.saturating_sub(requester.clock().now().since(began));
     let mut unanswered = Vec::new();
     for call in calls {
         match results.next() {

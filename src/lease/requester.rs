@@ -15,7 +15,7 @@ use crate::{
     config::Timing,
     rpc::{Call, Request, RequestError, Response},
     runtime::{BoxFuture, clock::Clock},
-    types::{AgentName, NodeId},
+    types::{AgentName, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
 /// The response to a request, after all attempts.
@@ -86,10 +86,19 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// The present node id of this agent or client. It changes with the cluster.
     fn node_id(&self) -> NodeId;
 
-    /// How long a [batch](super::request_batches) is sent, before its requests are sent alone. `None` if it can't send batches,
-    /// as only members can.
+    /// The shortest time for which a [batch](super::request_batches) is sent. `None` if it can't send batches now.
     fn batch_timeout(&self) -> Option<Duration> {
         None
+    }
+
+    /// How many acquires it should send at a time.
+    fn acquires_max(&self) -> usize {
+        ACQUIRES_IN_FLIGHT_MAX
+    }
+
+    /// Whether it asks an agent in another process, also for the applied index and for grants.
+    fn is_remote(&self) -> bool {
+        false
     }
 
     /// How long answers have taken lately. Short timeouts grow by it.
@@ -100,7 +109,8 @@ pub(crate) trait Requester: Send + Sync + 'static {
     fn applied_index(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>>;
 
     /// Sends the request until it is answered or the time is over. Retries are the same request, so leader changes
-    /// and lost responses are harmless.
+    /// and lost responses are harmless. Acquires come back earlier if they have had no effect, and an agent is
+    /// [overloaded](RequestError::is_overload).
     ///
     /// After dropping the future, it is not sent again. A copy that is on its way may still take effect.
     fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse>;

@@ -54,12 +54,20 @@ pub(crate) struct RetryState {
     /// own reading of the clock.
     repeated: bool,
     last_failure: Option<String>,
+    /// The last failure, if it is the refusal of an overloaded agent.
+    overload: Option<RequestError>,
 }
 
 impl RetryState {
     /// A request that is sent for the first time now, and for this long at most.
     pub(crate) fn new(now: Moment, timeout: Duration) -> Self {
-        Self { timeout, deadline: Deadline::new(now, timeout), repeated: false, last_failure: None }
+        Self {
+            timeout,
+            deadline: Deadline::new(now, timeout),
+            repeated: false,
+            last_failure: None,
+            overload: None,
+        }
     }
 
     /// The remaining time, or `None` if the time is over. If the clock goes back, the time that had passed stays
@@ -83,9 +91,20 @@ impl RetryState {
     /// Notes that an attempt failed, and that another one may succeed.
     pub(crate) fn note_failure(&mut self, failure: &RequestError) {
         self.repeated |= matches!(failure, RequestError::Unknown(_));
+        self.overload = failure.is_overload().then(|| failure.clone());
         if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
             self.last_failure = Some(failure.to_string());
         }
+    }
+
+    /// Whether the last attempt was refused by an overloaded agent.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.overload.is_some()
+    }
+
+    /// That refusal, if no attempt that has ended can have had an effect.
+    pub(crate) fn refusal(&self) -> Option<RequestError> {
+        self.overload.clone().filter(|_| !self.repeated)
     }
 
     /// Notes that the request ends while a copy of it may still take effect.

@@ -20,6 +20,8 @@ pub(crate) fn count_if_expired(_: &crate::state_machine::Event) {}
 
 pub(crate) fn count_stall() {}
 
+pub(crate) fn count_overload() {}
+
 pub(crate) fn count_clock_went_back() {}
 
 pub(crate) fn record_leadership(_: &AgentName, _: bool, _: u64) {}

@@ -30,7 +30,7 @@ use crate::{
     types::{NodeId, backoff},
 };
 
-/// After several terms without a leader, the pauses are this many times as long.
+/// After several terms without a leader, and for a deposed leader, the pauses are this many times as long.
 const PAUSE_FACTOR_MAX: u32 = 4;
 
 /// What the timer remembers between two looks at the leader.
@@ -41,6 +41,8 @@ pub(super) struct Campaigns {
     settled_term: Option<u64>,
     /// The random part of the present pause, from 0 to 1.
     chance: Option<f64>,
+    /// This node was the last leader that it knows of.
+    pub(super) has_led: bool,
 }
 
 fn leader_of(vote: &Vote) -> Option<NodeId> {
@@ -92,7 +94,8 @@ impl Consensus {
         }
         // Its vote would wait behind the other writes, and keep the others waiting.
         if self.log.disk_delay().stalled_for > timing.election_timeout_max {
-            return timing.heartbeat;
+            // Not a whole heartbeat, which would end exactly at the turn of the next voter.
+            return runtime::random_between(timing.heartbeat / 4, timing.heartbeat * 3 / 4);
         }
         if let Some(leader) = leader_of(&vote).filter(|_| heard.is_some() && campaigns.last_start.is_none()) {
             tracing::info!(%leader, "the leader is silent");
@@ -111,6 +114,10 @@ impl Consensus {
         let draw = || runtime::random_between(Duration::ZERO, Duration::from_secs(1)).as_secs_f64();
         let chance = *campaigns.chance.get_or_insert_with(draw);
         let pause = min + 2 * round_trip + 3 * sync + (max - min + round_trip + 2 * sync).mul_f64(chance);
+        // A majority has preferred another voter. If this one's links flap, it would win with its longer log, and fail again.
+        if campaigns.has_led {
+            return pause * PAUSE_FACTOR_MAX;
+        }
         let term = vote.leader_id.term;
         let settled = campaigns.settled_term.filter(|_| !vote.committed).unwrap_or(term);
         campaigns.settled_term = Some(settled);

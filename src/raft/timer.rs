@@ -38,6 +38,7 @@ impl Consensus {
         for beat in 0.. {
             let now = leadership.now();
             let pause = if now.is_leader {
+                campaigns.has_led = true;
                 self.lead(now.term, beat).await;
                 self.timing.heartbeat
             } else if has_overslept {

@@ -17,7 +17,7 @@ use crate::{
         Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
         SETS_VERSION, TransferTo, WaiterInfo,
     },
-    transport::Method,
+    transport::{Method, error::says_agent_is_busy},
     types::{
         AgentName, ClusterId, LeaseId, Name, NameSet, NodeId, Role, Token, limits::BATCHED_METADATA_BYTES_MAX,
     },
@@ -169,7 +169,7 @@ pub(crate) enum Request {
     TimeLeft { leases: Vec<LeaseId> },
     /// [`Renew`](Self::Renew), as a member forwards it. That member was still in this term after it had got the renewal.
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
-    /// Requests that a follower forwards together. Each has its own log entry and its own result.
+    /// Requests that are sent together. Each has its own log entry and its own result. Release 0.1.1 takes them only from members.
     Batch(Vec<BatchedRequest>),
     /// The sender stops, and gives up its vote. In memory it leaves. With a data directory it becomes a learner, unless fewer
     /// voters than these would remain. It has no effect on a later start of the member. Needs the role `member`.
@@ -241,7 +241,6 @@ impl Request {
             | Self::ExpireNow { .. }
             | Self::TimeLeft { .. }
             | Self::RenewInTerm { .. }
-            | Self::Batch(_)
             | Self::StepDown { .. }
             | Self::Meet { .. }
             | Self::Init
@@ -250,6 +249,7 @@ impl Request {
             | Self::Release { .. }
             | Self::Cancel { .. }
             | Self::Renew { .. }
+            | Self::Batch(_)
             | Self::AwaitGrant { .. }
             | Self::Transfer { .. }
             | Self::Revoke { .. } => Role::Client,
@@ -541,4 +541,11 @@ pub(crate) enum RequestError {
     /// No effect: the agent has stopped, or is stopping.
     #[error("{0}")]
     Stopped(String),
+}
+
+impl RequestError {
+    /// Whether an agent has refused the request because it has too many. Then it had no effect.
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self, Self::Unavailable(text) if says_agent_is_busy(text))
+    }
 }

@@ -1,7 +1,7 @@
 //! Checks that a caller may send a request. Every request that enters an agent is checked here: those of agents and clients,
 //! and those over HTTP.
 
-use super::{Filter, Request};
+use super::{BatchedRequest, Filter, Request};
 use crate::state_machine::Acquire;
 use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights, Role};
 
@@ -30,6 +30,9 @@ impl Request {
             return Err(format!("{agent} may not send requests in the name of {claimed}"));
         }
         let allowed = match (self, self.lease_use()) {
+            (Self::Batch(requests), _) => {
+                requests.iter().try_for_each(|request| request.check_permission(rights, agent))
+            }
             (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
             // It makes a young cluster grant nothing.
             (Self::OlderLeases(_), _) if rights.role != Role::Member && rights.leases.acquire.is_empty() => {
@@ -88,6 +91,20 @@ impl Request {
     }
 }
 
+impl BatchedRequest {
+    /// The error follows the words for the caller.
+    fn check_permission(&self, rights: &Rights, agent: Option<&AgentName>) -> Result<(), String> {
+        let Self::Acquire(acquire) = self else { return Ok(()) };
+        if agent.is_some_and(|agent| *agent != acquire.owner.agent) {
+            return Err(format!("may not send requests in the name of {}", acquire.owner.agent));
+        }
+        if !Self::fits(acquire.set.as_ref(), &acquire.metadata) {
+            return Err("may not send a set or large metadata in a batch".to_owned());
+        }
+        rights.check_scope(LeaseUse::Acquire, LeaseScope::Name(&acquire.name))
+    }
+}
+
 impl Rights {
     /// The error follows the words for the caller.
     fn check_scope(&self, lease_use: LeaseUse, scope: LeaseScope<'_>) -> Result<(), String> {
@@ -117,6 +134,23 @@ mod tests {
         rpc::{LeasesSince, OlderLeases},
         types::{ClusterId, LeasePermissions},
     };
+
+    #[test]
+    fn each_acquire_of_a_batch_needs_the_callers_name_and_permission() {
+        let acquire = vec!["jobs/*".parse().unwrap()];
+        let leases = Arc::new(LeasePermissions { acquire, ..LeasePermissions::all() });
+        let (rights, me) = (Rights { role: Role::Client, leases }, AgentName::new("me").unwrap());
+        let allowed = Acquire::sample("jobs/1", 1, "me");
+        let check = |second: Acquire| {
+            Request::Batch([allowed.clone(), second].map(BatchedRequest::Acquire).into())
+                .check_permission(&rights, Some(&me))
+        };
+        assert_eq!(check(allowed.clone()), Ok(()));
+        assert!(check(Acquire::sample("payroll", 2, "me")).unwrap_err().contains("may not acquire"));
+        assert!(check(Acquire::sample("jobs/2", 2, "you")).unwrap_err().contains("in the name of you"));
+        let set = NameSet::all(["jobs/1", "payroll"], [""; 0]).ok();
+        assert!(check(Acquire { set, ..allowed.clone() }).unwrap_err().contains("a set"));
+    }
 
     #[test]
     fn only_a_client_that_may_acquire_can_hold_a_young_cluster_back() {

@@ -96,11 +96,16 @@ where
     }
 }
 
+/// Whether the caller runs on a thread of the library.
+pub(super) fn is_on_own_thread() -> bool {
+    HOST.with(|host| host.get().is_some())
+}
+
 /// The runtime for a start on the current one. `None` if the start stays here.
 fn runtime_for(settings: HostSettings) -> Option<Handle> {
     static OF_PROCESS: OnceLock<Option<Handle>> = OnceLock::new();
     let host = Handle::current();
-    if HOST.with(|host| host.get().is_some()) {
+    if is_on_own_thread() {
         None
     } else if host.runtime_flavor() == RuntimeFlavor::CurrentThread {
         OF_PROCESS.get_or_init(|| start_thread(None, pending()).map(|(runtime, _)| runtime)).clone()

@@ -179,6 +179,8 @@ mod switch {
         FormsWithoutEvidence,
         /// Every agent at a listed address counts as one of the same fleet.
         JoinsStranger,
+        /// An agent works on all requests as they arrive.
+        EverythingAdmitted,
     }
 
     thread_local! {

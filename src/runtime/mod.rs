@@ -11,6 +11,7 @@
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `tasks.rs` | the tasks of one agent or client |
+//! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
 //!
 //! A simulated cluster can replay a run from its seed, because the library spawns, sleeps, selects and draws
 //! random numbers only through this module. `clippy.toml` bans the other ways. The synchronisation types of
@@ -41,6 +42,8 @@ pub(crate) mod simulation;
 mod stopwatch;
 mod tasks;
 mod tokio_runtime;
+#[cfg(feature = "tls")]
+mod turns;
 #[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
@@ -53,6 +56,8 @@ pub(crate) use self::{
 
 #[cfg(feature = "chaos")]
 pub(crate) use self::dispatch::*;
+#[cfg(feature = "tls")]
+pub(crate) use self::turns::in_turns;
 #[cfg(not(feature = "chaos"))]
 pub(crate) use {
     self::{host::run_start, tokio_runtime::*},

@@ -13,7 +13,6 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -24,7 +23,6 @@ use crate::{
     },
     transport::{
         CallError, Caller, ConnectionClass, Handler, Method, Payload, Peer, RequestRefusal, Role, Transport,
-        Work,
         call::{CallProgress, complete_call},
     },
     types::Moment,
@@ -257,10 +255,6 @@ impl Transport for FaultyTransport {
         let (runtime::Either::First(result) | runtime::Either::Second(result)) =
             runtime::select2(ended, call).await;
         result
-    }
-
-    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
-        self.tcp.admit_work(caller, work).await
     }
 
     fn connection_failure(&self, address: &str) -> Option<String> {

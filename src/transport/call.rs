@@ -106,6 +106,9 @@ pub(crate) async fn complete_call(
     let address = || to.address.clone();
     match outcome {
         Ok(RequestOutcome::Response(response)) => Ok(response),
+        Ok(RequestOutcome::Refused(refusal)) if refusal.is_busy() => {
+            Err(CallError::NotSent { address: address(), reason: NotSentReason::Busy })
+        }
         Ok(RequestOutcome::Refused(mut refusal)) => {
             refusal.text = sanitize(&refusal.text);
             Err(CallError::Refused { address: address(), refusal })

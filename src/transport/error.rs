@@ -8,13 +8,18 @@ use crate::types::{
     limits::{REFUSAL_TEXT_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX},
 };
 
-const BUSY: &str = "the agent there is working on too many requests";
+const BUSY: &str = "the agent is overloaded: it is working on too many requests";
 const TOO_MANY_CONNECTIONS: &str = "too many connections";
 
 /// Whether the text of an error says that an agent is full. Such a text has its remedy, and advice for silent agents would mislead.
 /// Only the text is left when an error has passed through another agent, or is in a public type.
 pub(crate) fn says_agent_is_full(text: &str) -> bool {
-    text.contains(BUSY) || text.contains(TOO_MANY_CONNECTIONS)
+    says_agent_is_busy(text) || text.contains(TOO_MANY_CONNECTIONS)
+}
+
+/// The same for an agent that has too many requests.
+pub(crate) fn says_agent_is_busy(text: &str) -> bool {
+    text.contains(BUSY)
 }
 
 /// A handler's refusal of a request.
@@ -30,9 +35,20 @@ pub(crate) struct RequestRefusal {
 impl RequestRefusal {
     /// The code of a handler that doesn't know the method, because it has an older release.
     pub(crate) const NO_SUCH_METHOD: u16 = 2;
+    /// It is never sent.
+    const BUSY: u16 = u16::MAX - 1;
 
     pub(crate) fn new(code: u16, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
+    }
+
+    /// The handler has too much work. The caller gets [`NotSentReason::Busy`], which every release knows.
+    pub(crate) fn busy() -> Self {
+        Self::new(Self::BUSY, "")
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.code == Self::BUSY
     }
 }
 
@@ -160,7 +176,7 @@ pub(crate) enum NotSentReason {
     TooManyInFlight { within: Duration },
     /// The peer is working on too many requests and did not run this one.
     #[error(
-        "{BUSY}; for clients, each waiting acquire and each watch counts against the quotas `requests_per_peer` and `requests`, and large requests against `large_request_bytes`; have fewer at a time, or raise the quota"
+        "{BUSY}; send fewer at a time, or allow more time; if its processor is idle, check the majority and its disks, and the quotas `requests_per_peer`, `requests` and `large_request_bytes`"
     )]
     Busy,
     /// This transport is shut down.

@@ -56,7 +56,6 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 
 #[cfg(all(feature = "tls", any(feature = "postgres", feature = "redis")))]
 pub(crate) use self::tls::crypto_provider;
@@ -139,14 +138,6 @@ impl ConnectionClass {
             Self::Bulk => 2,
         }
     }
-}
-
-/// The cost of a request, in units. A change, or a query for one name, costs one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Work {
-    /// These have room of their own, because changes keep theirs for as long as the disks stall.
-    Renewal(u32),
-    Other(u32),
 }
 
 /// The agent that a call is for.
@@ -299,13 +290,6 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// The caller misses an answer of this peer. A transport that knows other ways to it tries them.
     fn suspect(&self, peer: &Peer) {
         let _ = peer;
-    }
-
-    /// Waits until this side may work on a request of this caller. The work counts until the
-    /// returned permit is dropped. `None` if the caller has no limit, as inside the same process. Cancel-safe.
-    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
-        let _ = (caller, work);
-        None
     }
 
     /// The certificate of the peer at this address, while there is a connection to it.

@@ -16,6 +16,10 @@ use futures_util::FutureExt as _;
 use super::{Caller, Handler, Method, error::RequestRefusal, frame_codec::REQUEST_BYTES_MAX};
 use crate::runtime::timeout;
 
+/// After this many requests of a client, the other connections get their turn. Reading takes time even if the admission then refuses,
+/// so a flood would otherwise delay the renewals and heartbeats of others (rule L11). Members send only what was admitted.
+pub(crate) const CLIENT_REQUESTS_PER_TURN: usize = 16;
+
 /// The result of a request that the handler has started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {

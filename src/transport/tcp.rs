@@ -25,10 +25,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::join_all};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::OwnedSemaphorePermit,
-};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -43,7 +40,7 @@ use self::{
     persistent_connection::PersistentConnection,
 };
 use super::{
-    Caller, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport, Work,
+    ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},
     error::{BindError, CallError},
     lookups::Lookups,
@@ -304,10 +301,6 @@ impl Transport for TcpTransport {
 
     fn round_trip(&self) -> Duration {
         self.shared.round_trip.get()
-    }
-
-    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
-        self.shared.limiter.admit_work(caller, work).await
     }
 
     #[cfg(feature = "tls")]

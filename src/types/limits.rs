@@ -82,6 +82,8 @@ pub const ACQUIRES_IN_FLIGHT_MAX: usize = 512;
 pub const ACQUIRES_WITHOUT_TASK_MAX: usize = 64;
 /// The maximum number of further ones whose futures only wait for the task of a batch.
 pub(crate) const ACQUIRES_IN_BATCHES_MAX: usize = 384;
+/// The work that the clients with one name can cause at the same time with reads, and with renewals.
+pub(crate) const CALLER_WORK_UNITS: u32 = 64;
 /// The maximum number of client requests that a leader proposes at the same time. Later ones wait until those
 /// are committed. So the log grows by a bounded number of entries while commits are slow.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
@@ -149,8 +151,9 @@ pub const WATCH_LEASES_MAX: usize = PAGE_MAX;
 pub const HTTP_CONNECTIONS_MAX: usize = 256;
 /// The maximum number of watches and waiting acquires over HTTP. Other connections remain for short requests.
 pub const HTTP_WATCHES_MAX: usize = 128;
-/// The work that requests over HTTP can cause at the same time. A list costs half of this number of units, and any other request one.
-pub const HTTP_WORK_UNITS: u32 = 64;
+/// The work that reads over HTTP can cause at the same time, and so can renewals. A list costs half of this number of units, and any
+/// other request one.
+pub const HTTP_WORK_UNITS: u32 = CALLER_WORK_UNITS;
 /// The maximum size of the header of an HTTP request, in bytes. hyper needs at least 8 KiB.
 pub const HTTP_HEADER_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of lines in the header of an HTTP request.

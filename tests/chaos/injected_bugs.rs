@@ -16,7 +16,8 @@ use leasehold::{
 };
 
 use crate::{
-    MS, S, batching, deployment, fleet, redeployment, schedules, sets, shards, slow_links, slow_parts, swarm,
+    MS, S, batching, deployment, fleet, overload, redeployment, schedules, sets, shards, slow_links,
+    slow_parts, swarm,
 };
 
 /// Each bug must be found with this many seeds.
@@ -72,6 +73,9 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if bug == InjectedBug::RenewalAfterExpiry {
         return confirm_a_grant_late(seed, is_injected.then_some(bug)).map(drop);
+    }
+    if bug == InjectedBug::EverythingAdmitted {
+        return overload::run(seed, is_injected.then_some(bug)).map(drop);
     }
     if deployment::BUGS.contains(&bug) {
         deployment::run(seed, bug, is_injected).unwrap();

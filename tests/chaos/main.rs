@@ -55,6 +55,7 @@ mod many_agents;
 mod membership;
 mod mixed_releases;
 mod narrow_windows;
+mod overload;
 mod random_script;
 mod redeployment;
 mod replay;

@@ -187,7 +187,7 @@ fn index_of_the_readme_has_every_page() {
 fn every_rule_has_an_argument_and_a_test() {
     let (code, documents) = (code(), documents());
     let architecture = documents.iter().find(|document| document.path == "ARCHITECTURE.md").unwrap();
-    for number in 1..=10 {
+    for number in 1..=11 {
         let (_, rule) = architecture
             .prose
             .split_once(&format!("\n### L{number}. "))

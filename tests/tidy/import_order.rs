@@ -22,6 +22,7 @@ const FOLDER_ORDER: &[&str] = &[
     "rpc",
     "error",
     "metrics",
+    "admission",
     "lease",
     "agent",
     "client",

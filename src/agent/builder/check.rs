@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::AgentBuilder;
 use crate::{
+    admission::Admission,
     agent::{
         fleet::{discovery::Discovery, older_leases::OlderLeaseWait},
         membership::planner::MembershipPolicy,
@@ -64,6 +65,7 @@ impl AgentBuilder {
             ttl_max,
             renewer: Renewer::new(self.clock.clone(), Host::current(self.host)),
             older_leases: OlderLeaseWait::default(),
+            admission: Admission::new(self.backends.quotas),
             clock: self.clock,
             backends: self.backends.for_one_agent(),
         })

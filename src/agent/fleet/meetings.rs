@@ -167,7 +167,7 @@ impl Meetings {
         }
     }
 
-    /// Asks all listed hosts, except the `known` ones. If this agent meets itself, and not at its present address, it takes the new
+    /// Asks all listed hosts, except the `known` ones. If this agent itself answers, and not at its present address, it takes the new
     /// one. Cancel-safe.
     pub(crate) async fn round(&self, discovery: &Discovery, known: &BTreeSet<String>) -> Round {
         let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };

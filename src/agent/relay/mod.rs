@@ -20,7 +20,6 @@ use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::sync::OwnedSemaphorePermit;
 
 pub(super) use self::message::PING;
 #[cfg(test)]
@@ -36,8 +35,8 @@ use crate::{
     rpc::{BOOTSTRAP, REQUEST},
     runtime::{self, Either, Stopwatch, Tasks, watch},
     transport::{
-        CallError, Caller, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer,
-        Transport, Work, error::NoResponseReason,
+        CallError, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer, Transport,
+        error::NoResponseReason,
     },
     types::backoff,
 };
@@ -214,10 +213,6 @@ impl Transport for RelayingTransport {
 
     fn round_trip(&self) -> Duration {
         self.direct.round_trip() * if self.routes.has_relays() { 2 } else { 1 }
-    }
-
-    async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
-        self.direct.admit_work(caller, work).await
     }
 
     #[cfg(feature = "tls")]

@@ -8,9 +8,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    admission::Room,
     agent::context::NodeContext,
     codec,
-    lease::{CallBatcher, RenewalRoom, classify_call_error},
+    lease::{CallBatcher, classify_call_error},
     raft::Consensus,
     rpc::{BatchedRequest, Call, LEADER_REQUEST, Request, RequestError, Response},
     runtime::Tasks,
@@ -28,14 +29,14 @@ pub(super) struct Forwarder {
     /// Counts the acquires and releases on their way: each has a clone, which it also drops if it is cancelled.
     in_flight: Arc<()>,
     batcher: CallBatcher<BatchedRequest, Outcome>,
-    room: RenewalRoom,
+    room: Room,
 }
 
 impl Forwarder {
     pub(super) fn new(context: &NodeContext) -> Arc<Self> {
         let NodeContext { node_id: node, consensus, transport, tasks, .. } = context.clone();
         let (in_flight, batcher) = (Arc::new(()), CallBatcher::new(BATCHED_REQUESTS_MAX));
-        Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher, room: RenewalRoom::default() })
+        Arc::new(Self { node, consensus, transport, tasks, in_flight, batcher, room: Room::default() })
     }
 
     /// Sends a request to this leader. A batch goes to the leader of its first request. If that is another one by now, the

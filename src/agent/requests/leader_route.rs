@@ -18,6 +18,10 @@ use crate::{
     types::{Deadline, NodeId, round_to_ms},
 };
 
+/// openraft reports the leader in two places, one after the other. A retry at once could find them different again and again, and
+/// keep openraft from running.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
 /// See the module's documentation.
 pub(crate) struct LeaderRoute {
     node_id: NodeId,
@@ -84,7 +88,11 @@ impl LeaderRoute {
                 attempts.wait(&mut retries, self.wait_until_missed(request, leader, missed)).await;
             missed += u32::from(matches!(waited, Waited::Due));
             if matches!(waited, Waited::Failed) {
-                let pause = runtime::timeout(retries.pause(1), self.wait_for_leader_other_than(leader));
+                let longest = retries.pause(1);
+                let pause = async {
+                    runtime::sleep(PAUSE_MIN).await;
+                    runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await
+                };
                 waited = attempts.wait(&mut retries, pause).await;
             }
             if let Waited::Answered(response) = waited {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    admission::{Overloaded, Party},
     agent::{
         context::NodeContext,
         fleet::meetings::Meetings,
@@ -29,16 +30,9 @@ use crate::{
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
-    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport, Work},
+    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
     types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
 };
-
-/// The cost of a list of leases: up to a thousand leases are read, copied and encoded.
-const LIST_COST: u32 = 32;
-/// This many renewals have a cost of one.
-const RENEWALS_PER_COST: usize = 128;
-/// The same for the names of a set.
-const NAMES_PER_COST: usize = 32;
 
 /// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap,
 /// meetings, and questions about data directories.
@@ -106,6 +100,10 @@ fn response_for_caller(result: FinalResponse) -> Response {
         Response::Outcome(Outcome::AlreadyRevoked) if result.repeated => {
             unknown("the lease has been revoked, perhaps by an earlier copy of this request".to_owned())
         }
+        Response::Batch(results) if result.repeated => {
+            let unknown = |error: RequestError| RequestError::Unknown(error.to_string());
+            Response::Batch(results.into_iter().map(|result| result.map_err(unknown)).collect())
+        }
         response => response,
     }
 }
@@ -116,23 +114,6 @@ fn require_member(caller: &Caller) -> Result<(), RequestRefusal> {
         Role::Client | Role::Reader => {
             Err(RequestRefusal::new(code::NOT_PERMITTED, "only members of the cluster may send this request"))
         }
-    }
-}
-
-/// The cost of a request, for [`Transport::admit_work`](crate::transport::Transport::admit_work). Waiting for an event
-/// costs nothing.
-fn cost(request: &Request) -> Work {
-    match request {
-        Request::AwaitGrant { .. } | Request::Watch { .. } => Work::Other(0),
-        Request::Leases { .. }
-        | Request::Waiters { .. }
-        | Request::NameReport { .. }
-        | Request::History { .. } => Work::Other(LIST_COST),
-        Request::Acquire(acquire) => Work::Other(1 + (acquire.names().count() / NAMES_PER_COST) as u32),
-        Request::Renew { leases } => {
-            Work::Renewal(u32::try_from(1 + leases.len() / RENEWALS_PER_COST).unwrap_or(u32::MAX))
-        }
-        _ => Work::Other(1),
     }
 }
 
@@ -202,14 +183,24 @@ impl AgentServer {
             }
             _ => {}
         }
-        let arrived = router.clock().now();
-        let _work = match caller.role {
+        let (timeout, arrived) = (timeout.min(REQUEST_TIMEOUT_MAX), router.clock().now());
+        let _ticket = match caller.role {
             Role::Member => None,
-            Role::Client | Role::Reader => transport.admit_work(caller, cost(&request)).await,
+            Role::Client | Role::Reader => {
+                let party = Party::Client(caller.role, caller.agent.clone());
+                match self.start.settings.admission.admit(party, &request, timeout).await {
+                    Ok(ticket) => Some(ticket),
+                    Err(Overloaded) if node.consensus().has_quorum() => return Err(RequestRefusal::busy()),
+                    // A client stays with a busy agent, but this one is only full because nothing ends.
+                    Err(Overloaded) => {
+                        let text = "the agent has no contact to a majority of the voters".to_owned();
+                        return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
+                    }
+                }
+            }
         };
         // The caller also waited while the request was queued, and may stop waiting after its timeout.
-        let queued = router.clock().now().since(arrived);
-        let within = timeout.min(REQUEST_TIMEOUT_MAX).saturating_sub(queued);
+        let within = timeout.saturating_sub(router.clock().now().since(arrived));
         if let Err(error) = router.check_revoke(&request, &caller.rights, within).await {
             return respond(caller, &Response::Failed(error));
         }

@@ -25,7 +25,7 @@ use super::{
 #[cfg(feature = "test-support")]
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
-    Agent, AgentBuilder, Client, ClientBuilder, Timing,
+    Agent, AgentBuilder, Client, ClientBuilder, Quotas, Timing,
     chaos::{
         executor::{Executor, MachineClock, MachineState, Rng, RngStream},
         recorder::Recorder,
@@ -51,6 +51,7 @@ pub(crate) struct ClusterConfig {
     /// The maximum number of voters.
     pub(crate) voters_max: usize,
     pub(crate) timing: Timing,
+    pub(crate) quotas: Quotas,
     pub(crate) link_conditions: LinkConditions,
     pub(crate) disk_latency: DiskLatency,
     pub(crate) compaction: Compaction,
@@ -340,6 +341,7 @@ impl SimCluster {
             NemesisOp::Stop(agent) => self.stop(*agent),
             NemesisOp::Dns(conditions) => network.dns().set_conditions(conditions.clone()),
             NemesisOp::DnsDelay(delay) => network.dns().delay = *delay,
+            NemesisOp::MessageTime(time) => network.set_message_time(*time),
             NemesisOp::DnsAnswerMax(addresses) => network.dns().answer_max = *addresses,
             NemesisOp::SecondFleet { agents, stale } => {
                 let stale = stale.iter().map(|agent| self.address(*agent)).collect();

@@ -19,11 +19,14 @@ use crate::{
     chaos::trace::{DropCause, MessageKind, TraceEvent, digest},
     runtime::{Either, failpoint::failpoint, select2, sleep},
     transport::{
-        ConnectionClass, Method, Peer, framed,
+        ConnectionClass, Method, Peer, Role, framed,
         local_handshake::LocalHandshake,
-        request_future::{RequestOutcome, request_future, start_request},
+        request_future::{CLIENT_REQUESTS_PER_TURN, RequestOutcome, request_future, start_request},
     },
 };
+
+/// On a slow processor, this many bytes take as long as a small message.
+const BYTES_PER_MESSAGE_TIME: usize = 64;
 
 pub(super) struct SimConnection {
     pub(super) handshake: LocalHandshake,
@@ -287,10 +290,35 @@ impl SimConnection {
             && self.handshake.is_current(&caller.identity.borrow(), &self.host.identity.borrow())
     }
 
+    /// On a slow processor, takes the time for the requests of one turn, and returns their number. The connections take turns as those
+    /// of TCP do.
+    async fn take_time(&self, shared: &Shared) -> usize {
+        let time = *lock(&shared.message_time);
+        if time.is_zero() || lock(&self.inbox).arrived.is_empty() {
+            return 0;
+        }
+        let _processor = self.host.processor.lock().await;
+        // A client's request causes its work only when it is admitted, and comes back in the messages of members.
+        let is_member = self.handshake.caller.role == Role::Member;
+        let units = |request: &Request| {
+            1 + if is_member { request.payload.len() / BYTES_PER_MESSAGE_TIME } else { 0 } as u32
+        };
+        let most = if is_member { usize::MAX } else { CLIENT_REQUESTS_PER_TURN };
+        let units: Vec<u32> = lock(&self.inbox).arrived.iter().take(most).map(units).collect();
+        sleep(time * units.iter().sum::<u32>()).await;
+        units.len()
+    }
+
     /// Starts the requests that arrive, in their order.
     async fn read(self: Arc<Self>, shared: Arc<Shared>) {
+        // The first requests of the inbox, whose time has been taken.
+        let mut paid = 0;
         loop {
+            if paid == 0 {
+                paid = self.take_time(&shared).await;
+            }
             let request = lock(&self.inbox).arrived.pop_front();
+            paid = paid.saturating_sub(1);
             match request {
                 Some(request) => shared.serve(&self, request).await,
                 None if self.caller_end.is_cancelled() => break,

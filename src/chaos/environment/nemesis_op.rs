@@ -138,6 +138,8 @@ pub enum NemesisOp {
     Dns(DnsConditions),
     /// Makes each lookup of that name take this much longer.
     DnsDelay(Duration),
+    /// Lets each agent take this time for each message, as in [`Fault::SlowProcessors`](crate::chaos::Fault::SlowProcessors).
+    MessageTime(Duration),
     /// Cuts each answer of that name off after this many random addresses, or after none.
     DnsAnswerMax(Option<usize>),
     /// Gives these agents another DNS name from their next start on, so they are a second fleet. The first name goes on listing the
@@ -184,6 +186,7 @@ impl NemesisOp {
             | Self::DnsAnswerMax(_)
             | Self::Dns(_)
             | Self::DnsDelay(_)
+            | Self::MessageTime(_)
             | Self::LinkConditions(_)
             | Self::ArmFailpoints(_)
             | Self::DisarmFailpoints => Vec::new(),

@@ -70,6 +70,8 @@ pub(super) struct Shared {
     endpoints: Mutex<Endpoints>,
     pub(super) dns: Mutex<Dns>,
     pub(super) messages: AtomicU64,
+    /// The time that a process needs for a small message.
+    pub(super) message_time: Mutex<Duration>,
 }
 
 #[derive(Default)]
@@ -88,6 +90,8 @@ pub(super) struct Endpoint {
     pub(super) agent: usize,
     pub(super) address: String,
     spawner: Spawner,
+    /// Locked while the process takes its time for a message.
+    pub(super) processor: tokio::sync::Mutex<()>,
     pub(super) identity: watch::Receiver<LocalIdentity>,
     handler: watch::Sender<Option<Arc<dyn Handler>>>,
     /// Its connections to others.
@@ -118,6 +122,7 @@ impl SimNetwork {
             endpoints: Mutex::default(),
             dns: Mutex::new(Dns::new(seed)),
             messages: AtomicU64::new(0),
+            message_time: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -130,6 +135,10 @@ impl SimNetwork {
     /// Changes the conditions on the links.
     pub(super) fn change(&self, change: impl FnOnce(&mut Links)) {
         change(&mut lock(&self.shared.links));
+    }
+
+    pub(super) fn set_message_time(&self, time: Duration) {
+        *lock(&self.shared.message_time) = time;
     }
 
     /// The DNS name of all agents.
@@ -294,6 +303,7 @@ impl Endpoint {
             agent,
             address: address.to_owned(),
             spawner: Spawner::current(),
+            processor: tokio::sync::Mutex::default(),
             identity,
             handler: watch::Sender::new(None),
             connections: Mutex::default(),

@@ -95,7 +95,9 @@ impl<'a> Program<'a> {
     async fn take_free_names(&self) {
         for number in 0.. {
             let name = self.name("free", number);
-            self.expect(&name, Duration::ZERO, self.acquire(&name)).await;
+            // The first one is asked for twice if the cluster refuses the long ttl.
+            let allowance = if number == 0 { 3 * S } else { Duration::ZERO };
+            self.expect(&name, allowance, self.acquire(&name)).await;
             self.sim.sleep(self.sim.random_duration(S, 4 * S)).await;
         }
     }

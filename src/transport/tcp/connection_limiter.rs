@@ -1,12 +1,10 @@
-//! Limits what other processes may do to an agent: the part of [`Quotas`] for connections and requests.
+//! Limits what other processes may do to an agent: the part of [`Quotas`] for connections and bytes. `src/admission/` limits requests.
 //!
 //! | limited | for one peer | for all | beyond the limit |
 //! | --- | --- | --- | --- |
 //! | handshakes in progress | yes, per host | yes | the connection is closed at once |
 //! | connections | yes | yes; a quarter is reserved for members | the handshake is rejected |
-//! | requests in flight | yes | yes | the response is "busy" |
 //! | bytes of large requests, from their first byte on | no | yes | the response is "busy" |
-//! | work, by the cost of a request | yes | no | the request waits, in the order of arrival |
 //! | bytes of responses that were not read | yes | yes | the response is an error |
 //!
 //! Handshakes and connections are also limited by the open files that the process has left (`open_files.rs`). Beyond the
@@ -14,7 +12,7 @@
 //! look at an agent that is full.
 //!
 //! A peer is a member, or all clients with the same name. Members are trusted: only the limits of each connection apply
-//! to their requests. So a client that floods an agent delays itself, and no other client.
+//! to their frames.
 
 use std::{
     collections::BTreeMap,
@@ -34,14 +32,11 @@ use super::super::{
 use crate::{
     config::Quotas,
     runtime,
-    transport::Work,
     types::{AgentName, Moment, Role},
 };
 
 /// The unit in which the bytes of responses are counted. Each response takes at least one.
 const RESPONSE_UNIT_BYTES: usize = 1_024;
-/// The work that the clients with one name can cause at once, with renewals and with other requests each.
-const WORK_UNITS: u32 = 64;
 
 /// A spare connection is closed after this time, so that no client keeps it.
 const SPARE_CONNECTION_TIME: Duration = Duration::from_secs(10);
@@ -57,8 +52,8 @@ const SAME_REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct ConnectionLimiter {
     quotas: Quotas,
     state: Mutex<LimiterState>,
-    /// The quotas that all clients share.
-    client_quotas: ClientQuotas,
+    /// The quota for responses that all clients share.
+    responses: Arc<Semaphore>,
     large_request_bytes: Arc<Semaphore>,
 }
 
@@ -88,37 +83,22 @@ impl LimiterState {
 
 type PeerKey = (Role, AgentName);
 
-/// A reader and a client with the same name have separate quotas. So watches can't delay renewals.
+/// A reader and a client with the same name have separate quotas.
 fn peer_key(caller: &Caller) -> PeerKey {
     (caller.role, caller.agent.clone())
 }
 
 struct PeerState {
     connections: usize,
-    quotas: ClientQuotas,
-    work: Arc<Semaphore>,
-    renewals: Arc<Semaphore>,
-}
-
-/// The quotas for requests in flight and for responses that were not read.
-#[derive(Clone)]
-struct ClientQuotas {
-    requests: Arc<Semaphore>,
     responses: Arc<Semaphore>,
 }
 
-impl ClientQuotas {
-    fn new(requests: usize, response_bytes: usize) -> Self {
-        let semaphore = |units| Arc::new(Semaphore::new(units));
-        Self {
-            requests: semaphore(requests),
-            responses: semaphore(response_bytes.div_ceil(RESPONSE_UNIT_BYTES)),
-        }
-    }
+/// A quota for responses that were not read.
+fn response_quota(bytes: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(bytes.div_ceil(RESPONSE_UNIT_BYTES)))
 }
 
-/// A request or response that counts against the quota of its client and against that of all clients, until this is
-/// dropped.
+/// A response that counts against the quota of its client and against that of all clients, until this is dropped.
 pub(crate) struct QuotaPermit {
     _of_peer: OwnedSemaphorePermit,
     _of_all: OwnedSemaphorePermit,
@@ -126,9 +106,9 @@ pub(crate) struct QuotaPermit {
 
 impl ConnectionLimiter {
     pub(super) fn new(quotas: Quotas) -> Arc<Self> {
-        let client_quotas = ClientQuotas::new(quotas.requests, quotas.response_bytes);
+        let responses = response_quota(quotas.response_bytes);
         let large_request_bytes = Arc::new(Semaphore::new(quotas.large_request_bytes));
-        Arc::new(Self { quotas, state: Mutex::default(), client_quotas, large_request_bytes })
+        Arc::new(Self { quotas, state: Mutex::default(), responses, large_request_bytes })
     }
 
     fn lock(&self) -> MutexGuard<'_, LimiterState> {
@@ -216,13 +196,11 @@ impl ConnectionLimiter {
         *state.count_of(is_spare) += 1;
         let peer = state.peers.entry(key.clone()).or_insert_with(|| PeerState {
             connections: 0,
-            quotas: ClientQuotas::new(self.quotas.requests_per_peer, self.quotas.response_bytes_per_peer),
-            work: Arc::new(Semaphore::new(WORK_UNITS as usize)),
-            renewals: Arc::new(Semaphore::new(WORK_UNITS as usize)),
+            responses: response_quota(self.quotas.response_bytes_per_peer),
         });
         peer.connections += 1;
-        let client_quotas = (!is_member).then(|| peer.quotas.clone());
-        Ok(ConnectionSlot { limiter: self.clone(), key, client_quotas, is_spare })
+        let responses = (!is_member).then(|| peer.responses.clone());
+        Ok(ConnectionSlot { limiter: self.clone(), key, responses, is_spare })
     }
 
     /// Checks that there is room for an ordinary connection of this caller.
@@ -250,21 +228,6 @@ impl ConnectionLimiter {
             return Err(open_files::describe_shortage());
         }
         Ok(())
-    }
-
-    /// Waits until the agent may work on a request of this caller with this cost. The work counts until the returned
-    /// permit is dropped. `None` for a member, which has no limit. Cancel-safe.
-    pub(super) async fn admit_work(&self, caller: &Caller, work: Work) -> Option<OwnedSemaphorePermit> {
-        let (Work::Renewal(units) | Work::Other(units)) = work;
-        if caller.role == Role::Member || units == 0 {
-            return None;
-        }
-        let room = {
-            let state = self.lock();
-            let peer = state.peers.get(&peer_key(caller))?;
-            if matches!(work, Work::Renewal(_)) { peer.renewals.clone() } else { peer.work.clone() }
-        };
-        room.acquire_many_owned(units.min(WORK_UNITS)).await.ok()
     }
 }
 
@@ -308,8 +271,8 @@ impl Drop for HandshakeSlot {
 pub(super) struct ConnectionSlot {
     limiter: Arc<ConnectionLimiter>,
     key: PeerKey,
-    /// `None` for a member, whose requests have no quotas.
-    client_quotas: Option<ClientQuotas>,
+    /// The quota of its client. `None` for a member, whose frames have no quotas.
+    responses: Option<Arc<Semaphore>>,
     is_spare: bool,
 }
 
@@ -325,12 +288,12 @@ impl ConnectionSlot {
 
     /// The largest frame that a client may send, in bytes. `None` for a member.
     pub(super) fn frame_bytes_max(&self) -> Option<usize> {
-        self.client_quotas.as_ref().map(|_| self.limiter.quotas.request_bytes)
+        self.responses.as_ref().map(|_| self.limiter.quotas.request_bytes)
     }
 
     /// Admits a frame of this size, before it has arrived. `None` for a small one, and for a member.
     pub(super) fn admit_frame(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, QuotaExceeded> {
-        if self.client_quotas.is_none() || bytes <= SMALL_FRAME_BYTES_MAX {
+        if self.responses.is_none() || bytes <= SMALL_FRAME_BYTES_MAX {
             return Ok(None);
         }
         let quota = Arc::clone(&self.limiter.large_request_bytes);
@@ -340,30 +303,18 @@ impl ConnectionSlot {
             .map_err(|_| QuotaExceeded)
     }
 
-    /// Admits a request. `None` for a member.
-    pub(super) fn admit_request(&self, units: u32) -> Result<Option<QuotaPermit>, QuotaExceeded> {
-        self.acquire(units, |quotas| &quotas.requests)
-    }
-
     /// Admits a response, which uses memory until the client has read it. `None` for a member.
     pub(super) fn admit_response(&self, bytes: usize) -> Result<Option<QuotaPermit>, QuotaExceeded> {
         let units = u32::try_from(1 + bytes / RESPONSE_UNIT_BYTES).unwrap_or(u32::MAX);
-        self.acquire(units, |quotas| &quotas.responses)
-    }
-
-    fn acquire(
-        &self,
-        units: u32,
-        quota: impl Fn(&ClientQuotas) -> &Arc<Semaphore>,
-    ) -> Result<Option<QuotaPermit>, QuotaExceeded> {
-        let Some(of_peer) = &self.client_quotas else { return Ok(None) };
-        let permit =
-            |quotas| Arc::clone(quota(quotas)).try_acquire_many_owned(units).map_err(|_| QuotaExceeded);
-        Ok(Some(QuotaPermit { _of_peer: permit(of_peer)?, _of_all: permit(&self.limiter.client_quotas)? }))
+        let Some(of_peer) = &self.responses else { return Ok(None) };
+        let permit = |quota: &Arc<Semaphore>| {
+            Arc::clone(quota).try_acquire_many_owned(units).map_err(|_| QuotaExceeded)
+        };
+        Ok(Some(QuotaPermit { _of_peer: permit(of_peer)?, _of_all: permit(&self.limiter.responses)? }))
     }
 }
 
-/// A quota for requests or responses is used up.
+/// A quota for the bytes of requests or responses is used up.
 #[derive(Debug)]
 pub(super) struct QuotaExceeded;
 

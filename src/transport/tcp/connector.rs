@@ -169,7 +169,7 @@ async fn connect_to(
     let within = settings.handshake_timeout;
     let failed = |detail| NotSentReason::Handshake { detail };
     let handshake = async {
-        let (mut stream, certificate) = stream::connect(security, stream).await?;
+        let (mut stream, certificate) = stream::connect(security, stream, identity.role).await?;
         let class = if settings.is_short_lived { ConnectionClass::OF_SHORT_LIVED_CLIENT } else { class };
         let hello = handshake::encode_hello(&identity, class);
         stream.write_all(&hello).await.map_err(|error| failed(error.to_string()))?;

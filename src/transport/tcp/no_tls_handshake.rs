@@ -3,7 +3,7 @@
 use tokio::net::TcpStream;
 
 use super::{
-    super::{error::NotSentReason, security::PeerIdentity, tls::Tls},
+    super::{Role, error::NotSentReason, security::PeerIdentity, tls::Tls},
     stream::{PeerCertificate, Stream},
 };
 
@@ -32,7 +32,11 @@ pub(super) async fn accept_http(tls: &Tls, _: TcpStream) -> Result<(Stream, Peer
     match *tls {}
 }
 
-pub(super) async fn connect(tls: &Tls, _: TcpStream) -> Result<(Stream, PeerCertificate), NotSentReason> {
+pub(super) async fn connect(
+    tls: &Tls,
+    _: TcpStream,
+    _: Role,
+) -> Result<(Stream, PeerCertificate), NotSentReason> {
     match *tls {}
 }
 

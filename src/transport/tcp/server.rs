@@ -4,7 +4,7 @@
 //! handshakes, and a limited time. If all handshakes are in use, a new connection is closed at once. So unknown callers
 //! can't use up the connections of known ones, and they can't fill the log either.
 //!
-//! `connection_limiter.rs` limits the connections and requests of known callers.
+//! `connection_limiter.rs` limits the connections and bytes of known callers.
 
 use std::{
     net::SocketAddr,
@@ -32,7 +32,7 @@ use super::{
         framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
         handshake::{self, HandshakeRejection},
         open_files::{self, Room},
-        request_future::{RequestOutcome, request_future, start_request},
+        request_future::{CLIENT_REQUESTS_PER_TURN, RequestOutcome, request_future, start_request},
     },
     TcpContext, TcpSettings,
     connection_limiter::{ConnectionSlot, HandshakeSlot, QuotaExceeded},
@@ -40,7 +40,7 @@ use super::{
     stream::{self, PeerCertificate, Reader, Stream},
 };
 use crate::runtime::{
-    BoxFuture, Either,
+    self, BoxFuture, Either,
     clock::{Clock as _, SystemClock},
     select2, sleep, timeout,
 };
@@ -239,7 +239,12 @@ impl ConnectionHandler {
         // For the frame that is arriving.
         let mut bytes_permit = None;
         let mut own_request: Option<BoxFuture<'static, ()>> = None;
+        let mut frames_of_turn = 0;
         loop {
+            if self.caller.role != Role::Member && frames_of_turn == CLIENT_REQUESTS_PER_TURN {
+                frames_of_turn = 0;
+                runtime::yield_now().await;
+            }
             let answered = async {
                 match &mut own_request {
                     Some(request) => request.await,
@@ -275,6 +280,7 @@ impl ConnectionHandler {
                 }
             };
             let bytes_permit = bytes_permit.take();
+            frames_of_turn += 1;
             // While the send queue is full, nothing is read. So the caller has to wait, too.
             let result = match frame.kind {
                 FrameKind::Request if self.is_of_another_cluster() => {
@@ -326,11 +332,9 @@ impl ConnectionHandler {
         // A frame that has arrived in one piece has no permit yet.
         let bytes_permit =
             bytes_permit.map_or_else(|| self.slot.admit_frame(frame.bytes()), |permit| Ok(Some(permit)));
-        let (Ok(in_flight_permit), Ok(quota_permit), Ok(bytes_permit)) = (
-            Arc::clone(in_flight).try_acquire_many_owned(units),
-            self.slot.admit_request(units),
-            bytes_permit,
-        ) else {
+        let (Ok(in_flight_permit), Ok(bytes_permit)) =
+            (Arc::clone(in_flight).try_acquire_many_owned(units), bytes_permit)
+        else {
             return self.refuse_as_busy(frame.call_id).await;
         };
         let (call_id, within) = (frame.call_id, frame.within());
@@ -343,7 +347,7 @@ impl ConnectionHandler {
                 let rest = async move {
                     let outcome = request.await;
                     let _ = respond(&frames, &slot, call_id, outcome).await;
-                    drop((in_flight_permit, quota_permit, bytes_permit));
+                    drop((in_flight_permit, bytes_permit));
                 };
                 // Heartbeats and log entries mostly come one at a time. A task for each would wake another thread before
                 // the entry goes to the disk.
@@ -380,6 +384,9 @@ async fn respond(
             // The response is dropped, because responses that clients have not read fill the quota.
             Err(QuotaExceeded) => Frame::new(FrameKind::Failed, call_id, RESPONSE_QUOTA_EXCEEDED.into()),
         },
+        Some(RequestOutcome::Refused(refusal)) if refusal.is_busy() => {
+            Frame::new(FrameKind::Busy, call_id, Bytes::new())
+        }
         Some(RequestOutcome::Refused(refusal)) => Frame::refusal(call_id, &refusal),
         Some(RequestOutcome::Failed(detail)) => Frame::new(FrameKind::Failed, call_id, detail.into()),
         None => return Ok(()),

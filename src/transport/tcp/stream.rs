@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     runtime::{Either, select2},
-    types::Rights,
+    types::{Rights, Role},
 };
 
 /// The first byte of a TLS handshake.
@@ -141,6 +141,7 @@ async fn reject(stream: &mut TcpStream, text: &str) -> String {
 pub(super) async fn connect(
     security: &Security,
     stream: TcpStream,
+    role: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     let Some(tls) = &security.tls else {
         if security.is_tls() {
@@ -149,7 +150,7 @@ pub(super) async fn connect(
         return Ok((Box::new(stream), PeerCertificate(None)));
     };
     let host = stream.peer_addr();
-    match tls_handshake::connect(tls, stream).await {
+    match tls_handshake::connect(tls, stream, role).await {
         Err(NotSentReason::Tls { detail })
             if detail == ONLY_THIS_SIDE_USES_TLS && security.also_speaks_plaintext() =>
         {

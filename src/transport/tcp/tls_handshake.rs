@@ -16,6 +16,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, server};
 
 use super::{
     super::{
+        Role,
         error::NotSentReason,
         security::PeerIdentity,
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
@@ -171,7 +172,7 @@ async fn accept_with(
     config: &Arc<ServerConfig>,
     stream: TcpStream,
 ) -> Result<server::TlsStream<TcpStream>, String> {
-    match TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await {
+    match runtime::in_turns(TlsAcceptor::from(config.clone()).accept(stream).into_fallible()).await {
         Ok(stream) => Ok(stream),
         Err((error, stream)) => {
             reload_after_failure(tls);
@@ -207,15 +208,17 @@ fn is_tls_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
-/// Makes the handshake as the caller.
+/// Makes the handshake as the caller. That of a member doesn't wait behind those of clients, because all their renewals may need it.
 pub(super) async fn connect(
     tls: &Tls,
     stream: TcpStream,
+    role: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     let refused = |detail| NotSentReason::Tls { detail };
     let credentials = tls.credentials().ok_or_else(|| refused(NOT_READ.to_owned()))?;
-    let connector = TlsConnector::from(credentials.client_config.clone());
-    match connector.connect(tls::member_host(), stream).await {
+    let handshake = TlsConnector::from(credentials.client_config.clone()).connect(tls::member_host(), stream);
+    let result = if role == Role::Member { handshake.await } else { runtime::in_turns(handshake).await };
+    match result {
         Ok(stream) => {
             let connection = stream.get_ref().1;
             let peer = check_protocol(connection)

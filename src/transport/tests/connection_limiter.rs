@@ -24,8 +24,6 @@ fn quotas() -> Quotas {
         connections_per_peer: 2,
         handshakes: 3,
         handshakes_per_host: 2,
-        requests: 3,
-        requests_per_peer: 2,
         ..Quotas::default()
     }
 }
@@ -100,29 +98,11 @@ fn connections_are_limited_per_peer_and_some_are_reserved_for_members() {
         limiter.admit_connection(&caller(Role::Client, "third"), Room::Plenty).map(drop).unwrap_err();
     assert!(refused.contains("`connections` is 4"), "{refused}");
     let member = limiter.admit_connection(&caller(Role::Member, "member"), Room::Plenty).unwrap();
+    assert!(member.frame_bytes_max().is_none());
     assert!(limiter.admit_connection(&caller(Role::Member, "another"), Room::Plenty).is_err());
     drop((slots, other, member));
     let state = limiter.lock();
     assert!(state.connections == 0 && state.peers.is_empty());
-}
-
-#[test]
-fn request_quota_covers_all_connections_of_a_client_and_not_members() {
-    let limiter = ConnectionLimiter::new(quotas());
-    let flooder = caller(Role::Client, "flooder");
-    let [one, two] = [0, 1].map(|_| limiter.admit_connection(&flooder, Room::Plenty).unwrap());
-    let first = one.admit_request(1).unwrap();
-    let _second = two.admit_request(1).unwrap();
-    assert!(one.admit_request(1).is_err() && two.admit_request(1).is_err());
-    let other = limiter.admit_connection(&caller(Role::Client, "other"), Room::Plenty).unwrap();
-    let _third = other.admit_request(1).unwrap();
-    assert!(other.admit_request(1).is_err(), "the quota of all clients is used up");
-    drop(first);
-    assert!(other.admit_request(1).is_ok());
-    drop(other);
-    let member = limiter.admit_connection(&caller(Role::Member, "member"), Room::Plenty).unwrap();
-    assert!((0..100).all(|_| matches!(member.admit_request(1), Ok(None))));
-    assert!(member.frame_bytes_max().is_none());
 }
 
 #[test]
@@ -135,37 +115,6 @@ fn responses_that_are_not_read_are_limited_in_bytes() {
     assert!(one.admit_response(8 << 20).is_err());
     assert!(two.admit_response(8 << 20).is_err(), "the rest of the quota of all clients is smaller");
     assert!(two.admit_response(4 << 20).is_ok());
-}
-
-/// The cost of one page of a list of leases.
-const PAGE_UNITS: u32 = WORK_UNITS / 2;
-
-#[test]
-fn work_of_a_flooding_client_delays_only_that_client() {
-    let limiter = ConnectionLimiter::new(quotas());
-    let [one, other, member] = [(Role::Client, "one"), (Role::Client, "other"), (Role::Member, "member")]
-        .map(|(role, name)| caller(role, name));
-    let _slots =
-        [&one, &other, &member].map(|caller| limiter.admit_connection(caller, Room::Plenty).unwrap());
-    let first = limiter.admit_work(&one, Work::Other(PAGE_UNITS)).now_or_never().unwrap();
-    let _second = limiter.admit_work(&one, Work::Other(PAGE_UNITS)).now_or_never().unwrap();
-    assert!(limiter.admit_work(&one, Work::Other(1)).now_or_never().is_none());
-    // A reader with this name has its own quota.
-    assert!(limiter.admit_work(&caller(Role::Reader, "one"), Work::Other(1)).now_or_never().is_some());
-    assert!(limiter.admit_work(&one, Work::Renewal(1)).now_or_never().unwrap().is_some());
-    assert!(limiter.admit_work(&one, Work::Other(0)).now_or_never().is_some());
-    assert!(limiter.admit_work(&other, Work::Other(1)).now_or_never().unwrap().is_some());
-    assert!(limiter.admit_work(&member, Work::Other(1)).now_or_never().unwrap().is_none());
-    drop(first);
-    assert!(limiter.admit_work(&one, Work::Other(1)).now_or_never().unwrap().is_some());
-}
-
-#[test]
-fn most_expensive_request_is_admitted() {
-    let limiter = ConnectionLimiter::new(quotas());
-    let client = caller(Role::Client, "client");
-    let _slot = limiter.admit_connection(&client, Room::Plenty).unwrap();
-    assert!(limiter.admit_work(&client, Work::Other(u32::MAX)).now_or_never().unwrap().is_some());
 }
 
 #[test]
@@ -200,11 +149,11 @@ async fn spare_connections_are_few_and_short_and_take_nothing_from_members() {
 }
 
 #[test]
-fn default_quotas_admit_fifty_thousand_clients_with_a_request_each() {
+fn default_quotas_admit_fifty_thousand_clients() {
     let limiter = ConnectionLimiter::new(Quotas::default());
     let admit = |number| {
         let slot = limiter.admit_connection(&caller(Role::Client, &format!("client-{number}")), Room::Plenty);
-        slot.map(|slot| (slot.admit_request(1).unwrap(), slot)).unwrap()
+        slot.unwrap()
     };
     let _clients: Vec<_> = (0..50_000).map(admit).collect();
     assert_eq!(limiter.lock().connections, 50_000);

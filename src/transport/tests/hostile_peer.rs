@@ -231,26 +231,6 @@ async fn client_with_too_many_connections_is_rejected_and_others_are_served() {
 }
 
 #[tokio::test]
-async fn request_quota_of_a_client_covers_all_its_connections_and_others_are_served() {
-    let quotas = Quotas { requests_per_peer: 10, ..Quotas::default() };
-    let handler = TestHandler::new();
-    let server = server(handler.clone(), with_quotas(quotas)).await;
-    let flood: Vec<u8> = (0..10).flat_map(|call| request(WAIT_FOR_GATE, call)).collect();
-    let mut one = connect_with_handshake(&server).await;
-    one.write_all(&flood).await.unwrap();
-    handler.wait_for_started(10).await;
-    let mut two = connect_with_handshake(&server).await;
-    two.write_all(&flood).await.unwrap();
-    let mut buffer = BytesMut::new();
-    for call in 0..10 {
-        let frame = next_frame(&mut two, &mut buffer).await;
-        assert_eq!((frame.kind, frame.call_id), (FrameKind::Busy, call));
-    }
-    assert_other_client_is_served(&server).await;
-    assert_eq!(handler.started(), 11);
-}
-
-#[tokio::test]
 async fn frames_of_clients_are_limited_by_their_quota() {
     let server = server(TestHandler::new(), with_quotas(Quotas::default())).await;
     let caller = TcpTransport::caller(fixed_identity(client()), fast_settings());

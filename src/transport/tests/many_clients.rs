@@ -8,6 +8,7 @@ use super::{
     super::{
         frame_codec::{Decoded, Frame, FrameKind},
         framed::{Buffers, FrameReader, ReadEvent, SMALL_FRAME_BYTES_MAX, until_multiple},
+        request_future::CLIENT_REQUESTS_PER_TURN,
     },
     hostile_peer::{
         accept_handshake, connect_with_handshake, next_frame, read_until_closed, server, start_server,
@@ -40,6 +41,22 @@ async fn burst_of_connections_waits_until_the_agent_accepts_them() {
     for _ in 0..system_max.min(500) {
         with_timeout(TcpStream::connect(server.address().unwrap())).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn clients_whose_sockets_are_full_take_turns() {
+    let handler = TestHandler::new();
+    let server = server(handler.clone(), fast_settings()).await;
+    let mut clients = [connect_with_handshake(&server).await, connect_with_handshake(&server).await];
+    // The size of the payload tells the clients apart. The server shares this thread, so it reads nothing in between.
+    for (size, client) in clients.iter_mut().enumerate() {
+        let flood: Vec<u8> = (0..100).flat_map(|call| request(ECHO, call, size)).collect();
+        client.write_all(&flood).now_or_never().unwrap().unwrap();
+    }
+    handler.wait_for_started(200).await;
+    let started = handler.started.lock().unwrap();
+    let longest_turn = started.chunk_by(|one, other| one.len() == other.len()).map(<[_]>::len).max();
+    assert_eq!(longest_turn, Some(CLIENT_REQUESTS_PER_TURN));
 }
 
 #[tokio::test]

@@ -99,6 +99,22 @@ fn all_agents_stop_at_once_and_new_ones_form_a_cluster() {
 }
 
 #[test]
+fn client_that_held_nothing_in_the_old_cluster_keeps_its_lease_in_the_new_one() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        let old = fleet.settled().await;
+        let client = fleet.connect(CLIENT).await;
+        fleet.stop(0..3);
+        fleet.stopped().await;
+        fleet.start(3..6);
+        assert_ne!(fleet.settled().await, old);
+        let lease = fleet.observe(client.acquire("orders.db").await.unwrap());
+        fleet.sleep(2 * TTL_MAX).await;
+        lease.check().unwrap();
+    });
+}
+
+#[test]
 fn cluster_forms_anew_after_a_crash_that_leaves_no_majority() {
     tell(Storage::Memory, async |fleet| {
         fleet.start(0..3);

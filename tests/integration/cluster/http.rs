@@ -16,7 +16,7 @@ use tokio::{
 use super::fixture::{Cluster, wait_until, with_timeout};
 
 pub(super) const TOKEN: &str = "0123456789abcdef0123";
-const LEASE_IDS: [&str; 3] = [
+pub(super) const LEASE_IDS: [&str; 3] = [
     "8c9e6679-7425-40de-944b-e07fc1f90ae7",
     "3f2504e0-4f89-41d3-9a0c-0305e82c3301",
     "6ba7b810-9dad-11d1-80b4-00c04fd430c8",
@@ -82,7 +82,7 @@ impl Listeners {
     }
 }
 
-fn post_request(host: SocketAddr, path: &str, body: &Value) -> String {
+pub(super) fn post_request(host: SocketAddr, path: &str, body: &Value) -> String {
     request_with_token(host, &format!("POST {path}"), TOKEN, &body.to_string())
 }
 
@@ -94,7 +94,7 @@ fn request_with_token(host: SocketAddr, head: &str, token: &str, body: &str) -> 
     )
 }
 
-fn acquire_body(lease_id: &str) -> Value {
+pub(super) fn acquire_body(lease_id: &str) -> Value {
     json!({ "name": "orders", "agent": "shell", "lease_id": lease_id })
 }
 

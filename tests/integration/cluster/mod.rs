@@ -21,6 +21,7 @@ mod load;
 mod many_requests;
 mod membership;
 mod mixed_releases;
+mod overload;
 mod revoke_and_transfer;
 mod sets;
 mod shards;

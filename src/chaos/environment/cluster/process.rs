@@ -111,6 +111,7 @@ impl SimCluster {
         let builder = Agent::builder(format!("agent-{name_of}"))
             .listen(&address)
             .timing(timing)
+            .quotas(config.quotas)
             .voters_max(config.voters_max)
             .dead_after(dead_after)
             .forget_after(dead_after * 2)

@@ -1,4 +1,4 @@
-//! [`RenewalRoom`]: keeps a part of a connection free for renewals.
+//! [`Room`]: keeps the last places of a connection for the more urgent classes.
 //!
 //! A connection has [`REQUESTS_IN_FLIGHT_MAX`] places. Waits and watches keep theirs for seconds, and changes for as long as the
 //! disks stall. So those wait here, in their order of arrival, before they could take the last ones.
@@ -7,52 +7,52 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::Class;
 use crate::{
     rpc::{Request, RequestError},
     runtime::{self, Stopwatch},
     types::{limits::REQUESTS_IN_FLIGHT_MAX, round_to_ms},
 };
 
-/// The places that only renewals take, and as many that no wait or watch takes.
+/// The places that only renewals take. As many more are for them and releases, and as many more for all but waits and watches.
 const RESERVED: usize = REQUESTS_IN_FLIGHT_MAX / 32;
 
-/// See the module's documentation.
-pub(crate) struct RenewalRoom {
-    others: Semaphore,
-    waits: Semaphore,
-}
+/// See the module's documentation. A request needs a permit of each semaphore from that of its class on.
+pub(crate) struct Room([Semaphore; 3]);
 
 /// The place of a request, until it is dropped.
 pub(crate) struct Place<'a> {
-    _permits: [Option<SemaphorePermit<'a>>; 2],
+    _permits: [Option<SemaphorePermit<'a>>; 3],
 }
 
-impl Default for RenewalRoom {
+impl Default for Room {
     fn default() -> Self {
-        let others = REQUESTS_IN_FLIGHT_MAX - RESERVED;
-        Self { others: Semaphore::new(others), waits: Semaphore::new(others - RESERVED) }
+        Self([3, 2, 1].map(|reserves| Semaphore::new(REQUESTS_IN_FLIGHT_MAX - reserves * RESERVED)))
     }
 }
 
-impl RenewalRoom {
+impl Room {
     /// Waits until the request may be sent. Also returns what is left of its time. Cancel-safe.
     pub(crate) async fn enter(
         &self,
         request: &Request,
         within: Duration,
     ) -> Result<(Place<'_>, Duration), RequestError> {
-        let is_renewal = matches!(request, Request::Renew { .. } | Request::RenewInTerm { .. });
-        let needed = [request.wait_time().map(|_| &self.waits), (!is_renewal).then_some(&self.others)];
-        let (mut permits, mut left) = ([None, None], within);
-        for (permit, places) in permits.iter_mut().zip(needed) {
-            let Some(places) = places else { continue };
+        let first = match Class::of(request) {
+            Class::Wait => 0,
+            Class::Acquire | Class::Query => 1,
+            Class::Ending => 2,
+            Class::Renewal => 3,
+        };
+        let (mut permits, mut left) = ([None, None, None], within);
+        for (permit, places) in permits.iter_mut().zip(&self.0).skip(first) {
             *permit = places.try_acquire().ok();
             if permit.is_none() {
                 let began = Stopwatch::start();
                 // Boxed, because it is rare, and would make the futures of all requests larger.
                 let Ok(Ok(free)) = Box::pin(runtime::timeout(left, places.acquire())).await else {
                     return Err(RequestError::Unavailable(format!(
-                        "this process had too many other requests in progress for {:?}; send fewer at a time",
+                        "this process is overloaded: it had too many other requests in progress for {:?}; send fewer at a time",
                         round_to_ms(within)
                     )));
                 };
@@ -71,16 +71,20 @@ mod tests {
     use crate::LeaseId;
 
     #[tokio::test]
-    async fn waits_leave_room_for_changes_and_both_for_renewals() {
-        let (room, lease_id) = (RenewalRoom::default(), LeaseId::from_bits(1));
+    async fn each_class_leaves_room_for_the_more_urgent_ones() {
+        let (room, lease_id) = (Room::default(), LeaseId::from_bits(1));
         let enter = |request| room.enter(request, Duration::MAX).now_or_never().map(Result::unwrap);
-        let (wait, change) = (Request::AwaitGrant { lease_id, timeout_ms: 1 }, Request::Cancel { lease_id });
+        let requests =
+            [Request::AwaitGrant { lease_id, timeout_ms: 1 }, Request::Status, Request::Cancel { lease_id }];
         let renewal = Request::Renew { leases: vec![lease_id] };
-        let waits: Vec<_> = std::iter::from_fn(|| enter(&wait)).collect();
-        let changes: Vec<_> = std::iter::from_fn(|| enter(&change)).collect();
-        assert_eq!((waits.len(), changes.len()), (REQUESTS_IN_FLIGHT_MAX - 2 * RESERVED, RESERVED));
+        let places =
+            requests.each_ref().map(|request| std::iter::from_fn(|| enter(request)).collect::<Vec<_>>());
+        assert_eq!(
+            places.each_ref().map(Vec::len),
+            [REQUESTS_IN_FLIGHT_MAX - 3 * RESERVED, RESERVED, RESERVED]
+        );
         assert!(enter(&renewal).is_some());
-        drop(waits);
-        assert!(enter(&change).is_some());
+        drop(places);
+        assert!(enter(&requests[0]).is_some());
     }
 }

@@ -1,0 +1,109 @@
+//! The tasks with which a client follows its DNS names to other hosts, and its agents to a new cluster.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use super::FailoverClient;
+use crate::{
+    client::{connection::NO_CLUSTER, hosts},
+    expiry::holder::LossReason,
+    lease::{Renewer, Requester as _, slow_link_allowance},
+    rpc::Call,
+    runtime::{self, Either},
+};
+
+/// The pause before and after looking for another cluster.
+const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+/// How often a client with leases looks for a new cluster in the time that one waits, and for new members in a ttl.
+const LOOKS_PER_WAIT: u32 = 4;
+
+impl FailoverClient {
+    /// Moves to the cluster that replaces the present one. Runs until it is dropped.
+    pub(in crate::client) async fn follow_cluster(self: Arc<Self>, renewer: Arc<Renewer>) {
+        // The first agent that answered may belong to an older generation, and never refuse the client.
+        runtime::select2(self.found_other_cluster.notified(), runtime::sleep(FOLLOW_PAUSE)).await;
+        loop {
+            let old = self.connection();
+            let allowance = slow_link_allowance(&*old.transport);
+            if let Some((hosts, new)) =
+                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await
+            {
+                if old.cluster != NO_CLUSTER {
+                    tracing::warn!(
+                        client = %self.connector.name, old = %old.cluster, new = %new.cluster,
+                        "another cluster has replaced the one of this client; its leases are lost"
+                    );
+                }
+                // In this order, no lease of the old cluster outlives the change: `Lease::new` ends those that arrive
+                // later.
+                renewer.end_all(&LossReason::ClusterLost);
+                self.connection.send_replace(Arc::new(new));
+                self.hosts.send_replace(hosts);
+                renewer.resume();
+                if self.closing.load(Ordering::Acquire) {
+                    renewer.end_all(&LossReason::ClientClosed);
+                    self.connection().transport.shutdown().await;
+                }
+                // Ends the requests to the old cluster.
+                old.transport.shutdown().await;
+            }
+            runtime::sleep(FOLLOW_PAUSE).await;
+            runtime::select2(self.found_other_cluster.notified(), self.watch_over_long_leases(&renewer))
+                .await;
+        }
+    }
+
+    /// Asks an agent from time to time while the client has leases that are longer than a new cluster waits. Their renewals are
+    /// too rare to meet such a cluster before its first grant. Runs until it is dropped.
+    async fn watch_over_long_leases(&self, renewer: &Renewer) {
+        loop {
+            let wait = self.timing().memory_ttl_max;
+            runtime::sleep((wait / LOOKS_PER_WAIT).max(FOLLOW_PAUSE)).await;
+            if !wait.is_zero() && renewer.longest_ttl() > wait && renewer.has_entries() {
+                let _ = Call::applied_index().send(self, FOLLOW_PAUSE).await;
+            }
+        }
+    }
+
+    /// Looks the names up again when an agent has failed. Runs until it is dropped.
+    ///
+    /// The name service may be late or down just when the last known host stops. So a client that has leases, and a name with several
+    /// hosts, also asks for the members from time to time.
+    pub(in crate::client) async fn follow_names(self: Arc<Self>, renewer: Arc<Renewer>) {
+        let mut looked_up = self.hosts.borrow().all().to_vec();
+        let mut members: Vec<String> = Vec::new();
+        loop {
+            let is_fleet = !members.is_empty() || self.connector.lookup.has_many_hosts();
+            let interval = (self.timing().ttl / LOOKS_PER_WAIT).max(FOLLOW_PAUSE);
+            let is_due = async {
+                if is_fleet { runtime::sleep(interval).await } else { std::future::pending().await }
+            };
+            match runtime::select2(self.agent_failed.notified(), is_due).await {
+                Either::First(()) => looked_up = self.connector.hosts(&*self.connection().transport).await,
+                Either::Second(()) if !renewer.has_entries() => continue,
+                Either::Second(()) => {
+                    // One attempt: after a failure, the lookup must not wait for it.
+                    let at = self.hosts.borrow().current().to_owned();
+                    let Ok(status) = self
+                        .call_at(&at, &Call::status(), hosts::LOOKUP_PAUSE + 2 * self.usual_answers().other)
+                        .await
+                    else {
+                        continue;
+                    };
+                    let addresses: Vec<String> =
+                        status.members.into_iter().map(|member| member.address).collect();
+                    // Otherwise the members have addresses that aren't meant for this client.
+                    if addresses.contains(&at) {
+                        members = addresses;
+                    }
+                }
+            }
+            let unlisted = members.iter().filter(|member| !looked_up.contains(member));
+            let found = looked_up.iter().chain(unlisted).cloned().collect();
+            self.hosts.send_if_modified(|hosts| hosts.update(found));
+            runtime::sleep(hosts::LOOKUP_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The part of an [`Acquisition`] that waits in the queue of a name.
+
+use std::{pin::pin, time::Duration};
+
+use super::{Acquisition, Attempt, OnWait, SHORT_WAIT};
+use crate::{
+    error::AcquireError,
+    lease::cancel_on_drop::CancelOnDrop,
+    rpc::{Call, QueueStatus, RequestError},
+    runtime::{self, Either},
+    types::{LeaseId, Moment, floor_ms},
+};
+
+/// How long an agent waits for the grant before it answers with the position in the queue.
+const GRANT_POLL: Duration = Duration::from_secs(5);
+/// The same if there is a callback for the position.
+const GRANT_POLL_WITH_CALLBACK: Duration = Duration::from_secs(1);
+/// How much longer the response to such a request may take.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Acquisition {
+    /// Waits in the queue until the lease is granted.
+    pub(super) async fn wait_for_grant(
+        &self,
+        id: LeaseId,
+        mut queue: QueuePosition<'_>,
+        sent: Moment,
+        repeated: bool,
+        cancel: CancelOnDrop,
+    ) -> Result<Attempt, AcquireError> {
+        tracing::debug!(name = %self.name, position = queue.position, "queued");
+        let mut waiter = self.context.renewer.add_waiter(id, self.ttl, sent);
+        let grant_poll = if queue.on_wait.is_some() { GRANT_POLL_WITH_CALLBACK } else { GRANT_POLL };
+        queue.report();
+        // A timer and not the clock, which may go back. The first poll starts it.
+        let mut short_wait = pin!(runtime::sleep(SHORT_WAIT));
+        // A lease without renewals needs its whole ttl.
+        let may_count_from_sent =
+            !repeated && self.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
+        let poller = self.context.requester.is_remote().then(|| self.context.grant_polls.add_waiter());
+        loop {
+            if self.has_other_cluster(&cancel) {
+                return Ok(Attempt::Retry);
+            }
+            waiter.note_poll();
+            let poll = match self.remaining_up_to(grant_poll) {
+                Ok(poll) => poll,
+                Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
+            };
+            let long_poll = poller.as_ref().map(|poller| poller.long_poll(queue.position, poll));
+            let pause = long_poll.as_ref().and_then(|long_poll| long_poll.as_ref().err().copied());
+            let timeout_ms = if pause.is_some() { 0 } else { floor_ms(poll).max(1) };
+            let call = Call::await_grant(id, timeout_ms);
+            let answer = async {
+                if let Some(pause) = pause {
+                    runtime::sleep(pause).await;
+                }
+                let timeout = poll - pause.unwrap_or_default() + RESPONSE_TIMEOUT;
+                call.send(
+                    &*self.context.requester,
+                    self.remaining().map_or(timeout, |left| left.min(timeout)),
+                )
+                .await
+            };
+            let answer = match runtime::select2(answer, waiter.lost()).await {
+                Either::First(answer) => answer,
+                Either::Second(()) => return Ok(Attempt::Retry),
+            };
+            let grant = match answer.result {
+                Ok(QueueStatus::Holding(token)) => self.grant(id, token, None),
+                Ok(QueueStatus::HoldingAny { name, token }) => self.grant(id, token, Some(name)),
+                Ok(QueueStatus::Ended(_)) => return Ok(Attempt::Retry),
+                Ok(QueueStatus::Waiting { position }) => {
+                    queue.update(position);
+                    continue;
+                }
+                Ok(QueueStatus::Unknown) => continue,
+                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
+                    if !answer.is_unexpected =>
+                {
+                    tracing::debug!(name = %self.name, detail, "could not ask for the position in the queue; trying again");
+                    continue;
+                }
+                Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
+            };
+            if !waiter.finish() {
+                // The lease was revoked, and may have been released already. A renewal must not hide that.
+                return Ok(Attempt::Retry);
+            }
+            let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
+            return self.accept_grant(grant, counts_from_sent.then_some(sent), cancel).await;
+        }
+    }
+}
+
+/// The position in the queue, and the caller's callback for it.
+pub(super) struct QueuePosition<'a> {
+    pub(super) position: u64,
+    pub(super) on_wait: &'a mut Option<OnWait>,
+}
+
+impl QueuePosition<'_> {
+    fn report(&mut self) {
+        if let Some(on_wait) = self.on_wait {
+            on_wait(self.position);
+        }
+    }
+
+    fn update(&mut self, position: u64) {
+        if self.position != position {
+            self.position = position;
+            self.report();
+        }
+    }
+}

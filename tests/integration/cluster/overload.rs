@@ -1,0 +1,96 @@
+//! More demand than an agent takes at a time.
+
+use std::time::Duration;
+
+use leasehold::{AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX, test_cluster::TestCluster};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    task::JoinSet,
+};
+
+use super::{
+    fixture::{wait_until, with_timeout},
+    http::{LEASE_IDS, TOKEN, acquire_body, post_request},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_agent_refuses_limited_acquires_lets_others_wait_and_renews() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let listener = HttpApi::new(&cluster.agent(0).unwrap()).token(TOKEN).listen("127.0.0.1:0").await.unwrap();
+    let (http, mut tasks) = (listener.address(), JoinSet::new());
+    let server = tokio::spawn(async { match listener.run().await {} });
+    let (flooder, other) = (cluster.client("flooder").await.unwrap(), cluster.client("other").await.unwrap());
+    let held = flooder.acquire("held").await.unwrap();
+    // No acquire ends, so they take all turns.
+    cluster.stall_disk(0).unwrap();
+    for number in 0..600 {
+        let flooder = flooder.clone();
+        tasks.spawn(async move {
+            flooder
+                .acquire(&format!("flood/{number}"))
+                .await?
+                .release()
+                .await
+                .map(drop)
+                .map_err(leasehold::Error::from)
+        });
+    }
+    let limited =
+        async || other.lease("limited").wait_at_most(Duration::from_millis(500)).acquire().await.unwrap_err();
+    let refusal = with_timeout("a refusal", async {
+        loop {
+            // The first ones may have got a turn.
+            if let refusal @ AcquireError::Unavailable { .. } = limited().await {
+                return refusal;
+            }
+        }
+    })
+    .await;
+    assert!(refusal.is_retryable() && refusal.to_string().contains("is overloaded"), "{refusal}");
+    let unlimited = tokio::spawn(async move { other.acquire("unlimited").await.map(drop) });
+
+    let (mut stream, mut answer) = (TcpStream::connect(http).await.unwrap(), String::new());
+    stream
+        .write_all(post_request(http, "/v1/acquire", &acquire_body(LEASE_IDS[0])).as_bytes())
+        .await
+        .unwrap();
+    with_timeout("an answer", stream.read_to_string(&mut answer)).await.unwrap();
+    for part in ["HTTP/1.1 503", "retry-after: 1", "is overloaded", r#""effect":"none""#] {
+        assert!(answer.contains(part), "{answer}");
+    }
+
+    held.renew().await.unwrap();
+    assert_eq!(flooder.holder("held").await.unwrap().unwrap().token, held.token());
+    assert!(!unlimited.is_finished());
+    cluster.heal();
+    with_timeout("the acquire without a limit", unlimited).await.unwrap().unwrap();
+    with_timeout("the flood", tasks.join_all()).await.into_iter().for_each(Result::unwrap);
+    server.abort();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_with_more_waiters_than_places_learns_of_the_last_ones_grant() {
+    const WAITERS: usize = REQUESTS_IN_FLIGHT_MAX + 100;
+    let cluster = TestCluster::start(1).await.unwrap();
+    let (agent, client) = (cluster.agent(0).unwrap(), cluster.client("crowd").await.unwrap());
+    let ttl = Duration::from_secs(60);
+    let (_popular, rare) = (
+        agent.lease("popular").ttl(ttl).acquire().await.unwrap(),
+        agent.lease("rare").ttl(ttl).acquire().await.unwrap(),
+    );
+    let mut crowd = JoinSet::new();
+    for _ in 0..WAITERS {
+        let client = client.clone();
+        crowd.spawn(async move { client.lease("popular").ttl(ttl).acquire().await.map(drop) });
+    }
+    let waiters = |name| agent.holder_local(name).unwrap().unwrap().waiters as usize;
+    wait_until("the crowd waits", || waiters("popular") == WAITERS).await;
+    let last = tokio::spawn(async move { client.lease("rare").ttl(ttl).acquire().await.map(drop) });
+    wait_until("the last one waits", || waiters("rare") == 1).await;
+    rare.release().await.unwrap();
+    with_timeout("its grant", last).await.unwrap().unwrap();
+    assert_eq!(waiters("popular"), WAITERS);
+    cluster.shutdown().await;
+}

@@ -1,11 +1,14 @@
-//! The figures whose targets are ratios to release 0.1.0. The group is short, because `against-release` repeats it often.
+//! The figures that are compared with earlier releases; their targets are ratios to 0.1.0. The group is short, because `against-release` repeats it often.
 
 use std::{path::Path, thread, time::Duration};
 
 use crate::{
-    Options, baseline,
+    Options,
+    agent_commands::Watched,
+    baseline, block_on,
     local_cluster::ClientLatency,
     meter::Meter,
+    overload,
     process_cluster::ProcessCluster,
     report::{Ratio, Report, Samples},
 };
@@ -22,6 +25,8 @@ pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
             let mut cluster = ProcessCluster::start(Some(&folder.join("headline")), "no_wait");
             idle_and_load(options, &mut cluster, "durable", 1.5, report);
             latency(&mut cluster, folder, report);
+            clients(options, &cluster, report);
+            watchers(&mut cluster, report);
         });
         ProcessCluster::start(None, "default")
     });
@@ -60,6 +65,25 @@ fn idle_and_load(
     let cores = agents.iter().map(|agent| agent.cpu_percent / 100.0).sum::<f64>();
     let name = format!("{kind}: CPU time of all three agents for each pair");
     report.add(&name, format!("{:.1} µs", cores / rate * 1e6));
+}
+
+fn clients(options: &Options, cluster: &ProcessCluster, report: &mut Report) {
+    let rate = block_on(async {
+        let clients = overload::connect(cluster.addresses(), "client", 3).await;
+        overload::pairs_per_second(&clients, 64, REST, Duration::from_secs(options.pick(1, 2))).await
+    });
+    report.add("durable: pairs, three clients with 64 tasks each", format!("{rate:.0} /s"));
+}
+
+/// The watchers stay, so this uses a cluster for the last time.
+fn watchers(cluster: &mut ProcessCluster, report: &mut Report) {
+    for count in [0, 1_000] {
+        let (leader, meter) = (cluster.leader(), Meter::start(cluster));
+        let watched: Watched = cluster.call(leader, &format!("watched-pairs others {count}"));
+        let micros = meter.read(cluster)[0].cpu_seconds * 1e6 / watched.pairs as f64;
+        let name = format!("durable: CPU time of the leader for each pair, {count} watchers of other names");
+        report.add(&name, format!("{micros:.1} µs"));
+    }
 }
 
 /// The floor is measured before and after the latency, because the speed of the disk changes.

@@ -30,6 +30,7 @@ mod headline;
 mod idle;
 mod local_cluster;
 mod meter;
+mod overload;
 mod process_cluster;
 mod report;
 mod scale;
@@ -55,6 +56,7 @@ const GROUPS: &[(&str, Measure)] = &[
     ("idle", idle::three_agents),
     ("agents", idle::many_agents),
     ("clients", clients::measure),
+    ("overload", overload::measure),
     ("growth-leases", growth::leases),
     ("growth-waiters", growth::waiters),
     ("growth-watchers", growth::watchers),
@@ -120,8 +122,8 @@ fn main() {
     if args.iter().any(|arg| arg == "--json") { report.print_json() } else { report.print() }
 }
 
-fn block_on(group: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime").block_on(group);
+fn block_on<T>(group: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime").block_on(group)
 }
 
 fn load_average() -> String {

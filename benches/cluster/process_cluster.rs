@@ -148,6 +148,16 @@ impl ProcessCluster {
         self.processes[at].kill();
     }
 
+    /// Lets all agents run for only a tenth of each 100 ms, until the condition is true.
+    pub(crate) fn throttle_until(&mut self, condition: impl Fn() -> bool) {
+        while !condition() {
+            self.processes.iter_mut().for_each(|agent| agent.0.process.pause().expect("a running agent"));
+            thread::sleep(Duration::from_millis(90));
+            self.processes.iter_mut().for_each(|agent| agent.0.process.resume().expect("a running agent"));
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     /// Lets one agent execute a command, and returns the result.
     pub(crate) fn call<T: DeserializeOwned>(&mut self, at: usize, command: &str) -> T {
         self.send(at, command);

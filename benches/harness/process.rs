@@ -37,11 +37,20 @@ impl Process {
 
     /// Stops the process with SIGSTOP. Its connections stay open.
     pub fn pause(&mut self) -> Result<()> {
+        self.signal(Signal::STOP)
+    }
+
+    /// Lets a paused process go on.
+    pub fn resume(&mut self) -> Result<()> {
+        self.signal(Signal::CONT)
+    }
+
+    fn signal(&mut self, signal: Signal) -> Result<()> {
         // Its id may belong to another process by now.
         if self.has_ended() {
-            return Err("can't pause a process that has ended".into());
+            return Err("can't pause or resume a process that has ended".into());
         }
-        Ok(kill_process(Pid::from_child(&self.0), Signal::STOP)?)
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
     }
 
     /// Kills the process with SIGKILL, and waits for its end.

@@ -73,3 +73,30 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
         agent.shutdown().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let ttl = Duration::from_secs(1);
+    let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
+    let agent = agent.timing(Timing { ttl, ..Timing::default() }).start().await.unwrap();
+    let services = [service(&agent, &dir.path().join("notes.db"), String::new()).unwrap()];
+    write(&services, &[0], "first").await;
+    let token = agent.holder(LEASE).await.unwrap().unwrap().token;
+
+    let (end, mut load) = (std::time::Instant::now() + 4 * ttl, tokio::task::JoinSet::new());
+    for _ in 0..200 {
+        let service = services[0].clone();
+        load.spawn(async move {
+            while std::time::Instant::now() < end {
+                // Work that keeps a thread of the runtime busy.
+                std::thread::sleep(Duration::from_millis(20));
+                assert_eq!(call(&service, Some("more")).await.0, StatusCode::CREATED);
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+    load.join_all().await;
+    assert_eq!(agent.holder(LEASE).await.unwrap().unwrap().token, token);
+    agent.shutdown().await;
+}

@@ -1,6 +1,6 @@
 //! Confirms that this node still leads, for renewals and linearizable reads (rule L5).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use openraft::{
     ReadPolicy,
@@ -9,7 +9,7 @@ use openraft::{
 
 use super::{Consensus, ConsensusError, not_leader, peers::Sent, types::read_state};
 use crate::{
-    config::timers::ANSWER_TIME_MAX,
+    config::timers::{ANSWER_TIME_MAX, MEASURED_DELAY_MAX},
     runtime::{self, Either, injected_bug::injected},
     types::NodeId,
 };
@@ -21,6 +21,9 @@ pub(crate) struct LeadershipProof {
     /// A replica that has applied this index gives linearizable reads.
     pub(crate) read_index: u64,
 }
+
+/// When links become slow, TCP holds new messages back until an old one is acknowledged. So the first answers take two round trips.
+const SUDDEN_DELAY_MAX: Duration = MEASURED_DELAY_MAX.saturating_mul(2);
 
 const NO_QUORUM: ConsensusError = ConsensusError::NotLeader { leader: None };
 
@@ -58,7 +61,8 @@ impl Consensus {
         }
     }
 
-    /// Waits for the answers to messages after `start`. Fails when the quorum is lost.
+    /// Waits for the answers to messages after `start`. Fails when the quorum has been silent for longer than suddenly slow
+    /// links explain. Before that, a new attempt couldn't use the answers that are on their way, and would cost another round trip.
     async fn confirm_by_any_answers(
         &self,
         term: u64,
@@ -73,7 +77,10 @@ impl Consensus {
                 }
             }
             let now = self.leadership();
-            if !now.is_leader || now.term != term || self.peers.is_silenced() {
+            let silence = self.with_voters(|_, sets| self.peers.quorum_age(term, sets));
+            let is_lost =
+                self.peers.is_silenced() && silence.is_none_or(|silence| silence > SUDDEN_DELAY_MAX);
+            if !now.is_leader || now.term != term || is_lost {
                 return Err(NO_QUORUM);
             }
             let _ = runtime::timeout(self.timing.heartbeat, next_answer).await;

@@ -152,6 +152,20 @@ fn leases_stay_and_expire_over_slow_and_cut_links() {
 }
 
 #[test]
+fn renewal_uses_the_first_answers_over_links_that_have_become_slow() {
+    let script = async |sim: Sim| {
+        let [leader, ..] = roles(&sim).await;
+        let lease = sim.ready(leader).await.lease("held").ttl(9 * S).acquire().await.unwrap();
+        // The renewal is due when the leader has missed its answers for a while.
+        sim.sleep(2_400 * MS).await;
+        sim.nemesis(NemesisOp::LinkConditions(links(1_500 * MS)));
+        sim.sleep(2_400 * MS).await;
+        assert!(lease.remaining() > 6 * S, "{:?}", lease.remaining());
+    };
+    cluster(0, None).run(script).unwrap();
+}
+
+#[test]
 fn cluster_forms_although_one_link_is_cut() {
     for (seed, (one, other)) in (0..).zip([(0, 1), (0, 2), (1, 2)]) {
         for cluster in [cluster(seed, None), cluster(seed, None).discover(3)] {

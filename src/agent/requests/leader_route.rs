@@ -124,7 +124,13 @@ impl LeaderRoute {
             let arrived = self.clock.now();
             let result = runtime::timeout(timeout, self.handler.handle(request.clone(), arrived)).await;
             return result.unwrap_or_else(|runtime::TimedOut| {
-                Err(RequestError::Unknown(format!("not committed within {:?}", round_to_ms(timeout))))
+                let timeout = round_to_ms(timeout);
+                Err(match request {
+                    Request::Renew { .. } | Request::ReadIndex => RequestError::Unavailable(format!(
+                        "no majority confirmed the leader within {timeout:?}"
+                    )),
+                    _ => RequestError::Unknown(format!("not committed within {timeout:?}")),
+                })
             });
         }
         self.forwarder.forward(request, leader, timeout).await

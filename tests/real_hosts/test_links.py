@@ -31,6 +31,8 @@ def test_all_links_become_slow(cluster: Cluster, round_trip_ms: int) -> None:
     programs = Programs(cluster)
     cluster.network.set(slow(round_trip_ms))
     programs.check(acquire_seconds(round_trip_ms))
+    for agent in cluster.agents.values():
+        assert " relays; " not in agent.stderr.read_text(), "no link is slower than the others"
 
 
 @pytest.mark.parametrize("round_trip_ms", [100, 700])

@@ -102,6 +102,13 @@ pub(super) struct RelayHandler {
 }
 
 impl RelayHandler {
+    /// Discovery also lists the agent itself, under any address. As its own relay it could look faster than the direct way, by using
+    /// a connection that is open already.
+    fn is_own(&self, caller: &Caller) -> bool {
+        let own = self.identity.borrow();
+        caller.agent == own.agent && (caller.node.is_none() || caller.node == own.node)
+    }
+
     async fn relay(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
         // The peer checks the cluster of this agent. Without one, it would let the caller into any cluster.
         let is_of_cluster = caller.cluster.is_none() || caller.cluster == self.identity.borrow().cluster;
@@ -111,6 +118,9 @@ impl RelayHandler {
         if caller.role != Role::Member || !is_of_cluster || !may_relay(Method(method), &payload) {
             let text = "an agent relays only for the members of its cluster, and nothing in its own name";
             return Err(RequestRefusal::new(code::NOT_PERMITTED, text));
+        }
+        if self.is_own(caller) {
+            return Err(RequestRefusal::new(code::NOT_PERMITTED, "an agent is no relay for itself"));
         }
         injected!(RelayConfirmsRenewal => if let Some(response) = crate::agent::simulated::confirm_renewal(Method(method), &payload) {
             return Ok(codec::encode(&(Relayed::Response(response), codec::newest_version())).into());

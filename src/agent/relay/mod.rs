@@ -41,7 +41,7 @@ use crate::{
     types::backoff,
 };
 
-/// The direct way may take twice as long as a relay, and this much more.
+/// The direct way may take twice as long as a relay, a round trip, and this much more.
 const DIRECT_ALLOWANCE: Duration = Duration::from_millis(100);
 /// The pause after a search. It doubles while the peer is not found.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
@@ -94,8 +94,8 @@ fn is_silence(error: &CallError) -> bool {
 async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Found {
     let (class, began) = (ConnectionClass::Control, Stopwatch::start());
     let within = MEASURED_DELAY_MAX + 4 * transport.round_trip().min(MEASURED_DELAY_MAX);
-    // No agent knows this method, and its refusal is the answer.
-    let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), within);
+    // No agent knows this method, and its refusal is the answer. The time must not end before its allowance.
+    let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), 3 * within);
     let mut direct = pin!(async { !direct.await.is_err_and(|error| is_silence(&error)) });
     let ask = |relay: Peer| async move {
         let (answer, version) =
@@ -107,10 +107,14 @@ async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Fo
     let route = match runtime::select2(direct.as_mut(), routes.next()).await {
         Either::First(true) => return Found::Direct,
         Either::First(false) => routes.next().await,
-        Either::Second(None) if direct.as_mut().await => return Found::Direct,
-        Either::Second(None) => None,
         Either::Second(route) => {
-            let allowance = began.elapsed() + DIRECT_ALLOWANCE;
+            let allowance = match route {
+                // The direct way may need a handshake, and the relay none.
+                Some(_) => {
+                    began.elapsed() + transport.round_trip().min(MEASURED_DELAY_MAX) + DIRECT_ALLOWANCE
+                }
+                None => within.saturating_sub(began.elapsed()),
+            };
             if runtime::timeout(allowance, direct).await == Ok(true) {
                 return Found::Direct;
             }

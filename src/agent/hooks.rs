@@ -37,12 +37,12 @@ impl Agent {
 impl Agent {
     /// On standby, the agent has given its vote to others as far as it would at a shutdown, and goes on as a member that wants none.
     pub(crate) async fn set_standby(&self, is_standby: bool) {
-        let Some(node) = self.current_node() else { return };
+        let current = &self.shared.current;
         // Before the registration changes: in memory, this ends the membership, and the change makes the agent register again.
-        if is_standby {
+        if is_standby && let Some(node) = current.start().node() {
             node.give_up_vote().await;
         }
-        node.registration().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
+        current.settings().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
     }
 
     /// Whether there is a lease, a waiter or a lock delay.

@@ -203,12 +203,14 @@ impl Node {
         }
     }
 
-    /// The same for a node that goes on, if it has a vote and there are other members.
+    /// The same for a node that goes on, if there are other members. Also a learner asks, because the leader may have given it a
+    /// vote of which it has not heard yet, or may be about to.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(super) async fn give_up_vote(&self) {
         let members = self.consensus().membership().members;
-        let votes = members.len() > 1 && members.get(&self.id()).is_some_and(|(_, is_voter)| *is_voter);
-        if let Some(departure) = self.context.settings.departure_on_stop().filter(|_| votes) {
+        let wants_none = members.get(&self.id()).is_some_and(|(member, votes)| member.learner_only && !votes);
+        let may_vote = members.len() > 1 && !wants_none;
+        if let Some(departure) = self.context.settings.departure_on_stop().filter(|_| may_vote) {
             let start_number = self.registration.start_number();
             departure::give_up_vote(&self.context, &self.router, &self.manager, departure, start_number)
                 .await;
@@ -286,7 +288,7 @@ impl Node {
             settings.renewer.end_all(&LossReason::ClusterLost);
         } else {
             let leases = settings.renewer.end_all(&LossReason::AgentStopped);
-            let _ = runtime::timeout(self.release_timeout(), async {
+            departure::run_stop_step(&self.context, RELEASE_TIMEOUT, self.release_timeout(), async {
                 self.release_leases(leases).await;
                 // These include the releases of leases that were dropped a moment ago.
                 lease_tasks.wait().await;

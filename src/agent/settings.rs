@@ -1,7 +1,7 @@
 //! The settings of an agent, after `builder.rs` has checked them.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -36,6 +36,8 @@ pub(crate) struct AgentSettings {
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
+    /// Whether it wants no vote for now, because its process may be killed soon.
+    pub(super) is_standby: AtomicBool,
     pub(super) membership_policy: MembershipPolicy,
     pub(super) fixed_membership: bool,
     pub(super) leaves_on_stop: bool,

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -99,6 +100,42 @@ def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet
         assert "host" not in voters(other) and fleet.agents() == agents
         with leasehold.per_host():
             wait_until(lambda: len(voters(other)) == 3)
+
+
+def test_host_without_workers_gets_no_vote_that_it_was_about_to_get(fleet: Fleet) -> None:
+    with ExitStack() as stack:
+        with leasehold.per_host():
+            fleet.init()
+            other = stack.enter_context(fleet.other_host(1))
+            other.ready()
+        assert voters(other) == {"other-1"}
+        with leasehold.per_host():
+            # An agent checks its registration every second. The next member would make three voters.
+            time.sleep(1.5)
+            wait_until(lambda: len(other.members()) == 2)
+        stack.enter_context(fleet.other_host(2))
+        end = time.monotonic() + 1.5
+        while time.monotonic() < end:
+            assert "host" not in voters(other)
+            time.sleep(0.02)
+
+
+def test_agent_that_is_still_starting_gives_up_its_vote_too(fleet: Fleet) -> None:
+    with ExitStack() as stack:
+        client = stack.enter_context(leasehold.per_host())
+        fleet.init()
+        other, _ = (stack.enter_context(fleet.other_host(number)) for number in (1, 2))
+        wait_until(lambda: len(voters(other)) == 3)
+        known = {member.node for member in other.members()}
+
+        def new_voters() -> set[str]:
+            return {member.node for member in other.members() if member.role != "learner"} - known
+
+        os.kill(fleet.agents()[0], signal.SIGKILL)
+        # The next agent is ready up to 150 ms after it has got the vote of its former self.
+        wait_until(new_voters)
+        client.close()
+        assert not new_voters()
 
 
 def test_other_settings_are_an_error_while_the_agent_has_workers(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:

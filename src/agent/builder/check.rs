@@ -53,6 +53,7 @@ impl AgentBuilder {
             start_mode,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
+            is_standby: false.into(),
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
                 reachable_within: timing.reachable_within(),

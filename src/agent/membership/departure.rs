@@ -12,7 +12,7 @@ use crate::{
     lease::Requester,
     raft::{Consensus, FLEET_VERSION},
     rpc::{Call, MemberReport, MemberRole, RequestError},
-    runtime::{self, injected_bug::injected},
+    runtime::{self, Either, injected_bug::injected},
 };
 
 /// How long an agent tries to leave.
@@ -24,8 +24,33 @@ const LEAVE_ELECTIONS: u32 = 5;
 /// A transfer of the leadership and a change of the voters take this many round trips with a sync.
 const LEAVE_COMMITS: u32 = 8;
 
+fn leave_timeout_min(timing: &Timing) -> Duration {
+    LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS
+}
+
 fn leave_timeout(timing: &Timing, consensus: &Consensus) -> Duration {
-    LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS + consensus.commit_delay() * LEAVE_COMMITS
+    leave_timeout_min(timing) + consensus.commit_delay() * LEAVE_COMMITS
+}
+
+/// Runs a step of a stop for up to `longest`, but not beyond `shortest` without a quorum. Measured delays stretch the time of a step,
+/// and they stay high when the others have stopped answering. Then waiting for longer would only use up the grace period.
+pub(crate) async fn run_stop_step<T>(
+    context: &NodeContext,
+    shortest: Duration,
+    longest: Duration,
+    step: impl Future<Output = T>,
+) -> Option<T> {
+    let no_quorum = async {
+        let (pause, mut missing_for) = (context.settings.timing.heartbeat, Duration::ZERO);
+        while missing_for < shortest {
+            runtime::sleep(pause).await;
+            missing_for = if context.consensus.has_quorum() { Duration::ZERO } else { missing_for + pause };
+        }
+    };
+    match runtime::timeout(longest, runtime::select2(step, no_quorum)).await {
+        Ok(Either::First(result)) => Some(result),
+        Ok(Either::Second(())) | Err(runtime::TimedOut) => None,
+    }
 }
 
 /// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
@@ -96,7 +121,8 @@ pub(crate) async fn give_up_vote(
             return false;
         }
     }
-    let timeout = leave_timeout(&settings.timing, consensus);
+    let (shortest, longest) =
+        (leave_timeout_min(&settings.timing), leave_timeout(&settings.timing, consensus));
     let mut failure = None;
     let stepping_down = async {
         // Other agents may have got their signals at the same moment, and none of them should take over.
@@ -113,7 +139,7 @@ pub(crate) async fn give_up_vote(
             sleep_between(RETRY_PAUSE).await;
         }
     };
-    if runtime::timeout(timeout, stepping_down).await != Ok(true) {
+    if run_stop_step(context, shortest, longest, stepping_down).await != Some(true) {
         let reason = failure.map(|error| error.to_string());
         tracing::warn!(agent = %settings.name, reason, "this agent stops without having given up its vote");
     }

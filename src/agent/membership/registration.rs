@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -67,8 +67,6 @@ pub(crate) struct Registration {
     member: Member,
     /// The present start number.
     start_number: AtomicU64,
-    /// Whether it wants no vote for now, because its process may be killed soon.
-    pub(in crate::agent) is_standby: AtomicBool,
     is_founder: bool,
     identity_store: Option<Arc<dyn IdentityStore>>,
     lifecycle: Arc<Lifecycle>,
@@ -90,7 +88,6 @@ impl Registration {
             node_id,
             member,
             start_number,
-            is_standby: AtomicBool::new(false),
             is_founder,
             identity_store,
             lifecycle,
@@ -112,12 +109,16 @@ impl Registration {
         (start_number, version, ttl_max_ms) == (0, planned.version, planned.ttl_max_ms)
     }
 
+    fn wants_no_vote(&self) -> bool {
+        self.member.learner_only || self.settings.is_standby.load(Ordering::Acquire)
+    }
+
     /// The entry that this agent wants to have in the membership now. It has only what all members can read.
     fn wanted(&self, membership: &Membership) -> Member {
         let all_know_limit = membership.members.values().all(|(member, _)| member.version >= FLEET_VERSION);
         Member {
             addr: self.settings.address.get(),
-            learner_only: self.member.learner_only || self.is_standby.load(Ordering::Acquire),
+            learner_only: self.wants_no_vote(),
             start_number: self.start_number(),
             ttl_max_ms: if all_know_limit { self.member.ttl_max_ms } else { 0 },
             ..self.member.clone()
@@ -185,7 +186,7 @@ impl Registration {
     pub(crate) async fn take_place(&self, progress: &ProgressLog) {
         injected!(ReadyWithoutVote => return);
         let voters_max = self.settings.membership_policy.voters_max;
-        while !self.is_founder && !self.member.learner_only && !self.lifecycle.is_closing() {
+        while !self.is_founder && !self.wants_no_vote() && !self.lifecycle.is_closing() {
             let membership = self.consensus.membership();
             let voters = || membership.members.iter().filter(|(_, (_, is_voter))| *is_voter);
             let votes = voters().any(|(node, _)| *node == self.node_id);

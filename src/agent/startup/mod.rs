@@ -24,7 +24,7 @@ mod run_raft;
 mod stored_cluster;
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -85,6 +85,8 @@ pub(crate) struct Startup {
     consensus: Option<Consensus>,
     /// The same for the node, from when it runs.
     node: Option<Arc<Node>>,
+    /// The same for the handle.
+    running: Arc<OnceLock<Weak<Node>>>,
     progress: Arc<ProgressLog>,
     tasks: Tasks,
     lease_tasks: Tasks,
@@ -99,10 +101,21 @@ pub(crate) struct StartHandle {
     pub(super) settings: Arc<AgentSettings>,
     /// Weak, because a data directory stays locked while it lives.
     bootstrapper: Weak<Bootstrapper>,
+    #[cfg_attr(
+        not(all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))),
+        expect(dead_code, reason = "only the agent of a host asks for it")
+    )]
+    running: Arc<OnceLock<Weak<Node>>>,
     init_requests: Arc<InitRequests>,
 }
 
 impl StartHandle {
+    /// The node from when it runs. It can get a vote before it is ready.
+    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+    pub(super) fn node(&self) -> Option<Arc<Node>> {
+        self.running.get()?.upgrade()
+    }
+
     /// What a caller is told while the agent has no cluster.
     pub(super) fn refusal(&self) -> String {
         format!("{STILL_STARTING}{}", self.progress.summary())
@@ -151,6 +164,7 @@ impl Startup {
             listen_address: self.listen_address().to_owned(),
             settings: self.settings.clone(),
             bootstrapper: Arc::downgrade(&self.bootstrapper),
+            running: self.running.clone(),
             init_requests: self.init_requests.clone(),
         }
     }
@@ -196,6 +210,7 @@ impl Startup {
         let (context, node) = build::run(self, &checked, &raft, &cluster);
         run_raft::run(&context, &node, &checked, raft.persisted, &cluster).await?;
         self.node = Some(node.clone());
+        let _ = self.running.set(Arc::downgrade(&node));
         register::run(self, &node, &cluster).await?;
         node.lifecycle().transition_to_running();
         let listening = self.transport.address().unwrap_or_default();

@@ -73,6 +73,7 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         identity_store,
         consensus: None,
         node: None,
+        running: Arc::default(),
         progress,
         tasks: Tasks::new(),
         lease_tasks: Tasks::new(),

@@ -1,9 +1,9 @@
 //! Growing and shrinking, in memory and with data directories.
 
-use leasehold::chaos::{DnsConditions, NemesisOp};
+use leasehold::chaos::{DnsConditions, LinkConditions, NemesisOp};
 
 use super::harness::{CLIENT, Fleet, Storage, TTL_MAX, tell};
-use crate::S;
+use crate::{MS, S};
 
 /// 3, 9, 2, 1 and 5 replicas. No founder is among the last ones.
 pub(super) async fn grow_and_shrink(fleet: &Fleet) {
@@ -30,6 +30,20 @@ pub(super) async fn grow_and_shrink(fleet: &Fleet) {
 #[test]
 fn cluster_in_memory_grows_and_shrinks_without_losing_a_lease() {
     tell(Storage::Memory, grow_and_shrink);
+}
+
+#[test]
+fn stop_without_a_majority_does_not_wait_for_the_delays_that_were_measured_before() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        let delay = (700 * MS, 700 * MS);
+        fleet.apply(NemesisOp::LinkConditions(LinkConditions { delay, ..LinkConditions::default() }));
+        fleet.sleep(10 * S).await;
+        fleet.partition(&[0], &[1, 2]);
+        fleet.stop([0]);
+        fleet.within(12 * S, "the agent stops", fleet.stopped()).await;
+    });
 }
 
 #[test]

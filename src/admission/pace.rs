@@ -11,6 +11,8 @@ use crate::{
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// An agent that refuses all acquires for this long may be full of requests that it can't finish.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// After this time without a refusal, the overload is over, however few answers there were.
+const MEMORY: Duration = Duration::from_secs(30);
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -22,24 +24,30 @@ struct State {
     held_back: usize,
     /// The first refusal since the last answer.
     refused_since: Option<Stopwatch>,
+    last_refusal: Option<Stopwatch>,
 }
 
 impl Pace {
     /// At least one.
     pub(crate) fn acquires_max(&self) -> usize {
-        ACQUIRES_IN_FLIGHT_MAX - lock(&self.0).held_back
+        let mut state = lock(&self.0);
+        if state.last_refusal.take_if(|refusal| refusal.elapsed() > MEMORY).is_some() {
+            state.held_back = 0;
+        }
+        ACQUIRES_IN_FLIGHT_MAX - state.held_back
     }
 
     /// A message with acquires was answered.
     pub(crate) fn note_answer(&self) {
         let mut state = lock(&self.0);
-        *state = State { held_back: state.held_back.saturating_sub(1), refused_since: None };
+        (state.held_back, state.refused_since) = (state.held_back.saturating_sub(1), None);
     }
 
     /// Such a message was refused as busy. Returns whether the client should try another agent now.
     pub(crate) fn note_refusal(&self) -> bool {
         let mut state = lock(&self.0);
         state.held_back += (ACQUIRES_IN_FLIGHT_MAX - state.held_back) / 2;
+        state.last_refusal = Some(Stopwatch::start());
         state.refused_since.get_or_insert_with(Stopwatch::start);
         state.refused_since.take_if(|since| since.elapsed() >= PATIENCE).is_some()
     }
@@ -70,5 +78,15 @@ mod tests {
         (0..2 * ACQUIRES_IN_FLIGHT_MAX).for_each(|_| pace.note_answer());
         assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
         assert!(!pace.note_refusal());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_client_forgets_an_overload() {
+        let pace = Pace::default();
+        pace.note_refusal();
+        runtime::sleep(MEMORY / 2).await;
+        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX / 2);
+        runtime::sleep(MEMORY).await;
+        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
     }
 }

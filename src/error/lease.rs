@@ -86,7 +86,8 @@ pub enum AcquireError {
     },
     /// *Nothing is held*: the name did not become free in time, and the call has left the queue. This also
     /// happens if the process sends too many acquires at the same time
-    /// ([`ACQUIRES_IN_FLIGHT_MAX`](crate::types::limits::ACQUIRES_IN_FLIGHT_MAX)).
+    /// ([`ACQUIRES_IN_FLIGHT_MAX`](crate::types::limits::ACQUIRES_IN_FLIGHT_MAX)), unless an overloaded agent has refused some:
+    /// then the error is [`Unavailable`](Self::Unavailable).
     #[error("{name:?} was not granted within {within:?}; wait longer, or check who holds it")]
     TimedOut {
         /// The name. Of several, the first, which need not be the one that was in the way.

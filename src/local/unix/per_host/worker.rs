@@ -32,7 +32,7 @@ use crate::{
 
 /// How long it may take until an agent admits the worker. The one before may be handing its vote over.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the last worker waits for the agent to give up its vote. The agent gives up earlier, also on slow links.
+/// How long the last worker waits for the agent to give up its vote. It is the usual grace period of a server.
 const BYE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause before an agent is started again. It grows while agents keep failing.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);

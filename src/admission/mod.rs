@@ -9,8 +9,11 @@
 //! 3. A refused client stays with its agent, and sends fewer acquires at a time (`pace.rs`). The others wait in its own process, before
 //!    their ttl begins (`src/lease/acquire_slots.rs`).
 //!
-//! A request is admitted once, by the agent at which it enters the cluster. The leader takes what members forward. On the way,
-//! `room.rs` keeps the last places of a connection for the urgent classes.
+//! A request is admitted once, by the agent at which it enters the cluster, so nothing waits twice. The leader takes what members
+//! forward. On the way, `room.rs` keeps the last places of a connection for the urgent classes.
+//!
+//! The amount of admitted work is fixed. Rejected: a limit that follows the latency, which can't tell a slow disk from a busy
+//! processor; longer leases under load, which would break rule L6.
 
 mod class;
 mod fair_queue;

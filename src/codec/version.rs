@@ -11,6 +11,9 @@
 //! A new field of replicated or stored data is only used when the cluster has its version: when all members know it
 //! ([`LeaseTable::version`](crate::state_machine::LeaseTable::version)). So until then, every member can go back to the
 //! release before. `CONTRIBUTING.md` describes how to change a format.
+//!
+//! Rejected: storing the log in the version that the cluster uses. A follower stores entries that come after the change of the
+//! version before it has applied that change, and would lose their new fields.
 
 use std::{cell::Cell, ops::RangeInclusive};
 

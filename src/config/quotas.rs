@@ -6,6 +6,8 @@
 //! programs.
 //!
 //! Quotas are settings, unlike the [limits](crate::types::limits), which belong to the format or to the code.
+//!
+//! Rejected: limits for the rate of requests, because no rate fits all clients.
 
 use crate::{
     config::ConfigFault,

@@ -45,6 +45,8 @@
 //! # Rejected alternatives
 //!
 //! - *Deadlines in the replicated lease table*: each renewal would cost a log entry and an fsync.
+//! - *The end of a lock delay in that table*: it would be a time in replicated state. Instead, the leader treats the closed
+//!   name like a lease with a deadline.
 //! - *Changing every deadline after a stall*: this would be 100,000 changes at the moment when the leader is
 //!   late anyway. Instead, deadlines are stored without a common `offset`, and a larger offset moves all of
 //!   them at once.

@@ -3,6 +3,9 @@
 //! The holder is another process, which this agent can't notify. So the agent doesn't renew the lease, and keeps nothing in
 //! memory: the lease id identifies the lease at every agent. The caller renews it, and otherwise it expires.
 //!
+//! So any agent can continue after another one has failed, and a lost connection costs nothing. Rejected: sessions that end
+//! with a connection, because proxies and phones lose connections all the time.
+//!
 //! # Why a name never has two holders (rule L1)
 //!
 //! The holder's deadline must come before the leader's. The caller reads its clock *before* it sends a request. If it gets a

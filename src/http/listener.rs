@@ -3,6 +3,10 @@
 //! If the process has no open files left for clients, a few spare connections still get one short request each. So probes,
 //! operators and renewals get through.
 //!
+//! The port uses the certificates of the cluster, except on loopback. Browsers and probes on the same machine have none, and
+//! nobody else can listen there. On other addresses, a token can replace the caller's certificate. Rejected: certificates only
+//! for HTTP, which somebody would have to renew, too.
+//!
 //! `kubectl port-forward` and `ssh -L` connect from and to localhost. An agent with a secret gives such a connection the
 //! rules of a port on loopback, because no browser can have a certificate of that secret. A sidecar of a service mesh, which
 //! connects for other machines, usually has another loopback address or connects to that of the pod. So only 127.0.0.1 and

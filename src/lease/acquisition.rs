@@ -18,8 +18,17 @@
 //!
 //! - **Granted at once, or after a [short wait](SHORT_WAIT):** the holder counts from before it sent the request.
 //!   Every leader counts from the moment when it applied the grant, or later. No grant comes before its request.
-//! - **Granted later, or after a retry:** the holder renews the lease once, and counts from before that
-//!   renewal. So it never returns a lease that has already expired.
+//! - **In the cases below:** the holder renews the lease once, and counts from before that renewal. So it never returns a lease
+//!   that has already expired.
+//!
+//! | case | reason |
+//! | --- | --- |
+//! | the answer took a third of the ttl or more | too little of the lease would be left |
+//! | the request waited longer than `SHORT_WAIT` | the wait would be missing from the lease, and one more round trip matters little |
+//! | the request waited at all, and the lease isn't renewed automatically | such a lease needs its whole ttl |
+//! | an earlier copy of the request may have been granted, or the clock went back | the holder can't be sure how old the grant is |
+//!
+//! Rejected: counting from the waiter's last poll. The leader would have to track polls.
 //!
 //! # Why a run counts for its own tick
 //!

@@ -3,6 +3,9 @@
 //! A revocation doesn't end a lease; `src/state_machine/apply.rs` explains why. It forbids renewals and notifies the
 //! holder, which then stops and releases the lease. This takes about a round trip. A holder that can't be reached
 //! stops by its own clock, and the lease expires.
+//!
+//! A revocation can name the next holder, which must already wait for the name. So an operator can transfer a lease without
+//! knowing its id.
 
 use super::cluster::{ClusterHandle, READ_TIMEOUT};
 use crate::{

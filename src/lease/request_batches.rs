@@ -5,6 +5,8 @@
 //! one, so a slow cluster gets no more messages than a fast one. That is harmless, as every repetition is (rule L7). A single acquire or
 //! release is sent alone at once, and so is one that has too little time for a batch, or has failed in one. So concurrent acquires may
 //! reach the queue of a name in any order.
+//!
+//! A request that has failed in a batch is sent again alone so that errors have one source.
 
 use std::{sync::Arc, time::Duration};
 

@@ -9,6 +9,12 @@
 //!
 //! A connection can also break while the leader is well. That deposes no leader that can be reached half a heartbeat later: it
 //! answers the question, and the others refuse the pre-vote while they hear it.
+//!
+//! # Rejected alternatives
+//!
+//! - *Pretending that the leader has transferred its leadership* when its connection closes. One follower with a bad link could
+//!   depose it.
+//! - *Fewer heartbeats in an idle cluster.* A shorter pause of the leader would then cause an election.
 
 use std::time::Duration;
 

@@ -1,4 +1,10 @@
 //! Confirms that this node still leads, for renewals and linearizable reads (rule L5).
+//!
+//! Concurrent renewals share one confirmation, by openraft's `ReadIndex`. With three voters, the term of a follower that
+//! forwards a renewal saves that round trip.
+//!
+//! Rejected: openraft's leader lease (`LeaseRead`). It can serve stale answers, because a restarted follower forgets the leader
+//! lease that it has granted.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -19,6 +19,9 @@
 //! **An acquire that will wait behind other waiters** starts no batch for [`WAITER_DELAY`]. Usually its caller has just
 //! released the name, and the release of the next holder would have to wait for that batch. So the two share one, and a handoff
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
+//!
+//! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster; several commands in one
+//! log entry, because an index would no longer identify a change.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,10 @@
 //! The task that takes the place of openraft's ticks: on a leader it sends heartbeats and probes, and on a follower it starts
 //! elections (`campaigns.rs`).
+//!
+//! openraft's own timers are off. They are fixed at the start, and also say when an answer is thrown away, so they can't be
+//! both quick and patient. Each election begins with a pre-vote, and openraft still decides every vote and commit.
+//!
+//! Rejected: a slower default profile, which would delay every failover.
 
 use std::time::Duration;
 

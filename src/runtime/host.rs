@@ -10,6 +10,11 @@
 //! doesn't poll them delays only its own calls.
 //!
 //! A current-thread runtime stands still between two calls of `block_on`. So it is never shared, and never counts as hung.
+//!
+//! The library has its own threads because a lock matters most when its program is busy. They also let synchronous programs use
+//! the same interface as others.
+//!
+//! Rejected: a second interface that blocks; a thread for each client, because a process can have thousands of clients.
 
 use std::{
     cell::OnceCell,

@@ -10,6 +10,10 @@
 //! - **Ended lease ids** (rule L7): an id may have ended after the copy's last entry, and the table doesn't
 //!   remember that. So all ids count as forgotten, with `index` as the horizon. Every acquire from before the
 //!   recovery has a smaller `seen` and is refused as too old.
+//!
+//! All leases of the old cluster must have ended before the new one begins (`src/agent/disaster_recovery.rs`). Rejected: a time
+//! without grants in the new cluster, which would need a clock in the replicated state; ending all leases in this table,
+//! because the copy may not know all of them.
 
 use super::{LeaseTable, tombstones::Tombstones};
 use crate::types::Token;

@@ -1,4 +1,7 @@
 //! The leases and waiters that cover a name, or have a prefix: plain ones and sets together.
+//!
+//! Reports show a set under each of its names, and never whole. So old programs see an ordinary holder, an answer stays small,
+//! and a reader learns no name that it may not read.
 
 use std::{collections::BTreeMap, iter::Peekable, ops::Deref};
 

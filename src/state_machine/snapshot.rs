@@ -13,7 +13,8 @@
 //!
 //! Both directions go record by record: a snapshot is as large as the table, and must not be in memory beside
 //! it. [`TableSnapshot`] is the table at one moment. It shares its memory with the table, which copies a name
-//! before it changes it. So the table can be written while it changes.
+//! before it changes it. So the table can be written while it changes. Rejected: encoding the whole table first, which
+//! takes as much memory again, and stops the state machine.
 //!
 //! [`LeaseTable::read`] checks everything: checksum, counts and invariants. It allocates no more memory than
 //! the size of the input justifies, plus one record.

@@ -6,6 +6,12 @@
 //!
 //! When a file is full, the log continues in a file whose entries were all purged. sled then has the state at the start
 //! of the oldest file that still counts. Which files count, and in which order, follows from their headers.
+//!
+//! When an agent starts, it writes the end of its log again. After a failed sync, Linux keeps the lost data in its cache. A
+//! restarted agent would read it, count on it, and lose it with the next power failure.
+//!
+//! Rejected: only syncing the files at the start, which succeeds without writing that data; a background thread that prepares
+//! files, with which only the first use of each file would be faster.
 
 use std::{
     collections::VecDeque,

@@ -1,6 +1,9 @@
 //! Remote calls between agents, and between clients and agents: a method number and an opaque payload, over TCP or
 //! inside one process.
 //!
+//! The frames and the handshake are our own. Rejected: an RPC framework, because every call must tell whether its request may
+//! have had an effect.
+//!
 //! # Guarantees
 //!
 //! - A call ends within its time, with a response, a refusal by the handler, or a [`CallError`] that says whether the

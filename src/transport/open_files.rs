@@ -13,6 +13,8 @@
 //! descriptor of the reserve for long, however many listeners the process has.
 //!
 //! Windows has no such limit.
+//!
+//! Rejected: raising the limit in the library. That would break a program that uses `select`.
 
 use tokio::net::TcpStream;
 

@@ -1,4 +1,9 @@
 //! How a lease shares its name with other leases.
+//!
+//! A permit includes the total number of permits. Holders that give different numbers exclude each other, so a mistake causes
+//! delays and nothing worse.
+//!
+//! Rejected: semaphores that must be created first, with state that outlives their holders.
 
 use std::fmt;
 

@@ -1,4 +1,9 @@
 //! The callers that may connect to an agent, and the leases that each of them may use.
+//!
+//! Permissions are settings of each agent, and are not replicated. So an operator who has lost the majority can still exclude a
+//! client, and a client can't grant itself anything.
+//!
+//! Rejected: permissions for renewals. A client that may acquire a lease may also keep it.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 

@@ -2,6 +2,8 @@
 //!
 //! A busy agent adds and removes a hundred thousand log entries and events each second, and rarely reads an old one. As values they
 //! would take more memory, and each would keep small allocations that are slow to free when they have left the processor's cache.
+//!
+//! So old log entries, the events for watches and the history stay encoded in memory, in blocks that are used again.
 
 use std::{collections::VecDeque, ops::Range};
 

@@ -12,6 +12,8 @@
 //!
 //! In a Redis Cluster, a node redirects a request to the node that has its keys. While the keys of a name move between two
 //! nodes, neither node runs a script for which it has only some of the keys. So a lease that moves is never overlooked.
+//! This file follows the redirections itself. A lease has one slot, and the same address then works for a single server and a
+//! cluster.
 
 use std::sync::{LazyLock, Mutex};
 

@@ -3,6 +3,9 @@
 //! Each system implements [`Store`] in a file of its own. This file has what all of them need: lease ids, timeouts,
 //! retries and errors.
 //!
+//! Each system has a constructor of `StoreLease`. Rejected: a type for each system. With one type, a system needs only three
+//! functions.
+//!
 //! # Why there is only one holder
 //!
 //! The system grants a lease to one id at a time, and compares the id in the same step that changes the lease. This

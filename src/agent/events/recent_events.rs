@@ -1,5 +1,5 @@
 //! The latest events of the lease table, for watches. Each watch reads them at its own pace, from any index that is
-//! still there.
+//! still there. Every change has the same log index at every agent, so a watcher can continue at another agent without a gap.
 //!
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.

@@ -4,6 +4,8 @@
 //! hidden it. Its clients and members say so when they meet the new one. The agent that is told passes it on to the other members
 //! (`other_clusters.rs`), again and again, so it counts whoever leads.
 //!
+//! The wait is not replicated. Rejected: a pause in the lease table, because the report may come before the cluster has a log.
+//!
 //! An agent knows only since when it has its cluster, which is later than the formation. So a report that comes weeks later would
 //! hold back a cluster whose leader has just restarted. The tokens show by the wall clock that such a cluster is old enough.
 //!

@@ -24,6 +24,8 @@
 //! data directory. If it lost the directory, no cluster exists, and the old promises can't create one. The error says
 //! what to do.
 //!
+//! Rejected: letting the first agent form the cluster alone. One typing error would make two clusters.
+//!
 //! # Missing founders
 //!
 //! A broken machine must not keep the others from starting. But the others can't know whether it is broken, or cut off

@@ -5,6 +5,11 @@
 //!
 //! With discovery, an agent with a data directory does the same until it has stored the first entry for the lease table. Its
 //! cluster may never have got going, and it has helped to grant nothing.
+//!
+//! Because the agents start again as if they had crashed, there is only one way to form a cluster.
+//!
+//! Rejected: continuing with the state of the survivors, which may lack the last grants; a marker file, which a container
+//! loses.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

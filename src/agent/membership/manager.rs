@@ -4,7 +4,8 @@
 //! handles the requests of members and operators. There is one change at a time.
 //!
 //! - **No change costs the quorum.** The planner changes voters only if a majority of the old voters and a majority of
-//!   the new ones answered a moment ago. The new ones must then answer once more, because one may have crashed just now.
+//!   the new ones answered a moment ago. The new ones must then answer once more, because one may have crashed just now,
+//!   and the change can't be taken back.
 //! - **No change is based on an old membership.** Each change names the term and the membership for which it was
 //!   planned, and openraft appends it only if both are still current.
 //! - **No change stays unfinished.** It runs in its own task, so it continues if its caller goes away. If an earlier

@@ -7,6 +7,9 @@
 //! When a call fails, or a caller [suspects](Transport::suspect) a peer, a task looks for the best way: it pings the peer directly
 //! and through a few others. The direct way wins unless it is much slower. The task goes on for as long as a relay is used.
 //!
+//! Any call can be relayed, so the replica behind a cut link stays current, too. Rejected: relaying only requests. Waits,
+//! watches and starts would then each need a way of their own.
+//!
 //! | file | contents |
 //! | --- | --- |
 //! | `routes.rs` | the ways that were found, and the agents that may relay |

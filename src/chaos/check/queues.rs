@@ -7,6 +7,8 @@
 //!
 //! A plain request must pass, or programs that take names in one order could deadlock. For a set, the table may give up the
 //! search, so the checker doesn't demand it.
+//!
+//! The checkers share no code with the lease table for this rule and for overlap, so that its mistakes can't hide in them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,9 @@
 //! A journal on a [`SimDisk`]. As on a real disk, one writer takes all queued calls as a group, writes them, syncs
 //! them, and answers in order. The writer is a task of the machine: it stops while the machine is paused, and ends with
 //! the process. Calls that were not written before that are lost.
+//!
+//! It replaces the log files and sled, because their writers have threads of their own. The tests in
+//! `tests/integration/power_loss/` cover them with real files.
 
 use std::{io, sync::Arc};
 

@@ -1,4 +1,7 @@
 //! `/`: a page for people, which shows what the other paths answer.
+//!
+//! The page sums up sets and shard groups in the browser. Rejected: a route for that, which would be public for ever, and would
+//! scan the table for each viewer.
 
 use axum::{
     http::header,

@@ -39,6 +39,7 @@
 //!   queue would get the shard, and block it for another ttl.
 //! - *One share for each agent name,* against workers that crash in a loop. Living workers can have one name, and a restarted one
 //!   can have another.
+//! - *A short ttl for presences,* against the same workers. An election would end such a presence.
 
 mod assignment;
 mod context;

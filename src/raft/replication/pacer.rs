@@ -4,9 +4,9 @@
 //! follower a sync, and competes with the answers that count. So the leader pauses after a *late* answer: one from a learner,
 //! or one for entries that were committed without it. It then sends the entries that have arrived meanwhile together.
 //!
-//! The leader doesn't choose these followers. If a fast voter stalls, the commit waits for the end of another voter's pause. The answer of
-//! that voter is not late, so it gets the next entries at once. A follower that is far behind gets full messages without a
-//! pause.
+//! The leader doesn't choose these followers, because that would need a detector for stalls. If a fast voter stalls, the commit
+//! waits for the end of another voter's pause. The answer of that voter is not late, so it gets the next entries at once. A
+//! follower that is far behind gets full messages without a pause.
 //!
 //! The price: the replica of such a follower is older by [`PAUSE`], and a commit takes that much longer when a voter stalls.
 //! Waiters and linearizable reads end that pause ([`Replica::mark_urgent`](crate::raft::Replica::mark_urgent)), but not the

@@ -6,7 +6,8 @@
 //! arrive meanwhile form the next batch.
 //!
 //! In a busy cluster, commit notifications would be half of all messages. So after each one, the next one waits for a short
-//! pause, and entries that arrive meanwhile take its place. A quiet cluster announces each commit at once.
+//! pause, and entries that arrive meanwhile take its place. A quiet cluster announces each commit at once. Watches at followers
+//! can be later by that pause; a grant to a waiter is announced at once (`urgent_commits.rs`).
 //!
 //! # Why some responses are held back
 //!

@@ -11,6 +11,14 @@
 //! | Who is granted after something has ended? | `turns.rs` |
 //! | How does a set enter and leave the table? | `changes.rs` |
 //! | What must always hold? | `invariants.rs` |
+//!
+//! A set is one lease, and holds nothing while it waits.
+//!
+//! # Rejected alternatives
+//!
+//! - *Acquiring the names one by one, in sorted order.* That takes a commit for each name, shows a part of the set alone, and
+//!   deadlocks with programs that use another order.
+//! - *Patterns.* No ordered map finds their overlap.
 
 mod changes;
 mod conflicts;

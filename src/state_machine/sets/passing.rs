@@ -34,6 +34,13 @@
 //! waiter.
 //!
 //! `src/state_machine/tests/interleavings.rs` checks all of this in every order of events.
+//!
+//! # Rejected alternatives
+//!
+//! - *Strict order.* It deadlocks a program that takes two plain names while a set waits for both.
+//! - *Letting every plain request pass.* That starves sets.
+//! - *Letting every holder of any lease pass.* In a fleet, each process holds something.
+//! - *Passing after a timeout.* That needs a clock, and makes each such case a pause.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 

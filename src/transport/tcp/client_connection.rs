@@ -1,4 +1,7 @@
 //! One TCP connection of the calling side. Many calls share it, and one task reads their responses.
+//!
+//! An idle client costs no buffer and no ping. Its renewals show that it is alive, and it pings only while it makes calls, or
+//! when the agent's own ping is overdue. Members keep their buffers and pings, because they are few and need the speed.
 
 use std::{
     collections::BTreeMap,

@@ -4,6 +4,9 @@
 //! percent-encoded. A member's certificate also has the DNS name [`Certificate::MEMBER_HOST`], which is the same for
 //! all members. Callers verify it as the host name, so that TLS's own verification needs no changes. Addresses are not
 //! in certificates: a member may get another address.
+//!
+//! Role and name are compared after the TLS handshake. Rejected: verifying host names ourselves, where a small mistake would be
+//! dangerous.
 
 use chrono::{DateTime, Utc};
 use rustls::{

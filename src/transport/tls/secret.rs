@@ -1,4 +1,10 @@
 //! [`Secret`]: one text for a whole cluster, instead of certificates.
+//!
+//! A secret is the key of a certificate authority (`authority.rs`). Each process signs a certificate for its own random key, so
+//! the handshake and the verifier are those of certificates.
+//!
+//! Rejected: a password, which can be guessed offline; TLS with a pre-shared key, which has no roles; an exchange of
+//! certificates over the network.
 
 use std::{
     fmt,

@@ -6,6 +6,11 @@
 //!
 //! The `Renewer` of an agent renews many leases in one message. A provider renews one lease at a time, and must not
 //! get a release while a heartbeat is under way.
+//!
+//! A write guard over Raft is an ordinary lease, which its agent renews. Rejected: heartbeats by the date in the guard, as for
+//! other providers. That would make a wall clock part of the argument.
+//!
+//! A lost guard is not released, because a late release could hit the next holder. The provider's own expiry ends it.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

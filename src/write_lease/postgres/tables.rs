@@ -17,7 +17,8 @@
 //!   release would. A comment marks such a second table, so that it doesn't become the shared one when a dump is restored.
 //!
 //! Rejected: a fixed schema such as `public`. Since PostgreSQL 15 few roles may create a table there, and the writers in
-//! other schemas would have to change over all at the same moment.
+//! other schemas would have to change over all at the same moment. With the oldest table, the writers that already use it
+//! go on. Also rejected: a default that depends on the search path alone, for the reason above.
 //!
 //! # Tables of other roles
 //!

@@ -4,6 +4,9 @@
 //! first serves all others that have asked: otherwise leadership could pass from one stopping member to the next, and none would
 //! get its answer.
 //!
+//! A stop in memory keeps the number of voters odd. Two voters survive no crash, and one voter with a learner survives the
+//! crash of the learner.
+//!
 //! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
 //! leader gives the vote to the next learner. When the member starts again, it registers as before.
 

@@ -1,8 +1,9 @@
 //! [`Records`]: the files through which the servers and hooks of one user and project find each other.
 //!
-//! The cluster knows only present leases. It can't tell what a model believes to hold, and it can't end one of several
-//! readers. So each server has a socket for hooks, and a [`Record`] for each caller with claims. A record whose socket
-//! doesn't accept connections was left by a server that has ended, and its caller must be told.
+//! The cluster knows only present leases. It can't tell what a model believes to hold, nor a released claim from one that
+//! ended with its server. And a revocation ends all readers of a name. So each server has a socket for hooks, and a [`Record`]
+//! for each caller with claims. A record whose socket doesn't accept connections was left by a server that has ended, and its
+//! caller must be told.
 //!
 //! No exclusion depends on these files.
 //!

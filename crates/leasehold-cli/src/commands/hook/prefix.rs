@@ -1,4 +1,6 @@
 //! The prefix that `--install` writes: one for all checkouts of a project, and another one for every other project.
+//!
+//! A new prefix comes from the remote of the repository. Rejected: the name of the folder, which unrelated projects share.
 
 use std::path::{Path, PathBuf};
 

@@ -2,6 +2,9 @@
 //!
 //! The library learns of a revocation from its next renewal, up to a third of the ttl later. An operator who revokes a
 //! lease shouldn't have to wait for that.
+//!
+//! `run` releases a revoked lease last, after the command has ended. The library would release it at once, and the next command
+//! could start too early.
 
 use std::{convert::Infallible, future::pending};
 

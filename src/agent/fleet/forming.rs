@@ -9,11 +9,11 @@
 //!   the coordinator;
 //! - **by command,** if no agent of the fleet that answers knows a cluster. The agent that got the command is the coordinator.
 //!
-//! Rejected: forming with a majority of the expected agents without such a proof, or after a wait. An agent that is cut off
-//! with a running cluster looks the same as one that has ended.
-//!
 //! Then the promises of `membership/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //! So two listings with a common agent form at most one cluster.
+//!
+//! Rejected: forming with a majority of the expected agents without a survivor's proof, or after a wait. An agent that is
+//! cut off with a running cluster looks the same as one that has ended.
 //!
 //! # Why there are never two clusters that grant
 //!

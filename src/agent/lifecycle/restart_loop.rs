@@ -2,12 +2,14 @@
 //!
 //! A running process gives up its node, and becomes a new member with a new node id, for these reasons:
 //!
-//! | reason | noticed in |
-//! | --- | --- |
-//! | its data directory is an old copy | `membership/directory_check.rs`, or the registration |
-//! | it has no data directory, and its cluster is lost | `fleet/belonging.rs`, or `startup/find_cluster.rs` |
-//! | it has discovery, and its cluster never got going | `fleet/belonging.rs`, or a promise that fails |
-//! | it has discovery, and has met a newer cluster | `fleet/belonging.rs` |
+//! | reason | when | noticed in |
+//! | --- | --- | --- |
+//! | its data directory is an old copy | phase 2; 7 if only the leader knows | `membership/directory_check.rs`, or the registration |
+//! | it has no data directory, and its cluster is lost | phase 4 or 7, or later | `fleet/belonging.rs`, or `startup/find_cluster.rs` |
+//! | it has discovery, and its cluster never got going | phase 2 or 7, or later | `fleet/belonging.rs`, or a promise that fails |
+//! | it has discovery, and has met a newer cluster | phase 2 or 7, or later | `fleet/belonging.rs` |
+//!
+//! The agent shuts its node down, gives its data directory to the new member if it has one, and starts again.
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
 

@@ -1,4 +1,7 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
+//!
+//! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
+//! enough voters remain.
 
 use std::{sync::Arc, time::Duration};
 

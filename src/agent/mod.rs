@@ -403,7 +403,8 @@ impl Agent {
     /// port. May be called more than once; every call waits for the end. Dropping the future leaves this to finish in
     /// the background.
     ///
-    /// With [discovery](AgentBuilder::discover) it first gives its vote to the others, which takes up to about 7 s. Call it before
+    /// With [discovery](AgentBuilder::discover) it first gives its vote to the others, which can take
+    /// [seconds](crate::operations::fleet#growing-and-shrinking). Call it before
     /// the process ends, also if the agent is still starting: otherwise the others see a crash.
     pub async fn shutdown(&self) {
         self.shutdown_boxed().await;

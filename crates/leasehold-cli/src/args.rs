@@ -196,7 +196,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
     /// The longest ttl of any lease. A new cluster grants nothing for this long, so that no name has two holders after a
-    /// loss of all data. Give every agent the same [default: 10s with --expect, otherwise none]
+    /// loss of all data. Give every agent the same [default: that of --memory-ttl-max with --expect, otherwise none]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl_max: Option<Duration>,
     /// The longest ttl while the agents have no data directories. A new cluster in memory grants nothing for this long.

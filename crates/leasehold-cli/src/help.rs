@@ -53,7 +53,7 @@ They form a cluster when the name leads to at least 3 agents, all of them
 answer, and none knows a cluster. The first lease is granted --ttl-max later.
 Without --expect, they wait for `leasehold init`. A waiting agent says why in
 its log and in /readyz. Further replicas join by themselves. At SIGTERM, an
-agent hands its vote over, so give it 10 s to stop. With a data directory, the
+agent hands its vote over, so give it 30 s to stop. With a data directory, the
 voters don't shrink below --expect unless the agent has --leave-on-stop.
 
 Fixed addresses: agents that are started with the same --founder list form a
@@ -118,8 +118,8 @@ can do everything, under any name. So keep it like a password, let only its
 owner read its file, and give clients a ticket instead (`leasehold ticket`). A
 secret that this command didn't make is refused.
 
-To replace it without a stop, give every agent both, separated by a comma: first
-OLD,NEW, then NEW,OLD, then only NEW. Make new tickets before the last step. A
+To replace it without a stop, give every agent both, as NEW,OLD. Then give the
+clients the new secret or new tickets, and then leave the agents only NEW. A
 running agent reads its secret file again when it changes, and at SIGHUP.
 
 Example:
@@ -170,7 +170,7 @@ round large numbers.
 
 Exit codes: 0 if an agent in --connect is healthy: it heard a majority a moment
 ago, and has caught up. 1 otherwise, and if agents of different clusters answer;
-within 2 s. To check one agent, give only its address.
+within 2 s on fast links. To check one agent, give only its address.
 
 Example:
   leasehold status --connect 127.0.0.1:7101";

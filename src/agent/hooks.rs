@@ -38,11 +38,10 @@ impl Agent {
     /// On standby, the agent has given its vote to others as far as it would at a shutdown, and goes on as a member that wants none.
     pub(crate) async fn set_standby(&self, is_standby: bool) {
         let current = &self.shared.current;
-        // Before the registration changes: in memory, this ends the membership, and the change makes the agent register again.
+        current.settings().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
         if is_standby && let Some(node) = current.start().node() {
             node.give_up_vote().await;
         }
-        current.settings().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
     }
 
     /// Whether there is a lease, a waiter or a lock delay.

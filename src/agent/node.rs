@@ -203,17 +203,31 @@ impl Node {
         }
     }
 
-    /// The same for a node that goes on, if there are other members. Also a learner asks, because the leader may have given it a
-    /// vote of which it has not heard yet, or may be about to.
+    /// The same for a node that goes on, and wants no vote any more.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(super) async fn give_up_vote(&self) {
-        let members = self.consensus().membership().members;
-        let wants_none = members.get(&self.id()).is_some_and(|(member, votes)| member.learner_only && !votes);
-        let may_vote = members.len() > 1 && !wants_none;
-        if let Some(departure) = self.context.settings.departure_on_stop().filter(|_| may_vote) {
+        /// For telling the leader, without the measured delays.
+        const TIMEOUT: Duration = Duration::from_secs(2);
+
+        let members = || self.consensus().membership().members;
+        let votes = || members().get(&self.id()).is_some_and(|(_, is_voter)| *is_voter);
+        let Some(departure) = self.context.settings.departure_on_stop().filter(|_| members().len() != 1)
+        else {
+            return;
+        };
+        let (has_voted, within) = (votes(), TIMEOUT + 2 * self.consensus().commit_delay());
+        // The leader may be about to give it a vote, or may have done so without its knowing.
+        let _ = runtime::timeout(within, async {
+            self.registration.announce().await;
+            self.router.leader().catch_up(within).await
+        })
+        .await;
+        if has_voted || votes() {
             let start_number = self.registration.start_number();
             departure::give_up_vote(&self.context, &self.router, &self.manager, departure, start_number)
                 .await;
+            // In memory, that has ended its membership.
+            let _ = runtime::timeout(within, self.registration.announce()).await;
         }
     }
 

@@ -213,6 +213,16 @@ impl Registration {
         }
     }
 
+    /// Sends this agent's entry until the leader has it, whatever this node's own copy of the membership says. Cancel-safe.
+    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+    pub(crate) async fn announce(&self) {
+        while let Ok(false) =
+            self.request_registration(&self.consensus.membership(), &mut Failures::new(), &mut None).await
+        {
+            sleep_between(RETRY_PAUSE).await;
+        }
+    }
+
     /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.
     /// `outdated` is set if one of them belongs to a later generation of the cluster.
     async fn request_registration(

@@ -38,6 +38,8 @@ use crate::{
 
 /// After several terms without a leader, and for a deposed leader, the pauses are this many times as long.
 const PAUSE_FACTOR_MAX: u32 = 4;
+/// A handover has failed after this many of the longest election timeouts, each with two commits.
+const HANDOVER_ELECTIONS: u32 = 3;
 
 /// What the timer remembers between two looks at the leader.
 #[derive(Default)]
@@ -156,6 +158,23 @@ impl Consensus {
             self.contact.give_way();
             self.campaign(vote).await;
         }
+    }
+
+    /// Makes this leader a follower if it has handed over `since` then, and nobody has taken over.
+    ///
+    /// openraft never takes a handover back, and a leader can't start an election. If no other voter has its whole log, none can win,
+    /// and the cluster would stand still for ever. So this node gives its successor the vote of the next term, which that one should
+    /// have asked for. A vote that nobody counts is harmless: a real request is still checked against the log.
+    pub(super) async fn end_handover_if_overdue(&self, term: u64, successor: NodeId, since: Instant) {
+        if since.elapsed() < (self.timing.election_timeout_max + 2 * self.commit_delay()) * HANDOVER_ELECTIONS
+        {
+            return;
+        }
+        tracing::info!(%successor, "no voter has taken over the leadership; this agent takes part in an election");
+        let mut request = VoteRequest::new(Vote::new(term + 1, successor), self.log.last_id());
+        request.leadership_transfer = true;
+        // It fails only if the node has stopped.
+        let _ = self.raft.vote(request).await;
     }
 
     /// Whether this node has a leader that works, which may be itself.

@@ -40,11 +40,16 @@ impl Consensus {
             self.campaign(vote).await;
         }
         let (mut campaigns, mut has_overslept) = (Campaigns::default(), false);
+        let mut handover = None;
         for beat in 0.. {
             let now = leadership.now();
             let pause = if now.is_leader {
                 campaigns.has_led = true;
-                self.lead(now.term, beat).await;
+                if let Some(successor) = self.lead(now.term, beat).await {
+                    handover.take_if(|(term, _)| *term != now.term);
+                    let (_, since) = *handover.get_or_insert_with(|| (now.term, Types::now()));
+                    self.end_handover_if_overdue(now.term, successor, since).await;
+                }
                 self.timing.heartbeat
             } else if has_overslept {
                 // A follower that was stalled itself may have heartbeats in its socket.
@@ -60,8 +65,8 @@ impl Consensus {
         }
     }
 
-    /// Sends a heartbeat, and probes the members that are late.
-    async fn lead(&self, term: u64, beat: u64) {
+    /// Sends a heartbeat, and probes the members that are late. If this leader hands over instead, returns its successor.
+    async fn lead(&self, term: u64, beat: u64) -> Option<NodeId> {
         self.peers.begin_message(Some(term));
         let has_quorum = self.with_voters(|_, sets| self.peers.may_have_quorum(term, sets));
         if self.peers.set_silenced(!has_quorum) && has_quorum {
@@ -70,8 +75,11 @@ impl Consensus {
         let is_slow = self.commits_slowly();
         let due = self.members_to_probe(term, is_slow, beat.is_multiple_of(BEATS_PER_LEARNER_PROBE));
         self.send_heartbeat().await;
-        if due.is_empty() || !self.is_core_leading().await {
-            return;
+        if due.is_empty() {
+            return None;
+        }
+        if let Err(successor) = self.check_core_leads().await {
+            return successor;
         }
         let committed = self.log.committed().map_or(0, |id| id.index);
         for member in due {
@@ -87,6 +95,7 @@ impl Consensus {
                 self.transport.suspect(&Peer { address, node: Some(member) });
             }
         }
+        None
     }
 
     fn members_to_probe(&self, term: u64, all_voters: bool, silent_learners: bool) -> Vec<NodeId> {
@@ -102,10 +111,15 @@ impl Consensus {
     }
 
     /// Whether openraft leads, and doesn't hand over. While it waits for the disk, so does this. So no probe protects a leader that
-    /// can't work.
-    async fn is_core_leading(&self) -> bool {
+    /// can't work. The error names the successor of a handover.
+    async fn check_core_leads(&self) -> Result<(), Option<NodeId>> {
         let without_messages = LinearizerOption::new(None, false).with_wait_timeout(Duration::ZERO);
-        let result = self.raft.get_read_linearizer(without_messages).await;
-        matches!(result, Ok(_) | Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))))
+        match self.raft.get_read_linearizer(without_messages).await {
+            Ok(_) | Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Ok(()),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                Err(forward.leader_id)
+            }
+            Err(RaftError::Fatal(_)) => Err(None),
+        }
     }
 }

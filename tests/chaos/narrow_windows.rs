@@ -158,3 +158,32 @@ fn repair_ends_the_stall_of_a_disk() {
     };
     Sim::builder().agents(1).run(script).unwrap();
 }
+
+#[test]
+fn leader_is_elected_again_if_its_handover_fails_and_no_other_voter_has_its_log() {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let (successor, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        let agent = sim.ready(leader).await;
+        // At its end, the leader notices that its clock went back, and hands over.
+        let _lease =
+            agent.lease("held").ttl(3 * S).without_renewal().manual_release().acquire().await.unwrap();
+        let term = agent.status().term;
+        sim.nemesis(NemesisOp::Crash(third));
+        sim.sleep(2_850 * MS).await;
+        sim.nemesis(NemesisOp::Isolate(successor));
+        let _entry =
+            sim.spawn_on(leader, async move { drop(agent.lease("other").wait_at_most(S).acquire().await) });
+        sim.sleep(10 * MS).await;
+        sim.nemesis(NemesisOp::ClockBack { agent: leader, by: 4 * S });
+        sim.sleep(8 * S).await;
+        let status = sim.ready(leader).await.status();
+        assert!(
+            status.role != MemberRole::Leader && status.term == term + 1,
+            "no handover has ended: {status:?}"
+        );
+        sim.nemesis(NemesisOp::Rejoin(successor));
+        sim.ready(successor).await.lease("later").wait_at_most(10 * S).acquire().await.unwrap();
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}

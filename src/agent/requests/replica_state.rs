@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::{config::Timing, raft::Consensus};
 
-/// A replica is behind when it has lacked a committed entry for this long.
+/// A replica is behind when it has lacked a committed entry for this long, and two round trips. Over a slow link, a probe tells of a
+/// commit that much sooner than the log does. The state would then change back and forth, and each change starts all reads again.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,9 +19,10 @@ pub(crate) enum ReplicaState {
 
 impl ReplicaState {
     pub(crate) fn of(consensus: &Consensus, timing: &Timing) -> Self {
-        if consensus.silence() >= 2 * (timing.reachable_within() + consensus.round_trip()) {
+        let round_trip = consensus.round_trip();
+        if consensus.silence() >= 2 * (timing.reachable_within() + round_trip) {
             Self::CutOff
-        } else if consensus.replica_lag() >= LAG_MAX && !consensus.leadership().is_leader {
+        } else if consensus.replica_lag() >= LAG_MAX + 2 * round_trip && !consensus.leadership().is_leader {
             Self::Behind
         } else {
             Self::Current

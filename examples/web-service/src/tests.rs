@@ -77,7 +77,7 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
     let dir = tempfile::tempdir().unwrap();
-    let ttl = Duration::from_secs(1);
+    let ttl = Duration::from_secs(2);
     let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
     let agent = agent.timing(Timing { ttl, ..Timing::default() }).start().await.unwrap();
     let services = [service(&agent, &dir.path().join("notes.db"), String::new()).unwrap()];

@@ -18,12 +18,14 @@ def token_of(run: Process) -> int:
 class Programs:
     """A holder and a watcher at each of these agents, and outside. Create them before the fault."""
 
-    def __init__(self, cluster: Cluster, agents: list[int] = AGENTS) -> None:
+    def __init__(self, cluster: Cluster, agents: list[int] = AGENTS, flags: tuple[str, ...] = ()) -> None:
+        """The `flags` are for each `run`."""
+        self.flags = flags
         self.cluster, self.agents, self.hosts = cluster, agents, [*agents, OUTSIDE]
         self.watchers = [
             cluster.client(host, "watch", "--prefix", "held/", "--current") for host in self.hosts
         ]
-        self.holders = {f"held/{host}": cluster.run(host, f"held/{host}") for host in self.hosts}
+        self.holders = {f"held/{host}": cluster.run(host, f"held/{host}", *flags) for host in self.hosts}
         self.tokens = {name: token_of(holder) for name, holder in self.holders.items()}
         self.check_watchers()
 
@@ -34,7 +36,9 @@ class Programs:
         """
         # Each waiter is on another host than the holder.
         hosts = self.hosts[1:] + self.hosts[:1]
-        waiters = {name: self.cluster.run(host, name) for name, host in zip(self.holders, hosts, strict=True)}
+        waiters = {
+            name: self.cluster.run(host, name, *self.flags) for name, host in zip(self.holders, hosts, strict=True)
+        }
         with ThreadPoolExecutor(len(self.agents)) as pool:
             list(pool.map(lambda agent: self.probe(agent, acquire_within), self.agents))
         for name, waiter in waiters.items():

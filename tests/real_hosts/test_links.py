@@ -28,7 +28,9 @@ def test_no_fault(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("round_trip_ms", [100, 300, 700, 1500])
 def test_all_links_become_slow(cluster: Cluster, round_trip_ms: int) -> None:
-    programs = Programs(cluster)
+    # A renewal from outside takes two round trips, and TCP may add a third. Beyond 700 ms, that reaches into the
+    # default grace period, in which `run` gives up a lease that is still valid.
+    programs = Programs(cluster, flags=("--grace", "100ms") if round_trip_ms > 700 else ())
     cluster.network.set(slow(round_trip_ms))
     programs.check(acquire_seconds(round_trip_ms))
     for agent in cluster.agents.values():

@@ -1,6 +1,6 @@
 //! A failing seed is shrunk to the faults that it needs. The seeds fail because of injected bugs.
 
-use leasehold::chaos::{Failure, FaultPlan, InjectedBug, ScheduledFault, shrink, workload};
+use leasehold::chaos::{Failure, Fault, FaultPlan, InjectedBug, ScheduledFault, shrink, workload};
 
 use crate::{S, injected_bugs, swarm};
 
@@ -29,10 +29,10 @@ fn check(bug: InjectedBug) -> (Box<Failure>, Vec<usize>) {
 #[cfg_attr(not(extended_tests), ignore = "an extended test")]
 fn a_failing_seed_is_shrunk_to_the_faults_that_it_needs() {
     let (original, faults) = check(InjectedBug::NoDriftMargin);
-    // It needs two clocks that differ and a suspended leader. Up to two more faults make the agent with the slow clock
-    // the leader.
+    // It needs clocks that differ. The seed decides which other faults make the right agent the leader, and cut it off.
     let left: Vec<_> = original.schedule.iter().filter(|(number, _)| faults.contains(number)).collect();
-    assert!(faults.len() <= 5 && original.schedule.len() > 10, "{left:#?}");
+    assert!(left.iter().any(|(_, scheduled)| matches!(scheduled.fault, Fault::ClockRate(..))), "{left:#?}");
+    assert!(2 * faults.len() < original.schedule.len(), "{left:#?}");
     // This bug is found without faults, by a revocation.
     assert!(check(InjectedBug::RevokeEndsAtOnce).1.is_empty());
 }

@@ -39,7 +39,7 @@ use crate::{
 /// After several terms without a leader, and for a deposed leader, the pauses are this many times as long.
 const PAUSE_FACTOR_MAX: u32 = 4;
 /// A handover has failed after this many of the longest election timeouts, each with two commits.
-const HANDOVER_ELECTIONS: u32 = 3;
+const HANDOVER_ELECTIONS: u32 = 2;
 
 /// What the timer remembers between two looks at the leader.
 #[derive(Default)]
@@ -165,7 +165,13 @@ impl Consensus {
     /// openraft never takes a handover back, and a leader can't start an election. If no other voter has its whole log, none can win,
     /// and the cluster would stand still for ever. So this node gives its successor the vote of the next term, which that one should
     /// have asked for. A vote that nobody counts is harmless: a real request is still checked against the log.
-    pub(super) async fn end_handover_if_overdue(&self, term: u64, successor: NodeId, since: Instant) {
+    pub(super) async fn end_handover_if_overdue(
+        &self,
+        campaigns: &mut Campaigns,
+        term: u64,
+        successor: NodeId,
+        since: Instant,
+    ) {
         if since.elapsed() < (self.timing.election_timeout_max + 2 * self.commit_delay()) * HANDOVER_ELECTIONS
         {
             return;
@@ -175,6 +181,8 @@ impl Consensus {
         request.leadership_transfer = true;
         // It fails only if the node has stopped.
         let _ = self.raft.vote(request).await;
+        // The others have had their turns.
+        campaigns.has_led = false;
     }
 
     /// Whether this node has a leader that works, which may be itself.

@@ -48,7 +48,7 @@ impl Consensus {
                 if let Some(successor) = self.lead(now.term, beat).await {
                     handover.take_if(|(term, _)| *term != now.term);
                     let (_, since) = *handover.get_or_insert_with(|| (now.term, Types::now()));
-                    self.end_handover_if_overdue(now.term, successor, since).await;
+                    self.end_handover_if_overdue(&mut campaigns, now.term, successor, since).await;
                 }
                 self.timing.heartbeat
             } else if has_overslept {

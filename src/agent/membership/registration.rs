@@ -213,14 +213,23 @@ impl Registration {
         }
     }
 
-    /// Sends this agent's entry until the leader has it, whatever this node's own copy of the membership says. Cancel-safe.
+    /// Sends this agent's entry to the leader, whatever this node's own copy of the membership says. Cancel-safe.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(crate) async fn announce(&self) {
-        while let Ok(false) =
-            self.request_registration(&self.consensus.membership(), &mut Failures::new(), &mut None).await
-        {
+        // Asking the agents in turn takes long if one is silent, so it is only for a node that knows no leader yet.
+        while self.consensus.leadership().leader.is_none() {
+            let membership = self.consensus.membership();
+            if !matches!(
+                self.request_registration(&membership, &mut Failures::new(), &mut None).await,
+                Ok(false)
+            ) {
+                return;
+            }
             sleep_between(RETRY_PAUSE).await;
         }
+        self.join_call(&self.consensus.membership())
+            .send(&*self.requester, crate::config::timers::ANSWER_TIME_MAX)
+            .await;
     }
 
     /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.

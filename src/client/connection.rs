@@ -44,7 +44,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The cluster of a client that has not found one yet (`hooks.rs`). No agent has it.
-pub(super) const NO_CLUSTER: ClusterId = ClusterId::from_bits(0);
+pub(super) const NO_CLUSTER: ClusterId = ClusterId::NONE;
 
 /// See the module's documentation.
 pub(super) struct ClusterConnection {

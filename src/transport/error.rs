@@ -211,7 +211,10 @@ pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, Cl
             new.generation()
         )
     };
-    if one.1.is_earlier_generation(other.1) {
+    if one.1 == ClusterId::NONE || other.1 == ClusterId::NONE {
+        "the client has started before this cluster, and connects again by itself; nothing needs to be done"
+            .to_owned()
+    } else if one.1.is_earlier_generation(other.1) {
         outdated(one, other.1)
     } else if other.1.is_earlier_generation(one.1) {
         outdated(other, one.1)

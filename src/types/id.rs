@@ -98,6 +98,9 @@ const RANDOM_BITS: u32 = 112;
 const ORIGIN: u128 = u128::MAX >> 48;
 
 impl ClusterId {
+    /// The cluster of a client that has not found one yet. No agent has it.
+    pub(crate) const NONE: Self = Self(0);
+
     /// The id with these bits.
     #[must_use]
     pub const fn from_bits(bits: u128) -> Self {

@@ -98,6 +98,7 @@ def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet
         agents = fleet.agents()
         client.close()
         assert "host" not in voters(other) and fleet.agents() == agents
+        assert "host" in {member.agent for member in other.members()}, "the next worker needs its replica"
         with leasehold.per_host():
             wait_until(lambda: len(voters(other)) == 3)
 
@@ -156,6 +157,12 @@ def test_agent_that_cannot_start_says_why(fleet: Fleet, monkeypatch: pytest.Monk
     monkeypatch.delenv("LEASEHOLD_DISCOVER")
     with pytest.raises(leasehold.Rejected, match="LEASEHOLD_DISCOVER"):
         leasehold.per_host()
+
+
+def test_program_says_what_the_agent_of_a_host_is() -> None:
+    program = Path(sys.executable).with_name("leasehold")
+    result = subprocess.run([program, "host-agent", "--help"], capture_output=True, text=True)
+    assert result.returncode != 0 and "started by per_host()" in result.stderr
 
 
 def test_log_of_the_agent_reaches_a_worker(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:

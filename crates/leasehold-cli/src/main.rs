@@ -59,9 +59,11 @@ fn main() -> ExitCode {
         let server = local_server::local_server(&args[2..]);
         block_on(Builder::new_multi_thread().worker_threads(2), server).map(|()| ExitCode::SUCCESS)
     } else if args.get(1).is_some_and(|arg| arg == leasehold::local::HOST_AGENT_COMMAND) {
-        local_server::detach();
-        block_on(Builder::new_multi_thread().worker_threads(2), host_agent::host_agent())
-            .map(|()| ExitCode::SUCCESS)
+        host_agent::check_no_arguments(&args[2..]).and_then(|()| {
+            local_server::detach();
+            block_on(Builder::new_multi_thread().worker_threads(2), host_agent::host_agent())
+                .map(|()| ExitCode::SUCCESS)
+        })
     } else {
         let command = config_file::parse(args).map(|cli| cli.command);
         is_long_running = command.as_ref().is_ok_and(Command::is_long_running);

@@ -107,7 +107,7 @@ impl Event {
     /// Each name and root that changed, with what a report says of the set there.
     pub(crate) fn names(&self) -> impl Iterator<Item = (&Name, Option<SetInfo>)> {
         let plain = self.name().filter(|_| self.set().is_none()).map(|name| (name, None));
-        plain.into_iter().chain(self.set().into_iter().flat_map(NameSet::infos).map(|(name, info)| {
+        plain.into_iter().chain(self.set().into_iter().flat_map(NameSet::infos).map(move |(name, info)| {
             let is_plain_lease =
                 info.is_any && matches!(self, Self::Granted { .. }) && self.name() == Some(name);
             (name, (!is_plain_lease).then_some(info))

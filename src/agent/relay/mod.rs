@@ -112,9 +112,9 @@ async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Fo
         Either::First(false) => routes.next().await,
         Either::Second(route) => {
             let allowance = match route {
-                // The direct way may need a handshake, and the relay none.
+                // The direct way may need a handshake, and the relay none. A lost packet makes the measured round trip too long.
                 Some(_) => {
-                    began.elapsed() + transport.round_trip().min(MEASURED_DELAY_MAX) + DIRECT_ALLOWANCE
+                    began.elapsed() + transport.round_trip().min(began.elapsed() / 2) + DIRECT_ALLOWANCE
                 }
                 None => within.saturating_sub(began.elapsed()),
             };

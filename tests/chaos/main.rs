@@ -30,7 +30,7 @@
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
 //!
-//! `cargo test` runs the first seeds of the fast tests. `.ci/run` runs a few more, and `.ci/full`
+//! `cargo test` runs the first seeds of the fast tests. `.ci/full`
 //! runs all tests, with optimisation and many seeds. To run one test for long: `LEASEHOLD_SEEDS=0..10000
 //! cargo test --profile soak --test chaos all_rules_hold -- --nocapture`.
 

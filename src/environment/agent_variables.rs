@@ -15,6 +15,10 @@ pub(crate) struct AgentVariables {
     /// The names to discover, sorted, and in their usual form.
     pub(crate) discover: Vec<String>,
     /// For each variable that is set, a checksum of its value.
+    #[cfg_attr(
+        not(any(target_os = "linux", target_vendor = "apple")),
+        expect(dead_code, reason = "no agent is started there")
+    )]
     pub(crate) checksums: BTreeMap<String, u32>,
 }
 

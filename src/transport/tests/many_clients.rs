@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
-use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+use tokio::io::AsyncWriteExt as _;
 
 use super::{
     super::{
@@ -39,7 +39,7 @@ async fn burst_of_connections_waits_until_the_agent_accepts_them() {
     let server = TcpTransport::bind("127.0.0.1:0", identity, fast_settings()).await.unwrap();
     // A closed connection stays in the backlog.
     for _ in 0..system_max.min(500) {
-        with_timeout(TcpStream::connect(server.address().unwrap())).await.unwrap();
+        with_timeout(tokio::net::TcpStream::connect(server.address().unwrap())).await.unwrap();
     }
 }
 

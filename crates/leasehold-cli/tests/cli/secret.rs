@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{Process, command, free_addresses, leasehold, wait_for},
-    replicas::{Replicas, UNTIL_ENDED, first_line, new_secret, output, printed},
+    replicas::{Replicas, first_line, new_secret, output, printed},
 };
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
@@ -72,7 +72,7 @@ fn secret_is_in_no_log_and_no_command_line() {
     let replicas = Replicas::at(&free_addresses::<1>());
     let agent = Process::spawn(replicas.command(&["agent"]).env("RUST_LOG", "trace"));
     replicas.init();
-    let mut run = replicas.spawn(&[&["run", "orders"][..], &UNTIL_ENDED].concat());
+    let mut run = replicas.spawn(&[&["run", "orders"][..], &crate::replicas::UNTIL_ENDED].concat());
     first_line(&mut run);
     let other = new_secret();
     let refused = output(replicas.command(&["leases"]).env("LEASEHOLD_SECRET", &other));

@@ -43,9 +43,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause after all addresses have failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The cluster of a client that has not found one yet (`hooks.rs`). No agent has it.
-pub(super) const NO_CLUSTER: ClusterId = ClusterId::NONE;
-
 /// See the module's documentation.
 pub(super) struct ClusterConnection {
     pub(super) cluster: ClusterId,
@@ -300,7 +297,7 @@ impl Connector {
         ttl: Duration,
         allowance: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
-        if old == NO_CLUSTER {
+        if old == ClusterId::NONE {
             let time = ConnectTime { within: ATTEMPT_TIMEOUT, allowance_max: SLOW_NETWORK_ALLOWANCE };
             return self.connect(&runtime::clock::SystemClock, time).await.ok();
         }

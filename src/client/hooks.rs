@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Client, ClientBuilder,
-    connection::{ClusterConnection, ConnectTime, NO_CLUSTER},
+    connection::{ClusterConnection, ConnectTime},
     failover::FailoverClient,
     hosts::Hosts,
 };
@@ -12,7 +12,7 @@ use crate::{
     config::Timing,
     error::ConnectError,
     runtime::{self, Tasks},
-    types::NodeId,
+    types::{ClusterId, NodeId},
 };
 
 /// How long [`ClientBuilder::connect_now_or_later`] waits for an agent.
@@ -35,9 +35,9 @@ impl ClientBuilder {
             Some(result) if !result.as_ref().is_err_and(ConnectError::is_retryable) => result?,
             _ => {
                 let (transport, identity) = connector.transport();
-                identity.send_modify(|identity| identity.cluster = Some(NO_CLUSTER));
+                identity.send_modify(|identity| identity.cluster = Some(ClusterId::NONE));
                 let node = NodeId::from_bits(runtime::random_u64());
-                let connection = ClusterConnection { cluster: NO_CLUSTER, timing, node, transport };
+                let connection = ClusterConnection { cluster: ClusterId::NONE, timing, node, transport };
                 (Hosts::new(connector.addresses.clone(), 0), connection)
             }
         };

@@ -23,7 +23,7 @@
 //! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer.rs` |
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/pace.rs` |
 //! | a relay is looked for | when one of the above suspects a peer | `agent/relay/mod.rs` |
-//! | a replica counts as behind, or as cut off | 1 s, 2.2 s | `agent/requests/replica_state.rs` |
+//! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
 //! | a slow leader hands over | 3 s | `agent/handover.rs` |
 //! | a silent connection is closed; connecting; a handshake | 3 s; 3 s; 6 s | `transport/tcp.rs` |
 //! | a lookup is given up | 30 s | `transport/lookups.rs` |

@@ -51,6 +51,8 @@ pub(super) struct Campaigns {
     chance: Option<f64>,
     /// This node was the last leader that it knows of.
     pub(super) has_led: bool,
+    /// The term in which this node has begun to hand over, and when.
+    handover: Option<(u64, Instant)>,
 }
 
 fn leader_of(vote: &Vote) -> Option<NodeId> {
@@ -160,7 +162,7 @@ impl Consensus {
         }
     }
 
-    /// Makes this leader a follower if it has handed over `since` then, and nobody has taken over.
+    /// Makes this leader a follower if it has handed over for too long, and nobody has taken over.
     ///
     /// openraft never takes a handover back, and a leader can't start an election. If no other voter has its whole log, none can win,
     /// and the cluster would stand still for ever. So this node gives its successor the vote of the next term, which that one should
@@ -170,8 +172,9 @@ impl Consensus {
         campaigns: &mut Campaigns,
         term: u64,
         successor: NodeId,
-        since: Instant,
     ) {
+        campaigns.handover.take_if(|(began_in, _)| *began_in != term);
+        let (_, since) = *campaigns.handover.get_or_insert_with(|| (term, Types::now()));
         if since.elapsed() < (self.timing.election_timeout_max + 2 * self.commit_delay()) * HANDOVER_ELECTIONS
         {
             return;

@@ -83,9 +83,9 @@ impl Consensus {
                 }
             }
             let now = self.leadership();
-            let silence = self.with_voters(|_, sets| self.peers.quorum_age(term, sets));
+            let silence = || self.with_voters(|_, sets| self.peers.quorum_age(term, sets));
             let is_lost =
-                self.peers.is_silenced() && silence.is_none_or(|silence| silence > SUDDEN_DELAY_MAX);
+                self.peers.is_silenced() && silence().is_none_or(|silence| silence > SUDDEN_DELAY_MAX);
             if !now.is_leader || now.term != term || is_lost {
                 return Err(NO_QUORUM);
             }

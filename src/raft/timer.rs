@@ -40,15 +40,12 @@ impl Consensus {
             self.campaign(vote).await;
         }
         let (mut campaigns, mut has_overslept) = (Campaigns::default(), false);
-        let mut handover = None;
         for beat in 0.. {
             let now = leadership.now();
             let pause = if now.is_leader {
                 campaigns.has_led = true;
                 if let Some(successor) = self.lead(now.term, beat).await {
-                    handover.take_if(|(term, _)| *term != now.term);
-                    let (_, since) = *handover.get_or_insert_with(|| (now.term, Types::now()));
-                    self.end_handover_if_overdue(&mut campaigns, now.term, successor, since).await;
+                    self.end_handover_if_overdue(&mut campaigns, now.term, successor).await;
                 }
                 self.timing.heartbeat
             } else if has_overslept {

@@ -83,9 +83,9 @@ pub(crate) struct Startup {
     identity_store: Option<Arc<dyn IdentityStore>>,
     /// The Raft node as soon as it exists, for the clean-up.
     consensus: Option<Consensus>,
-    /// The same for the node, from when it runs.
+    /// The same for the node, from when it runs. It keeps the node alive when the start is cancelled.
     node: Option<Arc<Node>>,
-    /// The same for the handle.
+    /// The handle's reference to that node.
     running: Arc<OnceLock<Weak<Node>>>,
     progress: Arc<ProgressLog>,
     tasks: Tasks,

@@ -7,11 +7,12 @@ use std::{
 
 use super::FailoverClient;
 use crate::{
-    client::{connection::NO_CLUSTER, hosts},
+    client::hosts,
     expiry::holder::LossReason,
     lease::{Renewer, Requester as _, slow_link_allowance},
     rpc::Call,
     runtime::{self, Either},
+    types::ClusterId,
 };
 
 /// The pause before and after looking for another cluster.
@@ -30,7 +31,7 @@ impl FailoverClient {
             if let Some((hosts, new)) =
                 self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await
             {
-                if old.cluster != NO_CLUSTER {
+                if old.cluster != ClusterId::NONE {
                     tracing::warn!(
                         client = %self.connector.name, old = %old.cluster, new = %new.cluster,
                         "another cluster has replaced the one of this client; its leases are lost"

@@ -154,8 +154,12 @@ mod tests {
         let (name, token) = (lease.name().to_string(), lease.token().get());
         let [mut second, mut third] = [0, 1].map(|_| Box::pin(agent.lease("orders").acquire()));
         for (waiter, waiters) in [(&mut second, 1), (&mut third, 2)] {
-            assert!(futures_util::poll!(waiter).is_pending());
-            while agent.inspect("orders").await.unwrap().waiter_count < waiters {}
+            // An acquire may need more than one poll to reach the queue.
+            let queued = async { while agent.inspect("orders").await.unwrap().waiter_count < waiters {} };
+            tokio::select! {
+                result = waiter => panic!("the name is held, but the acquire has ended: {result:?}"),
+                () = queued => {}
+            }
         }
         let (before_release, after_release) = (worker::now(), worker::now() + 60_000_000_000);
         lease.release().await.unwrap();

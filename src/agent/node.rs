@@ -25,8 +25,9 @@ use crate::{
     raft::{Consensus, Replica},
     rpc::{Call, RequestError, Slowdown},
     runtime::{self, Either},
+    state_machine::Outcome,
     transport::Peer,
-    types::{LeaseId, NodeId},
+    types::NodeId,
 };
 
 /// How long an agent that shuts down tries to release its leases, unless changes usually take half of that or more.
@@ -270,8 +271,8 @@ impl Node {
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, lifecycle, .. } = &self.context;
         lifecycle.transition_to_leaving();
-        let leases = settings.renewer.end_all(&LossReason::AgentStopped);
-        self.release_leases(leases).await;
+        let releases = settings.renewer.end_all(&LossReason::AgentStopped);
+        self.release_all(releases).await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;
         match &result {
             Ok(()) => {
@@ -301,9 +302,9 @@ impl Node {
             // No leader can release them.
             settings.renewer.end_all(&LossReason::ClusterLost);
         } else {
-            let leases = settings.renewer.end_all(&LossReason::AgentStopped);
+            let releases = settings.renewer.end_all(&LossReason::AgentStopped);
             departure::run_stop_step(&self.context, RELEASE_TIMEOUT, self.release_timeout(), async {
-                self.release_leases(leases).await;
+                self.release_all(releases).await;
                 // These include the releases of leases that were dropped a moment ago.
                 lease_tasks.wait().await;
             })
@@ -333,10 +334,8 @@ impl Node {
         RELEASE_TIMEOUT.max(2 * self.router.leader().usual_answers().change)
     }
 
-    async fn release_leases(&self, leases: Vec<LeaseId>) {
-        let releases = leases.into_iter().map(|lease_id| async move {
-            self.router.leader().call(&Call::release(lease_id, None), self.release_timeout()).await
-        });
+    async fn release_all(&self, calls: Vec<Call<Outcome>>) {
+        let releases = calls.iter().map(|call| self.router.leader().call(call, self.release_timeout()));
         futures_util::future::join_all(releases).await;
     }
 }

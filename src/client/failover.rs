@@ -49,8 +49,9 @@ use crate::{
     },
     rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
+    state_machine::Outcome,
     transport::CallError,
-    types::{AgentName, LeaseId, NodeId},
+    types::{AgentName, NodeId},
 };
 
 /// How long a closing client tries to release its leases, unless changes usually take half of that or more.
@@ -405,9 +406,9 @@ impl FailoverClient {
     }
 
     async fn shut_down(&self, renewer: &Renewer) {
-        let leases = renewer.end_all(&LossReason::ClientClosed);
+        let releases = renewer.end_all(&LossReason::ClientClosed);
         let _ = runtime::timeout(self.release_timeout(), async {
-            self.release_all(leases).await;
+            self.release_all(releases).await;
             self.lease_tasks.wait().await;
         })
         .await;
@@ -418,15 +419,9 @@ impl FailoverClient {
         self.tasks.wait().await;
     }
 
-    async fn release_all(&self, leases: Vec<LeaseId>) {
-        let releases = leases.into_iter().map(|lease_id| async move {
-            self.ask_with_failover(
-                &Request::Release { lease_id, exit_code: None },
-                self.release_timeout(),
-                None,
-            )
-            .await
-        });
+    async fn release_all(&self, calls: Vec<Call<Outcome>>) {
+        let releases =
+            calls.iter().map(|call| self.ask_with_failover(call.request(), self.release_timeout(), None));
         futures_util::future::join_all(releases).await;
     }
 }

@@ -182,8 +182,8 @@ impl Client {
         self.shared.requester.addresses()
     }
 
-    /// Closes the client. Its leases are lost at once. Then the client tries to release them for 2 s, or for twice
-    /// the time that changes have taken lately; otherwise they expire.
+    /// Closes the client. Its leases are lost at once. Then the client tries to release them, and to cancel its acquires, for 2 s,
+    /// or for twice the time that changes have taken lately; otherwise they expire.
     ///
     /// May be called more than once; every call waits for the end. After dropping the future, this continues in the
     /// background.

@@ -404,18 +404,20 @@ impl Acquisition {
     ) -> Result<Attempt, AcquireError> {
         match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent, self.ttl / 3))
         {
-            Some(sent) => Ok(Attempt::Granted(self.create_lease(grant, sent, cancel))),
+            Some(sent) => Ok(self.create_lease(grant, sent, cancel)),
             None => Box::pin(self.confirm(grant, cancel)).await,
         }
     }
 
     /// The lease was granted to a request that was sent at `sent`, and is valid from then on.
-    fn create_lease(&self, grant: Grant, sent: Moment, mut cancel: CancelOnDrop) -> Lease {
-        cancel.disarm();
+    fn create_lease(&self, grant: Grant, sent: Moment, mut cancel: CancelOnDrop) -> Attempt {
         let requester = &self.context.requester;
         let expiry = HolderExpiry::new(sent, self.ttl, requester.timing().clock_drift_max);
         let state = LeaseState::new(requester.clock().clone(), expiry);
-        Lease::new(self.context.clone(), cancel.node, grant, Arc::new(state), self.policy)
+        let lease = Lease::new(self.context.clone(), cancel.node, grant, Arc::new(state), self.policy);
+        // Last, so that a stop finds either the request or the lease. An agent that has failed to leave goes on after it has
+        // cancelled its requests, and this lease must not be used then (rule L1).
+        if cancel.try_disarm() { Attempt::Granted(lease) } else { Attempt::Retry }
     }
 
     /// Cancels the acquisition, and returns the error that says why.
@@ -433,7 +435,7 @@ impl Acquisition {
 
     /// Renews the granted lease once. The deadline of the holder counts from this renewal.
     async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
-        injected!(NoConfirmingRenewal => return Ok(Attempt::Granted(self.create_lease(grant, self.now(), cancel))));
+        injected!(NoConfirmingRenewal => return Ok(self.create_lease(grant, self.now(), cancel)));
         let (mut late_answers, mut age_max, mut has_failed) = (0, self.ttl / 3, false);
         loop {
             if self.has_other_cluster(&cancel) {
@@ -454,7 +456,7 @@ impl Acquisition {
             has_failed = result.is_err();
             match result {
                 Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => {
-                    return Ok(Attempt::Granted(self.create_lease(grant, sent, cancel)));
+                    return Ok(self.create_lease(grant, sent, cancel));
                 }
                 // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
                 // gets the lease meanwhile.

@@ -60,7 +60,7 @@ impl OpenCancels {
     }
 }
 
-/// Cancels a lease id in the background when dropped, unless it was disarmed.
+/// Cancels a lease id in the background when dropped, unless it was disarmed. Until then, a stop of the agent or client cancels it.
 pub(super) struct CancelOnDrop {
     /// `None` if there is nothing to cancel any more.
     acquisition: Option<Arc<Acquisition>>,
@@ -71,11 +71,19 @@ pub(super) struct CancelOnDrop {
 
 impl CancelOnDrop {
     pub(super) fn new(acquisition: &Arc<Acquisition>, id: LeaseId, node: NodeId) -> Self {
+        acquisition.context.renewer.add_request(id);
         Self { acquisition: Some(acquisition.clone()), id, node }
     }
 
     pub(super) fn disarm(&mut self) {
-        self.acquisition = None;
+        self.try_disarm();
+    }
+
+    /// Returns false if a stop has cancelled the lease id.
+    pub(super) fn try_disarm(&mut self) -> bool {
+        self.acquisition
+            .take()
+            .is_some_and(|acquisition| acquisition.context.renewer.remove_request(&self.id))
     }
 
     /// Cancels the lease id now. A process can end right after a failed call, and would take the background task with it.
@@ -97,10 +105,10 @@ impl CancelOnDrop {
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(acquisition) = self.acquisition.take() else { return };
-        let (id, requester) = (self.id, acquisition.context.requester.clone());
+        let (id, context) = (self.id, acquisition.context.clone());
         let release = PendingRelease::begin(&acquisition.context, acquisition.plain_name(), id);
         acquisition.open_cancels.ids().push(id);
-        requester.spawn(Box::pin(async move {
+        context.requester.spawn(Box::pin(async move {
             let requester = &*acquisition.context.requester;
             // A batch with the acquire is still sent for the others in it.
             let timeout = acquisition.ttl + acquisition.context.batch_time_max();
@@ -108,5 +116,7 @@ impl Drop for CancelOnDrop {
             let _ = acquisition.open_cancels.send(requester, id, timeout).await;
             drop(release);
         }));
+        // Last, so that a stop finds either the id or the task.
+        context.renewer.remove_request(&id);
     }
 }

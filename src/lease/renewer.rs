@@ -7,6 +7,7 @@
 mod hung_host;
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -23,7 +24,7 @@ use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult, Response},
     runtime::{self, Host, clock::Clock, injected_bug::injected, watch},
-    state_machine::{self, EndReason, Event, LeaseTable, Revocation},
+    state_machine::{self, EndReason, Event, LeaseTable, Outcome, Revocation},
     types::{LeaseId, Moment, block_map::BlockMap, limits::RENEW_MAX},
 };
 
@@ -55,6 +56,8 @@ pub(crate) struct Renewer {
 #[derive(Default)]
 struct RenewerState {
     entries: BlockMap<LeaseId, RenewalEntry>,
+    /// The ids of the acquires that have not returned: on their way, in a queue, or granted and not yet confirmed.
+    requested: BTreeSet<LeaseId>,
     schedule: RenewalSchedule,
     /// The number of the last message.
     last_message: u64,
@@ -307,6 +310,16 @@ impl Renewer {
         }
     }
 
+    /// Notes an acquire before it is sent. So a stop cancels it, wherever its future is.
+    pub(super) fn add_request(&self, id: LeaseId) {
+        self.lock().requested.insert(id);
+    }
+
+    /// Returns false if [`end_all`](Self::end_all) has taken the acquire: then its lease may have been cancelled.
+    pub(super) fn remove_request(&self, id: &LeaseId) -> bool {
+        self.lock().requested.remove(id)
+    }
+
     /// Adds a waiter, which is renewed until the returned handle is dropped. Its request was sent at `sent`.
     pub(super) fn add_waiter(self: &Arc<Self>, id: LeaseId, ttl: Duration, sent: Moment) -> WaiterHandle {
         let (lost, receiver) = watch::channel(false);
@@ -359,8 +372,8 @@ impl Renewer {
     }
 
     /// Ends all leases, because the agent or client stops. Leases that are granted later also end at once. Returns
-    /// the ids to release.
-    pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<LeaseId> {
+    /// the calls that release the leases, and cancel the acquires.
+    pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
         let old = {
             let mut state = self.lock();
             let stop_reason = Some(state.stop_reason.clone().unwrap_or_else(|| reason.clone()));
@@ -381,11 +394,12 @@ impl Renewer {
         let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
         for (id, entry) in old.entries.iter() {
             entry.end(reason.clone());
-            if !entry.has_manual_release() {
+            if !entry.has_manual_release() && !old.requested.contains(id) {
                 ids.push(*id);
             }
         }
-        ids
+        let releases = ids.into_iter().map(|id| Call::release(id, None));
+        releases.chain(old.requested.into_iter().map(Call::cancel)).collect()
     }
 
     /// Accepts leases again after [`end_all`](Self::end_all), because the agent could not leave the cluster.

@@ -1,7 +1,8 @@
-//! An error promises that nothing is held only after the cluster has cancelled each attempt of the acquire.
+//! An acquire that fails, or whose agent or client stops, leaves nothing behind. Otherwise its error says so.
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use leasehold::{
     AcquireError, Lease,
     chaos::{LinkConditions, NemesisOp, Sim},
@@ -82,4 +83,45 @@ fn job_does_not_take_its_own_earlier_attempt_for_a_run() {
         job_with_lost_cancellation(&sim, leader, TIMEOUT / 2).await.unwrap();
     };
     Sim::builder().agents(3).run(script).unwrap();
+}
+
+/// An agent or client stops at this time after it has begun to acquire. The name becomes free after a second, so the grant needs a
+/// renewal.
+fn stop_during_acquire(is_client: bool, after: Duration) {
+    let script = async |sim: Sim| {
+        let leader = find_leader(&sim).await;
+        let (holder, follower) = (sim.ready(leader).await, (leader + 1) % 3);
+        let agent = sim.ready(follower).await;
+        let client = sim.client(follower, "client").connect().await.unwrap();
+        let held = holder.acquire("x").await.unwrap();
+        let conditions =
+            LinkConditions { delay: (100 * MS, 100 * MS), slow: 0.0, ..LinkConditions::default() };
+        sim.nemesis(NemesisOp::LinkConditions(conditions));
+        let request = if is_client { client.lease("x") } else { agent.lease("x") };
+        let _acquire = sim.spawn_on(follower, request.ttl(3 * S).acquire());
+        let release = async {
+            sim.sleep(S).await;
+            held.release().await.unwrap();
+        };
+        let stop = async {
+            sim.sleep(after).await;
+            if is_client { client.close().await } else { agent.shutdown().await }
+        };
+        join(release, stop).await;
+        let report = holder.inspect("x").await.unwrap();
+        assert_eq!(
+            (report.holder_count, report.waiter_count),
+            (0, 0),
+            "client: {is_client}, after {after:?}"
+        );
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}
+
+#[test]
+fn stop_leaves_nothing_of_an_acquire_at_any_of_its_steps() {
+    for step in 0..15 {
+        stop_during_acquire(true, (50 + 150 * step) * MS);
+        stop_during_acquire(false, (50 + 150 * step) * MS);
+    }
 }

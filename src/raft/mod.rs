@@ -182,7 +182,13 @@ impl Consensus {
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
-        let network = Network { transport: transport.clone(), addresses: addresses.clone(), pacers };
+        let contact = LeaderContact::new(timing);
+        let network = Network {
+            transport: transport.clone(),
+            addresses: addresses.clone(),
+            pacers,
+            contact: contact.clone(),
+        };
         let raft = openraft::Raft::build(node, Arc::new(config), network, log.clone(), state_machine)
             .await
             .map_err(io::Error::other)?;
@@ -190,7 +196,6 @@ impl Consensus {
         has_started.store(true, Ordering::Release);
         tasks.spawn(compact_large_log(log.clone(), raft.clone()));
         addresses.fill(raft.metrics());
-        let contact = LeaderContact::new(timing);
         let leadership = LeadershipWatch::new(&raft, &contact);
         let proposals = ProposalQueue::new(raft.clone(), leadership, replica.clone(), quotas, tasks.clone());
         let timing = *timing;

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Consensus,
+    leader_contact::LeaderContact,
     log::EntryStatus,
     membership::AddressBook,
     peers::Peers,
@@ -76,6 +77,7 @@ pub(crate) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) addresses: AddressBook,
     pub(super) pacers: PacerFactory,
+    pub(super) contact: LeaderContact,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -87,6 +89,7 @@ impl RaftNetworkFactory<Types> for Network {
             addresses: self.addresses.clone(),
             pacer: self.pacers.pacer(target),
             peers: self.pacers.peers.clone(),
+            contact: self.contact.clone(),
             node: target,
             peer: Peer { address: node.addr.clone(), node: Some(target) },
         }
@@ -99,6 +102,7 @@ pub(crate) struct PeerClient {
     addresses: AddressBook,
     pacer: Pacer,
     peers: Peers,
+    contact: LeaderContact,
     node: NodeId,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
@@ -204,9 +208,12 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let sent = self.peers.begin_message(None);
-        let response = self.call(ConnectionClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?;
+        let (sent, heard) = (self.peers.begin_message(None), self.contact.last_message());
+        let mut response: VoteResponse<Types> =
+            self.call(ConnectionClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?;
         self.peers.note_pre_vote(self.node, sent);
+        // The leader has spoken meanwhile. openraft ends a pre-vote at a heartbeat, but knows nothing of probes.
+        response.vote_granted &= self.contact.last_message() == heard;
         Ok(response)
     }
 

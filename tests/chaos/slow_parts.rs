@@ -166,6 +166,30 @@ fn renewal_uses_the_first_answers_over_links_that_have_become_slow() {
 }
 
 #[test]
+fn links_that_become_slow_in_one_step_cost_no_election() {
+    let script = async |sim: Sim| {
+        roles(&sim).await;
+        // The followers open their connections for votes, so their next requests are quick.
+        sim.nemesis(NemesisOp::LinkConditions(links(1_500 * MS)));
+        sim.sleep(4 * S).await;
+        sim.nemesis(NemesisOp::LinkConditions(links(MS)));
+        sim.sleep(20 * S).await;
+        let [leader, follower, _] = roles(&sim).await;
+        let lease = sim.ready(follower).await.acquire("held").await.unwrap();
+        sim.sleep(sim.random_duration(MS, 3 * S)).await;
+        let term = sim.ready(leader).await.status().term;
+        let conditions = LinkConditions { delay: (750 * MS, 770 * MS), ..links(MS) };
+        sim.nemesis(NemesisOp::LinkConditions(conditions));
+        time_on(&sim, follower, acquire).await;
+        sim.sleep(10 * S).await;
+        assert_eq!((lease.check(), sim.ready(leader).await.status().term), (Ok(()), term));
+    };
+    for seed in 0..3 {
+        cluster(seed, None).run(script).unwrap();
+    }
+}
+
+#[test]
 fn cluster_forms_although_one_link_is_cut() {
     for (seed, (one, other)) in (0..).zip([(0, 1), (0, 2), (1, 2)]) {
         for cluster in [cluster(seed, None), cluster(seed, None).discover(3)] {

@@ -201,6 +201,10 @@ impl NotSentReason {
     }
 }
 
+/// Why a client with [`ClusterId::NONE`] is refused. It happens at each first start of a fleet, so it is no warning.
+pub(super) const CLIENT_BEFORE_CLUSTER: &str =
+    "the client has started before this cluster, and connects again by itself; nothing needs to be done";
+
 /// Explains why two agents of different clusters, or of different generations of one cluster, can't connect. Each agent
 /// comes with a name for the text.
 pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, ClusterId)) -> String {
@@ -212,8 +216,7 @@ pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, Cl
         )
     };
     if one.1 == ClusterId::NONE || other.1 == ClusterId::NONE {
-        "the client has started before this cluster, and connects again by itself; nothing needs to be done"
-            .to_owned()
+        CLIENT_BEFORE_CLUSTER.to_owned()
     } else if one.1.is_earlier_generation(other.1) {
         outdated(one, other.1)
     } else if other.1.is_earlier_generation(one.1) {

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{
         Caller, ConnectionClass, Handler, Role,
-        error::RejectionCode,
+        error::{CLIENT_BEFORE_CLUSTER, RejectionCode},
         frame_codec::{Frame, FrameKind},
         framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
         handshake::{self, HandshakeRejection},
@@ -39,10 +39,13 @@ use super::{
     set_nodelay,
     stream::{self, PeerCertificate, Reader, Stream},
 };
-use crate::runtime::{
-    self, BoxFuture, Either,
-    clock::{Clock as _, SystemClock},
-    select2, sleep, timeout,
+use crate::{
+    runtime::{
+        self, BoxFuture, Either,
+        clock::{Clock as _, SystemClock},
+        select2, sleep, timeout,
+    },
+    types::ClusterId,
 };
 
 /// The pause after a failed accept. Usually the process has no free file descriptors.
@@ -109,6 +112,9 @@ async fn admit(
     drop(handshake_slot);
     let (caller, slot, stream, certificate) = match handshake_result {
         Ok(Ok(accepted)) => accepted,
+        Ok(Err(reason)) if reason.ends_with(CLIENT_BEFORE_CLUSTER) => {
+            return tracing::debug!(%remote, reason, "refused a connection");
+        }
         Ok(Err(reason)) => return log_refusal(shared, remote, &reason),
         Err(_) => return log_refusal(shared, remote, &format!("its handshake took longer than {within:?}")),
     };
@@ -284,6 +290,9 @@ impl ConnectionHandler {
             // While the send queue is full, nothing is read. So the caller has to wait, too.
             let result = match frame.kind {
                 FrameKind::Request if self.is_of_another_cluster() => {
+                    if self.caller.cluster == Some(ClusterId::NONE) {
+                        return CLIENT_BEFORE_CLUSTER.to_owned();
+                    }
                     tracing::warn!(
                         remote = self.caller.remote,
                         "closing a connection: the caller belongs to another cluster"

@@ -38,9 +38,11 @@ impl Agent {
     /// On standby, the agent has given its vote to others as far as it would at a shutdown, and goes on as a member that wants none.
     pub(crate) async fn set_standby(&self, is_standby: bool) {
         let current = &self.shared.current;
-        current.settings().is_standby.store(is_standby, std::sync::atomic::Ordering::Release);
-        if is_standby && let Some(node) = current.start().node() {
-            node.give_up_vote().await;
+        let was_standby = current.settings().is_standby.swap(is_standby, std::sync::atomic::Ordering::AcqRel);
+        if (is_standby || was_standby)
+            && let Some(node) = current.start().node()
+        {
+            node.announce_standby(is_standby).await;
         }
     }
 

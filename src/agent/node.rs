@@ -204,17 +204,20 @@ impl Node {
         }
     }
 
-    /// The same for a node that goes on, and wants no vote any more.
+    /// Tells the leader whether this node wants a vote. On standby, it then gives up the one that it has, as far as it would at a stop.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
-    pub(super) async fn give_up_vote(&self) {
+    pub(super) async fn announce_standby(&self, is_standby: bool) {
+        use departure::Departure;
+
         /// For telling the leader, without the measured delays.
         const TIMEOUT: Duration = Duration::from_secs(2);
 
         let members = || self.consensus().membership().members;
         let votes = || members().get(&self.id()).is_some_and(|(_, is_voter)| *is_voter);
-        let Some(departure) = self.context.settings.departure_on_stop().filter(|_| members().len() != 1)
-        else {
-            return;
+        let departure = match self.context.settings.departure_on_stop().filter(|_| members().len() != 1) {
+            Some(departure @ Departure::MayReturn { .. }) => departure,
+            Some(_) => Departure::Standby,
+            None => return,
         };
         let (has_voted, within) = (votes(), TIMEOUT + 2 * self.consensus().commit_delay());
         // The leader may be about to give it a vote, or may have done so without its knowing.
@@ -223,11 +226,11 @@ impl Node {
             self.router.leader().catch_up(within).await
         })
         .await;
-        if has_voted || votes() {
+        if is_standby && (has_voted || votes()) {
             let start_number = self.registration.start_number();
             departure::give_up_vote(&self.context, &self.router, &self.manager, departure, start_number)
                 .await;
-            // In memory, that has ended its membership.
+            // A leader of release 0.1.1 has removed a member in memory.
             let _ = runtime::timeout(within, self.registration.announce()).await;
         }
     }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -103,6 +104,20 @@ def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet
             wait_until(lambda: len(voters(other)) == 3)
 
 
+def test_reloads_remove_no_member(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "leasehold")
+    with ExitStack() as stack:
+        with leasehold.per_host():
+            fleet.init()
+            other, _ = (stack.enter_context(fleet.other_host(number)) for number in (1, 2))
+            wait_until(lambda: len(voters(other)) == 3)
+        # The host has led. Now it stops as a follower.
+        with leasehold.per_host():
+            wait_until(lambda: len(voters(other)) == 3)
+        wait_until(lambda: len(re.findall(r'demoted=\[.*"host"', caplog.text)) == 2)
+        assert 'removed=["host"]' not in caplog.text
+
+
 def test_host_without_workers_gets_no_vote_that_it_was_about_to_get(fleet: Fleet) -> None:
     with ExitStack() as stack:
         with leasehold.per_host():
@@ -167,9 +182,13 @@ def test_program_says_what_the_agent_of_a_host_is() -> None:
 
 def test_log_of_the_agent_reaches_a_worker(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "leasehold")
-    with leasehold.per_host():
+    with leasehold.per_host() as client:
+        with pytest.raises(leasehold.Unavailable):
+            client.lock("x", blocking_timeout=0.5).__enter__()
         fleet.init()
         wait_until(lambda: "the agent of this host: the agent is ready" in caplog.text)
+        client.lock("x").acquire().release()
+    assert "cluster" not in "".join(it.getMessage() for it in caplog.records if it.levelname == "WARNING")
 
 
 def test_scheduler_of_the_readme_goes_on_after_a_reload_and_a_kill(fleet: Fleet, tmp_path: Path) -> None:

@@ -66,6 +66,12 @@ pub(crate) enum Departure {
     /// It has a data directory, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all agents
     /// in turn would leave all data on the last disk.
     MayReturn { voters_min: usize },
+    /// It goes on as a learner. A member that is removed isn't told so, and would take long to find out.
+    #[cfg_attr(
+        not(all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))),
+        expect(dead_code, reason = "only the agent of a host does this")
+    )]
+    Standby,
 }
 
 /// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
@@ -87,7 +93,7 @@ pub(crate) async fn depart(
             say_goodbye(context, router, manager, voters_min, start_number).await;
             warn_of_lost_majority(context, router).await;
         }
-        Departure::Leave => {}
+        Departure::Leave | Departure::Standby => {}
     }
     let NodeContext { settings, node_id, consensus, .. } = context;
     if settings.backends.is_durable() {
@@ -241,6 +247,7 @@ async fn step_down(
         // The last leader may have ended before its answer came.
         _ if !votes && silence >= settings.timing.reachable_within() * 2 => return Ok(true),
         Departure::Leave | Departure::ForGood => 0,
+        Departure::Standby => 1,
         Departure::MayReturn { voters_min } => {
             let has_learner = members.values().any(|(member, is_voter)| !is_voter && !member.learner_only);
             let is_at_floor =
@@ -260,7 +267,7 @@ async fn step_down(
         return Ok(is_last);
     }
     let call = match departure {
-        Departure::ForGood | Departure::MayReturn { .. } if is_known => {
+        Departure::ForGood | Departure::MayReturn { .. } | Departure::Standby if is_known => {
             Call::step_down(*node_id, voters_min, start_number)
         }
         _ => Call::remove_self(*node_id),

@@ -138,8 +138,17 @@ impl ClusterView<'_> {
     /// The same for a member in memory that stops. If an even number of voters would remain, one more becomes a learner: they
     /// tolerate no fewer failures then, and its crash costs nothing.
     pub(crate) fn stop_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        let is_even = self.candidates().next().is_none() && !self.voters().len().is_multiple_of(2);
-        self.removal(node, usize::from(is_even))
+        self.removal(node, self.votes_to_odd())
+    }
+
+    /// The same for a voter in memory that goes on as a learner.
+    pub(crate) fn standby_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
+        self.without_voter(*self.voters().get(&node)?, self.votes_to_odd())
+    }
+
+    /// How many more voters must go with one, so that an odd number remains.
+    fn votes_to_odd(&self) -> usize {
+        usize::from(self.candidates().next().is_none() && !self.voters().len().is_multiple_of(2))
     }
 
     /// The change for a voter with a data directory that stops, and may return: it becomes a learner. `None` if it keeps its

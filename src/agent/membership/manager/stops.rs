@@ -5,7 +5,7 @@
 //! get its answer.
 //!
 //! A stop in memory keeps the number of voters odd. Two voters survive no crash, and one voter with a learner survives the
-//! crash of the learner.
+//! crash of the learner. A member in memory is removed, unless it is on standby, which it says with a `voters_min` above zero.
 //!
 //! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
 //! leader gives the vote to the next learner. When the member starts again, it registers as before.
@@ -85,10 +85,12 @@ impl MembershipManager {
                 // The request was delayed, and its process has ended.
                 return Ok(());
             }
-            let in_memory = view.membership.members.get(&node).is_some_and(|(member, _)| member.in_memory);
+            let listed = view.membership.members.get(&node);
+            let must_go =
+                listed.is_some_and(|(member, is_voter)| member.in_memory && (*is_voter || voters_min == 0));
             match manager.change_for_stop(&view, node, voters_min) {
                 Some(change) => manager.execute(&view, change).await,
-                None if in_memory || node == manager.node => {
+                None if must_go || node == manager.node => {
                     refused("it leads, or too few voters can be reached")
                 }
                 None => manager.note_goodbye(&view, node).await,
@@ -120,7 +122,11 @@ impl MembershipManager {
     ) -> Option<MembershipChange> {
         let (member, _) = view.membership.members.get(&node)?;
         let cluster = view.cluster_view(self);
-        if member.in_memory { cluster.stop_in_memory(node) } else { cluster.stop_with_data(node, voters_min) }
+        match (member.in_memory, voters_min) {
+            (true, 0) => cluster.stop_in_memory(node),
+            (true, _) => cluster.standby_in_memory(node),
+            (false, _) => cluster.stop_with_data(node, voters_min),
+        }
     }
 
     /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without it.

@@ -399,7 +399,7 @@ impl Agent {
         self.shared.current.wait_until_stopped().await
     }
 
-    /// Stops the agent: releases its leases, transfers leadership, ends every task, closes the storage and frees the
+    /// Stops the agent: releases its leases, cancels its acquires, transfers leadership, ends every task, closes the storage and frees the
     /// port. May be called more than once; every call waits for the end. Dropping the future leaves this to finish in
     /// the background.
     ///

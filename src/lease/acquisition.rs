@@ -414,10 +414,12 @@ impl Acquisition {
         let requester = &self.context.requester;
         let expiry = HolderExpiry::new(sent, self.ttl, requester.timing().clock_drift_max);
         let state = LeaseState::new(requester.clock().clone(), expiry);
-        let lease = Lease::new(self.context.clone(), cancel.node, grant, Arc::new(state), self.policy);
-        // Last, so that a stop finds either the request or the lease. An agent that has failed to leave goes on after it has
-        // cancelled its requests, and this lease must not be used then (rule L1).
-        if cancel.try_disarm() { Attempt::Granted(lease) } else { Attempt::Retry }
+        let Some(lease) = Lease::new(self.context.clone(), cancel.node, grant, Arc::new(state), self.policy)
+        else {
+            return Attempt::Retry;
+        };
+        cancel.disarm();
+        Attempt::Granted(lease)
     }
 
     /// Cancels the acquisition, and returns the error that says why.

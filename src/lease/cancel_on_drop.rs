@@ -76,14 +76,9 @@ impl CancelOnDrop {
     }
 
     pub(super) fn disarm(&mut self) {
-        self.try_disarm();
-    }
-
-    /// Returns false if a stop has cancelled the lease id.
-    pub(super) fn try_disarm(&mut self) -> bool {
-        self.acquisition
-            .take()
-            .is_some_and(|acquisition| acquisition.context.renewer.remove_request(&self.id))
+        if let Some(acquisition) = self.acquisition.take() {
+            acquisition.context.renewer.remove_request(&self.id);
+        }
     }
 
     /// Cancels the lease id now. A process can end right after a failed call, and would take the background task with it.

@@ -145,27 +145,24 @@ pub enum Released {
 }
 
 impl Lease {
-    /// `node` is the node id that the lease was granted to.
+    /// `node` is the node id that the lease was granted to. `None` if the renewer doesn't accept it because of a stop.
     fn new(
         context: Arc<LeaseContext>,
         node: NodeId,
         grant: Grant,
         state: Arc<LeaseState>,
         policy: RenewalPolicy,
-    ) -> Self {
-        let is_accepted = context.renewer.add_lease(grant.id, &state, policy);
+    ) -> Option<Self> {
+        if !context.renewer.add_lease(grant.id, &state, policy) {
+            return None;
+        }
         // Checked last, so that a lease can't be overlooked while the cluster changes.
         if context.requester.node_id() != node {
             state.end(LossReason::ClusterLost);
         }
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
-        let lease = Self { context, grant, state, needs_release, exit_code, policy };
-        if !is_accepted {
-            // The agent or client stops, and has already released its other leases.
-            lease.release_in_background();
-        }
-        lease
+        Some(Self { context, grant, state, needs_release, exit_code, policy })
     }
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {

@@ -67,8 +67,8 @@ struct RenewerState {
     wakes_at: Moment,
     /// Revoked leases to release, with their ttls. Then the next waiter gets the name at once.
     to_release: Vec<(LeaseId, Duration)>,
-    /// Set when the agent or client stops. Every new lease then ends at once, for this reason.
-    stop_reason: Option<LossReason>,
+    /// The agent or client stops, and accepts no new lease.
+    is_stopped: bool,
     /// The longest ttl of all entries since the last [`Renewer::end_all`].
     longest_ttl: Duration,
 }
@@ -298,16 +298,17 @@ impl Renewer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a lease. It is renewed if its policy says so, and ends when the cluster reports its end. Returns false if
-    /// the agent or client stops: then the lease has ended already.
-    pub(super) fn add_lease(&self, id: LeaseId, state: &Arc<LeaseState>, policy: RenewalPolicy) -> bool {
-        match self.insert(id, Subject::Lease { state: Arc::downgrade(state), policy }) {
-            Ok(()) => true,
-            Err(reason) => {
-                state.end(reason);
-                false
-            }
+    /// Replaces a request by its lease. That is renewed if its policy says so, and ends when the cluster reports its end.
+    ///
+    /// Returns false if the agent or client stops, or has begun to since the request. An agent that has failed to leave goes on after
+    /// it has cancelled its requests, and their leases must not be used (rule L1).
+    pub(super) fn add_lease(&self, id: LeaseId, lease: &Arc<LeaseState>, policy: RenewalPolicy) -> bool {
+        let mut state = self.lock();
+        let is_accepted = !state.is_stopped && state.requested.remove(&id);
+        if is_accepted {
+            self.insert(state, id, Subject::Lease { state: Arc::downgrade(lease), policy });
         }
+        is_accepted
     }
 
     /// Notes an acquire before it is sent. So a stop cancels it, wherever its future is.
@@ -315,9 +316,8 @@ impl Renewer {
         self.lock().requested.insert(id);
     }
 
-    /// Returns false if [`end_all`](Self::end_all) has taken the acquire: then its lease may have been cancelled.
-    pub(super) fn remove_request(&self, id: &LeaseId) -> bool {
-        self.lock().requested.remove(id)
+    pub(super) fn remove_request(&self, id: &LeaseId) {
+        self.lock().requested.remove(id);
     }
 
     /// Adds a waiter, which is renewed until the returned handle is dropped. Its request was sent at `sent`.
@@ -326,18 +326,15 @@ impl Renewer {
         let next_renewal = sent + ttl / RENEWALS_PER_TTL;
         let waiter = WaiterEntry { ttl, next_renewal, lost, last_poll: self.clock.now(), renewals: 0 };
         // If the agent or client stops, its requests fail. So the waiting future fails too.
-        let _ = self.insert(id, Subject::Waiter(Box::new(waiter)));
+        let state = self.lock();
+        if !state.is_stopped {
+            self.insert(state, id, Subject::Waiter(Box::new(waiter)));
+        }
         WaiterHandle { renewer: self.clone(), id, lost: receiver }
     }
 
-    /// # Errors
-    /// If the agent or client stops: why every lease ends.
-    fn insert(&self, id: LeaseId, subject: Subject) -> Result<(), LossReason> {
-        let mut state = self.lock();
+    fn insert(&self, mut state: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {
         state.remove(&id);
-        if let Some(reason) = &state.stop_reason {
-            return Err(reason.clone());
-        }
         let entry = RenewalEntry { subject, next: NextRenewal::None };
         state.longest_ttl = state.longest_ttl.max(entry.ttl());
         state.entries.insert(id, entry);
@@ -346,7 +343,6 @@ impl Renewer {
             drop(state);
             self.wake.notify_one();
         }
-        Ok(())
     }
 
     /// The longest ttl of the leases and waiters that this agent or client has had in its present cluster.
@@ -371,19 +367,18 @@ impl Renewer {
         state.last_transfer
     }
 
-    /// Ends all leases, because the agent or client stops. Leases that are granted later also end at once. Returns
-    /// the calls that release the leases, and cancel the acquires.
+    /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
+    /// leases, and cancel the acquires.
     pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
         let old = {
             let mut state = self.lock();
-            let stop_reason = Some(state.stop_reason.clone().unwrap_or_else(|| reason.clone()));
             // The numbers continue, because late responses and transfers may still refer to the old ones.
             // And the task sleeps on, so a lease after `resume` must know whether to wake it.
             let RenewerState { last_message, last_transfer, wakes_at, .. } = *state;
             std::mem::replace(
                 &mut *state,
                 RenewerState {
-                    stop_reason,
+                    is_stopped: true,
                     last_message,
                     last_transfer,
                     wakes_at,
@@ -404,7 +399,7 @@ impl Renewer {
 
     /// Accepts leases again after [`end_all`](Self::end_all), because the agent could not leave the cluster.
     pub(crate) fn resume(&self) {
-        self.lock().stop_reason = None;
+        self.lock().is_stopped = false;
     }
 
     /// Ends the leases and waiters whose end this agent's replica has applied. Must be fast, because the replica is

@@ -21,6 +21,8 @@ use crate::{
     types::NodeId,
 };
 
+const STOPPED: &str = "the agent or client in this process has stopped";
+
 /// The result of a transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -98,12 +100,9 @@ impl Lease {
                 // If the caller has dropped its future, a returned lease is dropped here. That releases it.
                 drop(sender.send(ended.request_transfer(to, node).await));
             }));
-            receiver.await.unwrap_or_else(|_| {
-                Err(TransferError::Stopped {
-                    name,
-                    detail: "the agent or client in this process has stopped".to_owned(),
-                })
-            })
+            receiver
+                .await
+                .unwrap_or_else(|_| Err(TransferError::Stopped { name, detail: STOPPED.to_owned() }))
         })
     }
 
@@ -156,8 +155,16 @@ impl Lease {
             Ok(RenewResult::Extended) => {
                 let expiry = HolderExpiry::new(sent, ttl, requester.timing().clock_drift_max);
                 let state = Arc::new(LeaseState::new(requester.clock().clone(), expiry));
-                let lease = Self::new(self.context.clone(), node, self.grant.clone(), state, self.policy);
-                TransferError::NoSuchWaiter { name: self.name().clone(), to, lease: Box::new(lease) }
+                let name = self.name().clone();
+                self.context.renewer.add_request(self.grant.id);
+                if let Some(lease) =
+                    Self::new(self.context.clone(), node, self.grant.clone(), state, self.policy)
+                {
+                    return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
+                }
+                self.context.renewer.remove_request(&self.grant.id);
+                self.release_in_background();
+                TransferError::Stopped { name, detail: STOPPED.to_owned() }
             }
             Ok(rejected) => {
                 // If it was revoked meanwhile, nothing else releases it.

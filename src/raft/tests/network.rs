@@ -16,6 +16,7 @@ use openraft::{
 use crate::{
     codec,
     raft::{
+        leader_contact::LeaderContact,
         log::Log,
         membership::AddressBook,
         network::{Network, PeerClient, SnapshotChunk, SnapshotProgress},
@@ -87,7 +88,12 @@ where
         heartbeat: HEARTBEAT,
         lag_max: 1_000,
     };
-    let mut network = Network { transport: transport.clone(), addresses, pacers };
+    let mut network = Network {
+        transport: transport.clone(),
+        addresses,
+        pacers,
+        contact: LeaderContact::new(&crate::Timing::default()),
+    };
     (network.new_client(NodeId::from_bits(2), &Member::default()).await, transport)
 }
 

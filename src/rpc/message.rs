@@ -171,7 +171,7 @@ pub(crate) enum Request {
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
     /// Requests that are sent together. Each has its own log entry and its own result. Release 0.1.1 takes them only from members.
     Batch(Vec<BatchedRequest>),
-    /// The sender stops, and gives up its vote. In memory it leaves, if `voters_min` is zero. Otherwise it becomes a learner,
+    /// The sender gives up its vote, for a stop or for standby. In memory it leaves, if `voters_min` is zero. Otherwise it becomes a learner,
     /// unless fewer voters than these would remain. It has no effect on a later start of the member. Needs the role `member`.
     StepDown { node: NodeId, voters_min: u64, start_number: u64 },
     /// Asks any agent who it is, also one that has no cluster, or another one. Needs the role `member`.

@@ -118,6 +118,22 @@ def test_reloads_remove_no_member(fleet: Fleet, caplog: pytest.LogCaptureFixture
         assert 'removed=["host"]' not in caplog.text
 
 
+def test_host_that_is_back_from_a_reload_takes_the_last_vote(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    with ExitStack() as stack:
+        with leasehold.per_host():
+            fleet.init()
+            other = stack.enter_context(fleet.other_host(1))
+            other.ready()
+        assert voters(other) == {"other-1"}
+        caplog.set_level("INFO", "leasehold")
+        client = stack.enter_context(leasehold.per_host())
+        lease = client.lock("x", ttl=LONG).acquire()
+        wait_until(lambda: any(message.startswith("registering a member") for message in caplog.messages))
+        other.close()
+        assert voters(client) == {"host"}
+        lease.extend()
+
+
 def test_host_without_workers_gets_no_vote_that_it_was_about_to_get(fleet: Fleet) -> None:
     with ExitStack() as stack:
         with leasehold.per_host():

@@ -150,7 +150,7 @@ pub(crate) async fn give_up_vote(
     };
     if run_stop_step(context, shortest, longest, stepping_down).await != Some(true) {
         let reason = failure.map(|error| error.to_string());
-        tracing::warn!(agent = %settings.name, reason, "this agent stops without having given up its vote");
+        tracing::warn!(agent = %settings.name, reason, "this agent has not given up its vote; its end will look like a crash");
     }
     true
 }

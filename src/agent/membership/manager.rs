@@ -342,6 +342,10 @@ impl MembershipManager {
                 "this cluster has {MEMBERS_MAX} members, which is the maximum; remove one first"
             ));
         }
+        if listed.is_some_and(|(listed, _)| listed.learner_only && !member.learner_only) {
+            // It is back from standby, and may take the vote of the next one that stops.
+            lock(&self.stopping).remove(&node);
+        }
         let is_new = listed.is_none();
         tracing::info!(agent = member.agent, %node, address = member.addr, is_new, "registering a member");
         self.propose(view.term, &view.membership, ConfigChange::Set(node, member)).await?;

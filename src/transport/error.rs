@@ -201,7 +201,24 @@ impl NotSentReason {
     }
 }
 
-/// Why a client with [`ClusterId::NONE`] is refused. It happens at each first start of a fleet, so it is no warning.
+/// The end of a handshake whose caller has found another agent first, has ended, or only checks the port.
+pub(super) const CALLER_HAS_LEFT: &str = "the caller closed the connection in the handshake";
+
+/// Describes a failure of the connection while this side accepts it.
+pub(super) fn describe_caller_error(error: &io::Error) -> String {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    match error.kind() {
+        UnexpectedEof | ConnectionReset | BrokenPipe => CALLER_HAS_LEFT.to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// Whether a handshake that has failed for this reason is part of a healthy start, and so deserves no warning.
+pub(super) fn is_ordinary_refusal(reason: &str) -> bool {
+    reason == CALLER_HAS_LEFT || reason.ends_with(CLIENT_BEFORE_CLUSTER)
+}
+
+/// Why a client with [`ClusterId::NONE`] is refused.
 pub(super) const CLIENT_BEFORE_CLUSTER: &str =
     "the client has started before this cluster, and connects again by itself; nothing needs to be done";
 
@@ -223,7 +240,7 @@ pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, Cl
         outdated(other, one.1)
     } else {
         format!(
-            "{} belongs to cluster {}, but {} belongs to cluster {}; one of them has a wrong address or data directory",
+            "{} belongs to cluster {}, but {} belongs to cluster {}; unless one cluster has just replaced the other, one of them has a wrong address or data directory",
             one.0, one.1, other.0, other.1
         )
     }

@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -196,7 +197,7 @@ def test_program_says_what_the_agent_of_a_host_is() -> None:
     assert result.returncode != 0 and "started by per_host()" in result.stderr
 
 
-def test_log_of_the_agent_reaches_a_worker(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+def test_log_of_the_agent_reaches_a_worker_without_false_alarms(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "leasehold")
     with leasehold.per_host() as client:
         with pytest.raises(leasehold.Unavailable):
@@ -204,7 +205,17 @@ def test_log_of_the_agent_reaches_a_worker(fleet: Fleet, caplog: pytest.LogCaptu
         fleet.init()
         wait_until(lambda: "the agent of this host: the agent is ready" in caplog.text)
         client.lock("x").acquire().release()
-    assert "cluster" not in "".join(it.getMessage() for it in caplog.records if it.levelname == "WARNING")
+        # A check of the port, and a caller that leaves in the TLS handshake.
+        host, port = fleet.addresses[0].split(":")
+        for sent in (b"", b"\x16\x03"):
+            with socket.create_connection((host, int(port))) as caller:
+                caller.sendall(sent)
+        # This refusal is logged after theirs.
+        with pytest.raises(leasehold.Error):
+            leasehold.connect(fleet.addresses[0], connect_within=1)
+        wait_until(lambda: any("refused a connection" in text and "speaks TLS" in text for text in caplog.messages))
+    warnings = [it.getMessage() for it in caplog.records if it.levelname == "WARNING"]
+    assert [text for text in warnings if "a connection" in text and "speaks TLS" not in text] == []
 
 
 def test_scheduler_of_the_readme_goes_on_after_a_reload_and_a_kill(fleet: Fleet, tmp_path: Path) -> None:

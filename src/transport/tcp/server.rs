@@ -27,9 +27,12 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{
         Caller, ConnectionClass, Handler, Role,
-        error::{CLIENT_BEFORE_CLUSTER, RejectionCode},
+        error::{CLIENT_BEFORE_CLUSTER, RejectionCode, describe_caller_error, is_ordinary_refusal},
         frame_codec::{Frame, FrameKind},
-        framed::{self, Buffers, ConnectionClosed, FrameReader, FrameSender, ReadError, ReadEvent},
+        framed::{
+            self, Buffers, ConnectionClosed, FrameReader, FrameSender, HandshakeReadError, ReadError,
+            ReadEvent,
+        },
         handshake::{self, HandshakeRejection},
         open_files::{self, Room},
         request_future::{CLIENT_REQUESTS_PER_TURN, RequestOutcome, request_future, start_request},
@@ -112,7 +115,7 @@ async fn admit(
     drop(handshake_slot);
     let (caller, slot, stream, certificate) = match handshake_result {
         Ok(Ok(accepted)) => accepted,
-        Ok(Err(reason)) if reason.ends_with(CLIENT_BEFORE_CLUSTER) => {
+        Ok(Err(reason)) if is_ordinary_refusal(&reason) => {
             return tracing::debug!(%remote, reason, "refused a connection");
         }
         Ok(Err(reason)) => return log_refusal(shared, remote, &reason),
@@ -176,8 +179,10 @@ async fn accept_handshake(
     let room = Room::of(&stream);
     set_nodelay(&stream).map_err(|error| error.to_string())?;
     let (mut stream, certificate) = stream::accept(&shared.settings.security, stream).await?;
-    let (header, body) =
-        framed::read_handshake_message(&mut stream).await.map_err(|error| error.to_string())?;
+    let (header, body) = framed::read_handshake_message(&mut stream).await.map_err(|error| match error {
+        HandshakeReadError::Io(error) => describe_caller_error(&error),
+        malformed @ HandshakeReadError::Malformed(_) => malformed.to_string(),
+    })?;
     let ours = shared.identity.borrow().clone();
     let accepted =
         handshake::check_hello(&ours, &header, &body, &remote.to_string()).and_then(|mut caller| {
@@ -202,7 +207,7 @@ async fn accept_handshake(
                 stream.write_all(&handshake::encode_welcome(&ours, caller.version)).await?;
                 stream.flush().await
             };
-            reply.await.map_err(|error| error.to_string())?;
+            reply.await.map_err(|error| describe_caller_error(&error))?;
             Ok((caller, slot, stream, certificate))
         }
         Err(rejection) => {

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     super::{
-        error::{NotSentReason, RejectionCode},
+        error::{CALLER_HAS_LEFT, NotSentReason, RejectionCode, describe_caller_error},
         framed,
         handshake::HandshakeRejection,
         security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, PeerIdentity, Security},
@@ -85,8 +85,8 @@ pub(super) async fn accept(
     mut stream: TcpStream,
 ) -> Result<(Stream, PeerCertificate), String> {
     let mut first = [0];
-    if stream.peek(&mut first).await.map_err(|error| error.to_string())? == 0 {
-        return Err("it was closed before the first byte".to_owned());
+    if stream.peek(&mut first).await.map_err(|error| describe_caller_error(&error))? == 0 {
+        return Err(CALLER_HAS_LEFT.to_owned());
     }
     if first[0] != TLS_HANDSHAKE {
         if !security.is_tls() || security.also_speaks_plaintext() {

@@ -4,7 +4,10 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::{super::security::ONLY_THIS_SIDE_USES_TLS, Certificate};
+use super::{
+    super::{error::describe_caller_error, security::ONLY_THIS_SIDE_USES_TLS},
+    Certificate,
+};
 
 /// Describes an error of the caller.
 pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
@@ -44,10 +47,7 @@ pub(in super::super) fn describe_accept_error(error: &io::Error) -> String {
             "the caller uses TLS, but not for leasehold (it has another ALPN protocol)".to_owned()
         }
         Some(other) => format!("TLS: {other}"),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "the caller closed the connection in the TLS handshake".to_owned()
-        }
-        None => error.to_string(),
+        None => describe_caller_error(error),
     }
 }
 

@@ -160,7 +160,9 @@ fn killed_agent_lost_host_and_expired_certificate_are_shown_with_a_remedy() {
         }
     };
     let mut fixture = Fixture::start(network);
-    assert!(!fixture.status().stdout.contains("! "), "{:?}", fixture.status());
+    let healthy = fixture.status().stdout;
+    // On a busy machine, links and disks are slow, and `status` is right to say so.
+    assert!(healthy.lines().all(|line| !line.starts_with("! ") || line.contains(" is slow: ")), "{healthy}");
 
     fixture.agents[1].take().unwrap().kill();
     fixture.wait_visible("a killed agent", 1, "check that the agent runs");

@@ -31,10 +31,6 @@ def test_all_links_become_slow(cluster: Cluster, round_trip_ms: int) -> None:
     # A renewal from outside takes two round trips, and TCP may add a third. Beyond 700 ms, that reaches into the
     # default grace period, in which `run` gives up a lease that is still valid.
     programs = Programs(cluster, flags=("--grace", "100ms") if round_trip_ms > 700 else ())
-    if round_trip_ms > 700:
-        # One such step may look like a dead leader, and an election over these links outlasts the default ttl.
-        cluster.network.set(slow(700))
-        cluster.acquire(cluster.leader(), within=acquire_seconds(700))
     cluster.network.set(slow(round_trip_ms))
     programs.check(acquire_seconds(round_trip_ms))
     for agent in cluster.agents.values():

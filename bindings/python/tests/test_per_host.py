@@ -66,6 +66,16 @@ def voters(cluster: Agent | Client) -> set[str]:
     return set()
 
 
+def leave_the_vote_to_another_host(fleet: Fleet, stack: ExitStack) -> Agent:
+    """Forms a cluster of two, and ends this host's last worker. Returns the other agent, now the only voter."""
+    with leasehold.per_host():
+        fleet.init()
+        other = stack.enter_context(fleet.other_host(1))
+        other.ready()
+    assert voters(other) == {"other-1"}
+    return other
+
+
 def test_workers_share_one_agent_that_outlives_them_and_need_no_cluster_to_start(fleet: Fleet) -> None:
     workers = [Program("-c", WORKER) for _ in range(3)]
     assert len({worker.line() for worker in workers}) == 3
@@ -121,11 +131,7 @@ def test_reloads_remove_no_member(fleet: Fleet, caplog: pytest.LogCaptureFixture
 
 def test_host_that_is_back_from_a_reload_takes_the_last_vote(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     with ExitStack() as stack:
-        with leasehold.per_host():
-            fleet.init()
-            other = stack.enter_context(fleet.other_host(1))
-            other.ready()
-        assert voters(other) == {"other-1"}
+        other = leave_the_vote_to_another_host(fleet, stack)
         caplog.set_level("INFO", "leasehold")
         client = stack.enter_context(leasehold.per_host())
         lease = client.lock("x", ttl=LONG).acquire()
@@ -137,11 +143,7 @@ def test_host_that_is_back_from_a_reload_takes_the_last_vote(fleet: Fleet, caplo
 
 def test_host_without_workers_gets_no_vote_that_it_was_about_to_get(fleet: Fleet) -> None:
     with ExitStack() as stack:
-        with leasehold.per_host():
-            fleet.init()
-            other = stack.enter_context(fleet.other_host(1))
-            other.ready()
-        assert voters(other) == {"other-1"}
+        other = leave_the_vote_to_another_host(fleet, stack)
         with leasehold.per_host():
             # An agent checks its registration every second. The next member would make three voters.
             time.sleep(1.5)

@@ -1,8 +1,8 @@
 //! Members join, leave and come back. These are situations in which a swarm found bugs.
 
 use leasehold::{
-    MemberRole,
-    chaos::{NemesisOp, Sim},
+    MemberError, MemberRole,
+    chaos::{DiskFault, NemesisOp, Sim},
 };
 
 use crate::{MS, S, seeds::seeds};
@@ -123,4 +123,75 @@ fn old_voter_can_stop_as_soon_as_the_new_ones_are_listed() {
         leader_except(&sim, &[0])
     });
     assert!(report.unwrap().value.is_some());
+}
+
+/// The only voter tries to leave, and the fault begins after its first attempts.
+fn failed_leave_of_the_only_voter(fault: impl AsyncFnOnce(&Sim) + 'static) -> MemberError {
+    let report = Sim::builder().agents(1).spares(1).run(|sim| async move {
+        let agent = sim.ready(0).await;
+        let leave = sim.spawn_on(0, async move { agent.leave().await });
+        sim.sleep(3 * S).await;
+        fault(&sim).await;
+        leave.await.unwrap().unwrap_err()
+    });
+    report.unwrap().value
+}
+
+#[test]
+fn only_voter_learns_why_it_cannot_leave_although_its_last_attempt_is_turned_away() {
+    let after_a_pause = failed_leave_of_the_only_voter(async |sim| {
+        sim.nemesis(NemesisOp::Pause(0));
+        sim.sleep(20 * S).await;
+        sim.nemesis(NemesisOp::Resume(0));
+    });
+    let during_another_change = failed_leave_of_the_only_voter(async |sim| {
+        sim.nemesis(NemesisOp::Disk { agent: 0, fault: DiskFault::Stall(20 * S) });
+        sim.nemesis(NemesisOp::Join { agent: 1, learner_only: true });
+    });
+    let errors = [after_a_pause, during_another_change];
+    let is_explained = |error: &MemberError| matches!(error, MemberError::Refused { detail } if detail.contains("only voter"));
+    assert!(errors.iter().all(is_explained), "{errors:#?}");
+}
+
+/// It is no longer the only voter then, and a retry helps when the other one is back.
+#[test]
+fn leave_can_be_retried_if_the_successor_has_crashed() {
+    let error = failed_leave_of_the_only_voter(async |sim| {
+        let leader = sim.ready(0).await;
+        sim.nemesis(NemesisOp::Join { agent: 1, learner_only: false });
+        let voters = || leader.status().members.iter().filter(|it| it.voter).count();
+        while voters() < 2 {
+            sim.sleep(MS / 5).await;
+        }
+        sim.nemesis(NemesisOp::Crash(1));
+    });
+    assert!(error.is_retryable(), "{error}");
+}
+
+/// The first attempt removes the member, and the later ones reach nobody.
+#[test]
+fn leave_whose_answer_is_lost_has_an_unknown_effect() {
+    let report = Sim::builder().agents(3).run(|sim| async move {
+        sim.sleep(2 * S).await;
+        let leader = leader_except(&sim, &[]).unwrap();
+        let (leaving, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let agent = sim.ready(leaving).await;
+        let node = agent.node();
+        // The connection for requests needs both directions to open.
+        agent.members().await.unwrap();
+        for from in [leader, other] {
+            sim.nemesis(NemesisOp::Cut { from, to: leaving });
+        }
+        let leave = sim.spawn_on(leaving, async move { agent.leave().await });
+        sim.sleep(S).await;
+        let members = sim.ready(leader).await.members().await.unwrap();
+        assert!(members.iter().all(|member| member.node != node), "{members:?}");
+        for agent in [leader, other] {
+            sim.nemesis(NemesisOp::Crash(agent));
+        }
+        sim.nemesis(NemesisOp::HealAll);
+        leave.await.unwrap().unwrap_err()
+    });
+    let error = report.unwrap().value;
+    assert!(error.has_unknown_effect(), "{error}");
 }

@@ -289,6 +289,7 @@ pub(crate) async fn leave_membership(
     let timeout = leave_timeout(&timing, consensus);
     let mut deadline = clock.now() + timeout;
     let call = Call::remove_self(requester.node_id());
+    let mut earlier = None;
     loop {
         let result = if consensus.leadership().is_leader {
             // The timeout is needed, because without a majority this never ends. The change itself continues in its
@@ -307,6 +308,7 @@ pub(crate) async fn leave_membership(
             call.send(requester, REQUEST_TIMEOUT).await.result
         };
         let Err(error) = result else { return Ok(()) };
+        let error = failure_to_report(earlier, error, consensus.has_quorum());
         // Even a refusal may be temporary: another member may be restarting, or the leader may be new.
         let now = clock.now();
         deadline = deadline.min(now + timeout);
@@ -316,6 +318,18 @@ pub(crate) async fn leave_membership(
                 error => error,
             });
         }
+        earlier = Some(error);
         sleep_between(RETRY_PAUSE).await;
+    }
+}
+
+/// Sums up the failed attempts to leave. An attempt that found no leader, or a busy one, says little: an earlier one may still
+/// have removed this node, and the reason of an earlier refusal still stands, unless the quorum is gone since.
+fn failure_to_report(earlier: Option<RequestError>, latest: RequestError, has_quorum: bool) -> RequestError {
+    let is_unanswered = matches!(latest, RequestError::Unavailable(_) | RequestError::NotLeader { .. });
+    match earlier {
+        Some(unknown @ RequestError::Unknown(_)) if is_unanswered => unknown,
+        Some(refusal @ RequestError::Refused(_)) if is_unanswered && has_quorum => refusal,
+        _ => latest,
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     codec,
     config::Timing,
     error::{ConnectError, InitError},
-    lease::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
+    lease::{SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
@@ -130,7 +130,7 @@ impl Connector {
         ConnectTime { within, allowance_max }: ConnectTime,
     ) -> Result<(Hosts, StatusReport), ConnectError> {
         let mut deadline = Deadline::new(clock.now(), within.saturating_add(allowance_max));
-        let mut failure = self.unreachable("the time was over before the first attempt".to_owned());
+        let mut failure = None;
         loop {
             let lookup = transport.slowest_lookup();
             let allowance =
@@ -146,7 +146,9 @@ impl Connector {
                             "the DNS lookup of {name} has no answer after {:?}; check the name servers",
                             round_to_ms(delay)
                         )),
-                        None => failure,
+                        None => failure.unwrap_or_else(|| {
+                            self.unreachable("the time was over before the first attempt".to_owned())
+                        }),
                     },
                 );
             }
@@ -163,10 +165,13 @@ impl Connector {
             };
             match self.ask_fleet(transport, &hosts, timeout).await {
                 Ok(_) if self.cluster_name.is_none() && self.addresses.iter().any(is_late_name) => {
-                    failure = self.unreachable("the DNS lookup has left no time to ask its hosts".to_owned());
+                    failure =
+                        Some(self.unreachable("the DNS lookup has left no time to ask its hosts".to_owned()));
                     continue;
                 }
-                Err(error) if error.is_retryable() => failure = error,
+                Err(error) if error.is_retryable() => {
+                    failure = failure.filter(|_| timeout < SHORT_ATTEMPT).or(Some(error));
+                }
                 Err(error) => return Err(error),
                 Ok((at, status)) => return Ok((Hosts::new(hosts, at), status)),
             }

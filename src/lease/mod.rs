@@ -55,8 +55,8 @@ pub(crate) use self::{
     renewer::Renewer,
     requester::{FinalResponse, Requester},
     retry::{
-        RetryState, call_once, classify_call_error, repeat_init, slow_link_allowance, try_ask_once,
-        try_call_once,
+        RetryState, SHORT_ATTEMPT, call_once, classify_call_error, repeat_init, slow_link_allowance,
+        try_ask_once, try_call_once,
     },
     state::LeaseState,
 };

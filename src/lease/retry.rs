@@ -42,7 +42,7 @@ const PAUSE_DOUBLINGS_MAX: usize = 3;
 const RESPONSE_FRACTION: u32 = 8;
 
 /// An attempt with less time may fail only for that. The error then names the failure of an attempt before.
-const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
+pub(crate) const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
 
 const ADVICE: &str = "check that a majority of the agents is running and connected";
 

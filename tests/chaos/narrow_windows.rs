@@ -142,6 +142,20 @@ fn member_leaves_only_after_the_next_leader_has_finished_a_change_of_voters() {
     assert_eq!(check::all(&report.history), []);
 }
 
+/// With some of these times, the last attempt ends before the answer of the hosts is back.
+#[test]
+fn failed_connect_names_its_cause_although_the_last_attempt_is_short() {
+    let script = async |sim: Sim| {
+        delay_all_links(&sim, 20 * MS);
+        sim.nemesis(NemesisOp::Crash(1));
+        for within in (0..20).map(|step| S + step * 10 * MS) {
+            let error = sim.client(0, "client").connect_within(within).connect().await.unwrap_err();
+            assert!(error.to_string().contains("no agent listens there"), "{within:?}: {error}");
+        }
+    };
+    Sim::builder().agents(2).run(script).unwrap();
+}
+
 /// The simulation once kept a disk stalled after all faults were undone.
 #[test]
 fn repair_ends_the_stall_of_a_disk() {

@@ -24,7 +24,7 @@ pub enum MemberError {
         /// The cause.
         detail: String,
     },
-    /// *No effect*: the agent has stopped.
+    /// The agent has stopped. If it stopped during this call, the cluster may have been changed.
     #[error("the agent has stopped: {detail}; start it again")]
     Stopped {
         /// Why it stopped.
@@ -42,6 +42,6 @@ impl MemberError {
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unknown { .. })
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
     }
 }

@@ -17,7 +17,7 @@ use openraft::{
 };
 
 use super::{
-    Consensus, ConsensusError, not_leader,
+    Consensus, ConsensusError,
     types::{LogId, Member, Metrics, Types, leader_of},
 };
 use crate::{
@@ -188,7 +188,10 @@ impl Consensus {
                 let _ = self.raft.metrics().wait_until(shows_change).await;
                 Ok(())
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
+            // A change may have several entries, and the next leader finishes it if the first one is committed.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                Err(ConsensusError::Unknown("the leader has changed meanwhile".to_owned()))
+            }
             Err(RaftError::APIError(error)) => Err(ConsensusError::Unknown(error.to_string())),
             // Other members may have the entry already.
             Err(RaftError::Fatal(error)) => Err(ConsensusError::Unknown(error.to_string())),

@@ -155,7 +155,7 @@ fn only_voter_learns_why_it_cannot_leave_although_its_last_attempt_is_turned_awa
 
 /// It is no longer the only voter then, and a retry helps when the other one is back.
 #[test]
-fn leave_can_be_retried_if_the_successor_has_crashed() {
+fn leave_has_an_unknown_effect_if_the_successor_has_crashed() {
     let error = failed_leave_of_the_only_voter(async |sim| {
         let leader = sim.ready(0).await;
         sim.nemesis(NemesisOp::Join { agent: 1, learner_only: false });
@@ -165,7 +165,41 @@ fn leave_can_be_retried_if_the_successor_has_crashed() {
         }
         sim.nemesis(NemesisOp::Crash(1));
     });
-    assert!(error.is_retryable(), "{error}");
+    assert!(error.is_retryable() && error.has_unknown_effect(), "{error}");
+}
+
+/// The change of the voters is complete, so no attempt ends without an answer.
+#[test]
+fn leave_has_an_unknown_effect_if_the_successor_never_takes_over() {
+    let error = failed_leave_of_the_only_voter(async |sim| {
+        let leader = sim.ready(0).await;
+        sim.nemesis(NemesisOp::Join { agent: 1, learner_only: false });
+        while leader.members().await.unwrap().iter().filter(|it| it.role != MemberRole::Learner).count() < 2 {
+            sim.sleep(MS / 5).await;
+        }
+        sim.nemesis(NemesisOp::Crash(1));
+    });
+    assert!(error.is_retryable() && error.has_unknown_effect(), "{error}");
+}
+
+#[test]
+fn change_during_which_the_client_is_closed_has_an_unknown_effect() {
+    let report = Sim::builder().agents(3).spares(1).run(|sim| async move {
+        sim.nemesis(NemesisOp::Join { agent: 3, learner_only: true });
+        let learner = sim.ready(3).await;
+        let client = sim.client(3, "operator").connect().await.unwrap();
+        sim.sleep(2 * S).await;
+        let promotion = client.promote(learner.node());
+        let close = async {
+            while !learner.status().members.iter().all(|member| member.voter) {
+                sim.sleep(MS / 10).await;
+            }
+            client.close().await;
+        };
+        futures_util::future::join(promotion, close).await.0.unwrap_err()
+    });
+    let error = report.unwrap().value;
+    assert!(matches!(error, MemberError::Stopped { .. }) && error.has_unknown_effect(), "{error}");
 }
 
 /// The first attempt removes the member, and the later ones reach nobody.

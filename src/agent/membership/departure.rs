@@ -289,13 +289,13 @@ pub(crate) async fn leave_membership(
     let timeout = leave_timeout(&timing, consensus);
     let mut deadline = clock.now() + timeout;
     let call = Call::remove_self(requester.node_id());
-    let mut earlier = None;
+    let (voters, mut earlier) = (consensus.voter_sets(), None);
     loop {
         let result = if consensus.leadership().is_leader {
             // The timeout is needed, because without a majority this never ends. The change itself continues in its
             // own task.
             match runtime::timeout(REQUEST_TIMEOUT, manager.add_successor()).await {
-                Err(runtime::TimedOut) => Err(RequestError::Unavailable(format!(
+                Err(runtime::TimedOut) => Err(RequestError::Unknown(format!(
                     "no other member became a voter within {REQUEST_TIMEOUT:?}"
                 ))),
                 Ok(Err(error)) => Err(error),
@@ -308,15 +308,12 @@ pub(crate) async fn leave_membership(
             call.send(requester, REQUEST_TIMEOUT).await.result
         };
         let Err(error) = result else { return Ok(()) };
-        let error = failure_to_report(earlier, error, consensus.has_quorum());
+        let error = failure_to_report(earlier, error, consensus.voter_sets() != voters);
         // Even a refusal may be temporary: another member may be restarting, or the leader may be new.
         let now = clock.now();
         deadline = deadline.min(now + timeout);
         if matches!(error, RequestError::Stopped(_)) || now >= deadline {
-            return Err(match error {
-                RequestError::NotLeader { .. } => RequestError::Unavailable("no leader was found".to_owned()),
-                error => error,
-            });
+            return Err(error);
         }
         earlier = Some(error);
         sleep_between(RETRY_PAUSE).await;
@@ -324,12 +321,20 @@ pub(crate) async fn leave_membership(
 }
 
 /// Sums up the failed attempts to leave. An attempt that found no leader, or a busy one, says little: an earlier one may still
-/// have removed this node, and the reason of an earlier refusal still stands, unless the quorum is gone since.
-fn failure_to_report(earlier: Option<RequestError>, latest: RequestError, has_quorum: bool) -> RequestError {
-    let is_unanswered = matches!(latest, RequestError::Unavailable(_) | RequestError::NotLeader { .. });
+/// have removed this node or added its successor, and the reason of a refusal stands while the voters are the same.
+fn failure_to_report(
+    earlier: Option<RequestError>,
+    latest: RequestError,
+    have_voters_changed: bool,
+) -> RequestError {
+    let detail = match latest {
+        RequestError::Unavailable(detail) => detail,
+        RequestError::NotLeader { .. } => "no leader was found".to_owned(),
+        answer => return answer,
+    };
     match earlier {
-        Some(unknown @ RequestError::Unknown(_)) if is_unanswered => unknown,
-        Some(refusal @ RequestError::Refused(_)) if is_unanswered && has_quorum => refusal,
-        _ => latest,
+        _ if have_voters_changed => RequestError::Unknown(detail),
+        Some(earlier @ (RequestError::Unknown(_) | RequestError::Refused(_))) => earlier,
+        _ => RequestError::Unavailable(detail),
     }
 }

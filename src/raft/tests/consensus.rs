@@ -26,7 +26,7 @@ use crate::{
     codec::{self, FORMAT_VERSION},
     config::Quotas,
     raft::{
-        Compaction, Consensus, ConsensusError, Member, Replica,
+        Compaction, ConfigChange, Consensus, ConsensusError, Member, Replica,
         log::Log,
         network, settings,
         state_machine_adapter::StateMachineAdapter,
@@ -443,6 +443,18 @@ async fn proposals_continue_when_other_futures_are_not_polled() {
     consensus.shutdown().await;
 }
 
+fn heartbeat_of_the_next_leader(term: u64) -> Vec<u8> {
+    let leader_id =
+        openraft::impls::leader_id_std::LeaderId { term: term + 1, voted_for: NodeId::from_bits(2) };
+    let append = AppendEntriesRequest::<Types> {
+        vote: Vote { leader_id, committed: true },
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    codec::encode(&append)
+}
+
 /// The entry was not proposed, so the client can retry at once with the new leader.
 #[tokio::test]
 async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
@@ -455,15 +467,7 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     let mut proposals: Vec<_> =
         (0..2 * PROPOSALS_IN_FLIGHT_MAX).map(|_| Box::pin(consensus.propose(bootstrap(7)))).collect();
     assert!(proposals.iter_mut().all(|proposal| proposal.as_mut().now_or_never().is_none()));
-    let (term, leader) = (term + 1, NodeId::from_bits(2));
-    let leader_id = openraft::impls::leader_id_std::LeaderId { term, voted_for: leader };
-    let append = AppendEntriesRequest::<Types> {
-        vote: Vote { leader_id, committed: true },
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let (receiver, append) = (consensus.receiver(), codec::encode(&append));
+    let (receiver, append) = (consensus.receiver(), heartbeat_of_the_next_leader(term));
     let depose = receiver.receive(network::APPEND, &append);
     let last = runtime::select2(consensus.propose(bootstrap(7)), async {
         let _ = depose.await;
@@ -472,6 +476,18 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
     let Either::First(last) = within_10_s(last).await else { unreachable!() };
     assert!(matches!(last, Err(ConsensusError::NotLeader { .. })), "{last:?}");
     drop(proposals);
+    consensus.shutdown().await;
+}
+
+/// openraft gives the same error before the first entry of a change, and after it.
+#[tokio::test]
+async fn change_of_a_deposed_leader_has_an_unknown_effect() {
+    let (consensus, term) = start_leader_without_elections(Arc::new(MemoryJournal::new())).await;
+    let (receiver, append) = (consensus.receiver(), heartbeat_of_the_next_leader(term));
+    within_10_s(receiver.receive(network::APPEND, &append)).await.unwrap().unwrap();
+    let result =
+        within_10_s(consensus.change(term, &consensus.membership(), ConfigChange::FinishJoint)).await;
+    assert!(matches!(result, Err(ConsensusError::Unknown(_))), "{result:?}");
     consensus.shutdown().await;
 }
 

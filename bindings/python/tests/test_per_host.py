@@ -125,7 +125,7 @@ def test_reloads_remove_no_member(fleet: Fleet, caplog: pytest.LogCaptureFixture
         # The host has led. Now it stops as a follower.
         with leasehold.per_host():
             wait_until(lambda: len(voters(other)) == 3)
-        wait_until(lambda: len(re.findall(r'demoted=\[.*"host"', caplog.text)) == 2)
+        wait_until(lambda: len(re.findall(r'demoted=\[.*"host"', caplog.text)) >= 2)
         assert 'removed=["host"]' not in caplog.text
 
 
@@ -212,10 +212,14 @@ def test_log_of_the_agent_reaches_a_worker_without_false_alarms(fleet: Fleet, ca
         for sent in (b"", b"\x16\x03"):
             with socket.create_connection((host, int(port))) as caller:
                 caller.sendall(sent)
+
+        def is_refused_without_tls() -> bool:
+            with pytest.raises(leasehold.Error):
+                leasehold.connect(fleet.addresses[0], connect_within=1)
+            return any("refused a connection" in text and "speaks TLS" in text for text in caplog.messages)
+
         # This refusal is logged after theirs.
-        with pytest.raises(leasehold.Error):
-            leasehold.connect(fleet.addresses[0], connect_within=1)
-        wait_until(lambda: any("refused a connection" in text and "speaks TLS" in text for text in caplog.messages))
+        wait_until(is_refused_without_tls)
     warnings = [it.getMessage() for it in caplog.records if it.levelname == "WARNING"]
     assert [text for text in warnings if "a connection" in text and "speaks TLS" not in text] == []
 

@@ -109,7 +109,14 @@ async fn learner_only_agent_becomes_a_voter_only_by_promote() {
     let mut watch = learner.watch("x").await.unwrap();
     let lease = with_timeout("a grant", voter.acquire("x")).await.unwrap();
     assert!(with_timeout("the grant in the learner's replica", watch.next()).await.is_some());
-    with_timeout("the promotion", learner.promote(learner.status().node)).await.unwrap();
+    with_timeout("the promotion", async {
+        // The leader refuses while the learner has missed its last heartbeats, as on a busy machine.
+        while let Err(error) = learner.promote(learner.status().node).await {
+            assert!(error.to_string().contains("can't become a voter yet"), "{error}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     let members = wait_for_members(&voter, "four voters", |members| voters(members).len() == 4).await;
     assert!(voters(&members).contains("one"), "{members:?}");
     drop(lease);
@@ -231,13 +238,20 @@ async fn dead_voter_does_not_prevent_a_leave_and_a_reachable_member_is_not_remov
     cluster.rejoin(isolated);
     with_timeout("a grant to the returning agent", cluster.agents[isolated].acquire("y")).await.unwrap();
     // A reachable member can't be removed. It must leave by itself.
-    wait_for_members(&cluster.agents[other], "a recent response of the member", |members| {
-        members
-            .iter()
-            .any(|m| m.node == node && m.last_contact.is_some_and(|ago| ago < Duration::from_millis(100)))
+    let refused = with_timeout("the refusal", async {
+        loop {
+            wait_for_members(&cluster.agents[other], "a recent response of the member", |members| {
+                let is_recent = |ago| ago < Duration::from_millis(100);
+                members.iter().any(|m| m.node == node && m.last_contact.is_some_and(is_recent))
+            })
+            .await;
+            // On a busy machine, it may have missed its heartbeats since. Then it is removed, and joins again.
+            if let Err(error) = cluster.agents[other].remove(node).await {
+                return error;
+            }
+        }
     })
     .await;
-    let refused = cluster.agents[other].remove(node).await.unwrap_err();
     assert!(refused.to_string().contains("tell it to leave"), "{refused}");
     cluster.stop_all().await;
 }

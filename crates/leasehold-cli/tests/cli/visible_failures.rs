@@ -160,9 +160,12 @@ fn killed_agent_lost_host_and_expired_certificate_are_shown_with_a_remedy() {
         }
     };
     let mut fixture = Fixture::start(network);
-    let healthy = fixture.status().stdout;
-    // On a busy machine, links and disks are slow, and `status` is right to say so.
-    assert!(healthy.lines().all(|line| !line.starts_with("! ") || line.contains(" is slow: ")), "{healthy}");
+    // On a busy machine, links and disks are slow and agents miss heartbeats, and `status` is right to say so.
+    wait_for("a status without problems", || {
+        let status = fixture.status().stdout;
+        println!("{status}");
+        status.lines().all(|line| !line.starts_with("! ") || line.contains(" is slow: ")).then_some(())
+    });
 
     fixture.agents[1].take().unwrap().kill();
     fixture.wait_visible("a killed agent", 1, "check that the agent runs");

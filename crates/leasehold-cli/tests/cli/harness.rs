@@ -51,7 +51,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
 /// `nohup`, and SIGINT in the background jobs of a script (`cargo test &`).
 fn reset_ignored_signals() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let _context = runtime.enter();
+    let context = runtime.enter();
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     for signal in
         [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::CHILD]
@@ -61,6 +61,9 @@ fn reset_ignored_signals() {
             drop(tokio::signal::unix::signal(SignalKind::from_raw(signal.as_raw())).unwrap());
         }
     }
+    drop(context);
+    // The first test may be an async one, where dropping a runtime panics.
+    runtime.shutdown_background();
 }
 
 /// A mask of signals in `/proc/<pid>/status`.

@@ -54,6 +54,8 @@ pub(crate) struct RetryState {
     /// own reading of the clock.
     repeated: bool,
     last_failure: Option<String>,
+    /// Whether an agent has answered that it finds no majority.
+    has_heard_of_no_majority: bool,
     /// The last failure, if it is the refusal of an overloaded agent.
     overload: Option<RequestError>,
 }
@@ -66,6 +68,7 @@ impl RetryState {
             deadline: Deadline::new(now, timeout),
             repeated: false,
             last_failure: None,
+            has_heard_of_no_majority: false,
             overload: None,
         }
     }
@@ -93,7 +96,8 @@ impl RetryState {
         self.repeated |= matches!(failure, RequestError::Unknown(_));
         self.overload = failure.is_overload().then(|| failure.clone());
         if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
-            self.last_failure = Some(failure.to_string());
+            let text = self.last_failure.insert(failure.to_string());
+            self.has_heard_of_no_majority |= text.contains(ADVICE);
         }
     }
 
@@ -133,9 +137,10 @@ impl RetryState {
 
     /// The time is over. `asked` begins the error text: `no leader`, for example.
     pub(crate) fn time_out(self, asked: &str) -> FinalResponse {
-        let Self { timeout, repeated, last_failure, .. } = self;
+        let Self { timeout, repeated, last_failure, has_heard_of_no_majority, .. } = self;
         let last_failure = last_failure.unwrap_or_else(|| "there was no agent to ask".to_owned());
-        let mut detail = format!("{asked} answered within {:?} ({last_failure})", round_to_ms(timeout));
+        let verb = if has_heard_of_no_majority { "reached a majority" } else { "answered" };
+        let mut detail = format!("{asked} {verb} within {:?} ({last_failure})", round_to_ms(timeout));
         // The asked agent may have failed in the same way, and have given this advice.
         if !last_failure.contains(ADVICE) && !says_agent_is_full(&last_failure) {
             detail = format!("{detail}; {ADVICE}");
@@ -293,6 +298,15 @@ mod tests {
         retries.note_failure(&RequestError::Unavailable("not connected in time".to_owned()));
         let Response::Failed(failure) = retries.time_out("no agent").response else { panic!() };
         assert!(failure.to_string().contains("not permitted"), "{failure}");
+    }
+
+    #[test]
+    fn agent_that_finds_no_majority_is_not_called_silent() {
+        let silence = || RequestError::Unavailable("not reachable".to_owned());
+        let own = error_after(&[silence()]);
+        assert!(own.to_string().starts_with("no agent answered within"), "{own}");
+        let error = error_after(&[silence(), own, silence()]);
+        assert!(error.to_string().starts_with("no agent reached a majority within"), "{error}");
     }
 
     #[test]

@@ -225,7 +225,7 @@ fn warn_of_too_few_replicas(context: &NodeContext) {
         tracing::warn!(
             replicas,
             expect,
-            "fewer replicas than --expect remain; they go on, but after a crash they may wait for more replicas, or for `leasehold init`"
+            "fewer replicas than --expect remain; after a crash they may wait for more replicas, or for `leasehold init`"
         );
     }
 }

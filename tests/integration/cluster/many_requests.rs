@@ -33,7 +33,7 @@ async fn every_request_gets_its_response_beyond_the_limit_in_flight() {
         )
         .await;
         let leases: Vec<_> = leases.into_iter().map(Result::unwrap).collect();
-        assert!(leases.iter().all(|lease| lease.check().is_ok()));
+        leases.iter().for_each(|lease| lease.check().unwrap());
         let agent = &cluster.agents[follower];
         let refused = names.iter().map(|name| agent.lease(name).wait_at_most(WAIT).try_acquire());
         let refused = with_timeout("all responses", join_all(refused)).await;

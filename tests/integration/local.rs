@@ -56,6 +56,8 @@ async fn next_client_takes_the_agent_over_with_its_leases() {
     // A newcomer starts the agent, and then the holder does.
     let newcomer = connect(dir.path(), "newcomer").await.unwrap();
     assert_eq!(newcomer.holder("a").await.unwrap().unwrap().token, lease.token());
+    // So the holder's next call goes to the port that is taken by then, and gets no answer.
+    holder.holder("a").await.unwrap();
     newcomer.close().await;
     let _squatter = std::net::TcpListener::bind(address(dir.path()));
     assert_eq!(holder.holder("a").await.unwrap().unwrap().token, lease.token());

@@ -1,12 +1,9 @@
-//! A client of the local cluster. Its requests go to the present port of the server. When one fails, a task looks for the server,
-//! and starts it again.
+//! A client of the local cluster. Its requests go to the present port of the server. When one fails or is late, a task looks for the
+//! server, and starts it again.
 
 use std::{
     fs::File,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU16, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -28,13 +25,13 @@ use crate::{
     error::ConnectError,
     local::{Local, LocalError},
     runtime::{
-        self, HostSettings,
+        self, Either, HostSettings,
         clock::{Clock as _, SystemClock},
         lock, watch,
     },
     transport::{
         CallError, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, TcpSettings,
-        TcpTransport, Transport,
+        TcpTransport, Transport, error::NoResponseReason,
     },
     types::{AgentName, ClusterId},
 };
@@ -51,7 +48,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// What the transports of a client share with its task.
 struct Session {
     cluster: ClusterId,
-    port: AtomicU16,
+    port: watch::Sender<u16>,
     call_failed: Notify,
     /// The shared lock on the directory, and the claim of the cluster. Leases keep them, until the client is closed.
     locks: Mutex<Option<(Arc<File>, Claim)>>,
@@ -143,7 +140,7 @@ async fn attempt(
     let claim = claim.ok_or_else(|| LocalError::Deleted { path: directory.path().to_owned() })?;
     let session = Arc::new(Session {
         cluster,
-        port: AtomicU16::new(port),
+        port: watch::Sender::new(port),
         call_failed: Notify::new(),
         locks: Mutex::new(Some((users.clone(), claim))),
     });
@@ -169,7 +166,7 @@ fn reachable(directory: &Directory, endpoint: Endpoint) -> Result<Endpoint, Loca
     Ok(endpoint)
 }
 
-/// Looks for the server after each failed call. Runs until it is dropped.
+/// Looks for the server after each failed or late call. Runs until it is dropped.
 async fn keep_server(session: &Session, directory: &Directory, launcher: &mut Launcher) {
     let mut last_error = None;
     loop {
@@ -185,7 +182,7 @@ async fn keep_server(session: &Session, directory: &Directory, launcher: &mut La
         };
         match found.and_then(|endpoint| reachable(directory, endpoint)) {
             Ok(endpoint) => {
-                session.port.store(endpoint.port, Ordering::Release);
+                session.port.send_if_modified(|port| std::mem::replace(port, endpoint.port) != endpoint.port);
                 last_error = None;
                 runtime::sleep(PAUSE).await;
             }
@@ -208,8 +205,14 @@ async fn keep_server(session: &Session, directory: &Directory, launcher: &mut La
 }
 
 impl Session {
-    fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port.load(Ordering::Acquire))
+    /// Runs beside a call, and returns when the server has another port. A program that has taken this one may never answer.
+    async fn wait_until_moved(&self, from: u16) {
+        let mut port = self.port.subscribe();
+        if runtime::timeout(ATTEMPT_TIMEOUT, port.wait_for(|port| *port != from)).await.is_err() {
+            self.call_failed.notify_one();
+        }
+        // Can't fail, because `self` has the sender.
+        let _ = port.wait_for(|port| *port != from).await;
     }
 }
 
@@ -236,8 +239,16 @@ impl Transport for FollowingTransport {
         payload: Payload<'_>,
         within: Duration,
     ) -> Result<Bytes, CallError> {
-        let server = Peer { address: self.session.address(), node: to.node };
-        let result = self.tcp.call_versioned(&server, class, method, payload, within).await;
+        let port = *self.session.port.borrow();
+        let server = Peer { address: format!("127.0.0.1:{port}"), node: to.node };
+        let call = self.tcp.call_versioned(&server, class, method, payload, within);
+        let result = match runtime::select2(call, self.session.wait_until_moved(port)).await {
+            Either::First(result) => result,
+            Either::Second(()) => Err(CallError::Unknown {
+                address: server.address.clone(),
+                reason: NoResponseReason::ConnectionLost { detail: "the agent has a new port".to_owned() },
+            }),
+        };
         if result.is_err() {
             self.session.call_failed.notify_one();
         }

@@ -125,7 +125,7 @@ def test_reloads_remove_no_member(fleet: Fleet, caplog: pytest.LogCaptureFixture
         # The host has led. Now it stops as a follower.
         with leasehold.per_host():
             wait_until(lambda: len(voters(other)) == 3)
-        wait_until(lambda: len(re.findall(r'demoted=\[.*"host"', caplog.text)) >= 2)
+        wait_until(lambda: len(re.findall(r'demoted=\[.*"host"', caplog.text)) == 2)
         assert 'removed=["host"]' not in caplog.text
 
 

@@ -293,9 +293,10 @@ async fn shutdown_frees_the_address_and_the_data_directory_before_it_returns() {
     let cluster = Cluster::start_durable(1).await;
     let agent = &cluster.agents[0];
     let mut watch = agent.watch_prefix("").await.unwrap();
-    // The first call is dropped before it is done, unless the agent's thread is faster. Two more calls wait for the same shutdown.
+    // The first call is dropped before it is done. Two more calls wait for the same shutdown.
     let mut dropped = Box::pin(agent.shutdown());
-    let _ = futures_util::poll!(&mut dropped);
+    let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(dropped.as_mut().poll(cx))).await;
+    assert!(polled.is_pending());
     drop(dropped);
     with_timeout("the shutdown", futures_util::future::join(agent.shutdown(), agent.shutdown())).await;
     let again = cluster.builder(0).start().await.unwrap();

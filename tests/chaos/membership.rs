@@ -1,7 +1,7 @@
 //! Members join, leave and come back. These are situations in which a swarm found bugs.
 
 use leasehold::{
-    MemberError, MemberRole,
+    Agent, MemberError, MemberRole,
     chaos::{DiskFault, NemesisOp, Sim},
 };
 
@@ -153,17 +153,23 @@ fn only_voter_learns_why_it_cannot_leave_although_its_last_attempt_is_turned_awa
     assert!(errors.iter().all(is_explained), "{errors:#?}");
 }
 
-/// It is no longer the only voter then, and a retry helps when the other one is back.
-#[test]
-fn leave_has_an_unknown_effect_if_the_successor_has_crashed() {
-    let error = failed_leave_of_the_only_voter(async |sim| {
+/// The successor of the only voter crashes as soon as the leader counts two voters.
+fn leave_whose_successor_crashes(count_voters: impl AsyncFn(&Agent) -> usize + 'static) -> MemberError {
+    failed_leave_of_the_only_voter(async move |sim| {
         let leader = sim.ready(0).await;
         sim.nemesis(NemesisOp::Join { agent: 1, learner_only: false });
-        let voters = || leader.status().members.iter().filter(|it| it.voter).count();
-        while voters() < 2 {
+        while count_voters(&leader).await < 2 {
             sim.sleep(MS / 5).await;
         }
         sim.nemesis(NemesisOp::Crash(1));
+    })
+}
+
+/// The status shows the new voter before its promotion is committed. A retry helps when it is back.
+#[test]
+fn leave_has_an_unknown_effect_if_the_successor_has_crashed() {
+    let error = leave_whose_successor_crashes(async |leader| {
+        leader.status().members.iter().filter(|it| it.voter).count()
     });
     assert!(error.is_retryable() && error.has_unknown_effect(), "{error}");
 }
@@ -171,13 +177,8 @@ fn leave_has_an_unknown_effect_if_the_successor_has_crashed() {
 /// The change of the voters is complete, so no attempt ends without an answer.
 #[test]
 fn leave_has_an_unknown_effect_if_the_successor_never_takes_over() {
-    let error = failed_leave_of_the_only_voter(async |sim| {
-        let leader = sim.ready(0).await;
-        sim.nemesis(NemesisOp::Join { agent: 1, learner_only: false });
-        while leader.members().await.unwrap().iter().filter(|it| it.role != MemberRole::Learner).count() < 2 {
-            sim.sleep(MS / 5).await;
-        }
-        sim.nemesis(NemesisOp::Crash(1));
+    let error = leave_whose_successor_crashes(async |leader| {
+        leader.members().await.unwrap().iter().filter(|it| it.role != MemberRole::Learner).count()
     });
     assert!(error.is_retryable() && error.has_unknown_effect(), "{error}");
 }

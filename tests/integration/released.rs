@@ -5,6 +5,7 @@ use std::{fs, path::Path};
 use leasehold::{Fence, FenceError, StoreLease, Token, WriteLeaseProvider as _};
 use tempfile::TempDir;
 
+/// Release 0.1.2 writes these files with the code of 0.1.1.
 const RELEASES: [&str; 3] = ["0.1.1", "0.1.0", "5134bc2"];
 
 /// A copy of a folder in `tests/released/`.

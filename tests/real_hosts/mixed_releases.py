@@ -1,4 +1,4 @@
-"""The leader is killed, or cut off, while the members run two releases. `.ci/upgrade` calls this."""
+"""The leader is killed, is cut off or hands over, while the members run two releases. `.ci/upgrade` calls this."""
 
 import itertools
 import time
@@ -10,6 +10,7 @@ from processes import TIMEOUT_SECONDS, wait_for
 from progress import token_of
 
 LEASE_LOST = 76
+FAULTS = ["killed", "cut off", "stopped"]
 
 
 class MixedCluster:
@@ -83,15 +84,40 @@ class MixedCluster:
             cluster.network.set(HEALTHY)
             self.wait_for_all()
         cluster.acquire(leader)
+        self.check_holders(leader)
+
+    def hand_over(self) -> None:
+        """A leader that stops hands over. One election shows that the successor has understood it."""
+        cluster = self.cluster
+        leader, *followers = cluster.roles()
+        logged = [len(cluster.agents[index].stderr.read_text()) for index in followers]
+        term = self.term(leader)
+        cluster.agents[leader].stop()
+        for index, before in zip(followers, logged, strict=True):
+            cluster.acquire(index)
+            log = cluster.agents[index].stderr.read_text()[before:]
+            assert "the leader is silent" not in log and "connection of the leader has closed" not in log, log
+            assert self.term(index) == term + 1
+        self.start(leader, self.programs[leader])
+        self.check_holders(leader)
+
+    def term(self, index: int) -> int:
+        return int(self.cluster.http[index].request("/v1/status")[1]["term"])
+
+    def check_holders(self, asked: int) -> None:
+        cluster = self.cluster
         for number, (holder, token) in enumerate(zip(self.holders, self.tokens, strict=True)):
             holder.assert_running()
-            assert cluster.http[leader].request(f"/v1/holder?name=held/{number}")[1]["token"] == str(token)
+            assert cluster.http[asked].request(f"/v1/holder?name=held/{number}")[1]["token"] == str(token)
 
 
 def check_loss_of_the_leader(cluster: Cluster, old: Path, new: Path) -> None:
     mixed = MixedCluster(cluster, old, new)
-    for leading, other_members, fault in itertools.product([old, new], [1, 2], ["killed", "cut off"]):
+    for leading, other_members, fault in itertools.product([old, new], [1, 2], FAULTS):
         mixed.arrange(leading, other_members)
-        mixed.lose_leader(fault)
+        if fault == "stopped":
+            mixed.hand_over()
+        else:
+            mixed.lose_leader(fault)
         age = "old" if leading == old else "new"
         print(f"the {age} leader is {fault}, beside {other_members} of the other release: ok", flush=True)

@@ -19,7 +19,10 @@ fn event<'a>(events: &'a [Value], name: &str) -> &'a Value {
 fn queries_print_their_keys() {
     let agent = SingleAgent::start("10s");
     let _processes = (agent.hold("orders", "anna", &[]), agent.queue("orders", "bert", &[]));
-    assert_keys(&agent.json(&["status"]), &format!("{STATUS} role=leader reachable? certificate_expires-"));
+    assert_keys(
+        &agent.json(&["status"]),
+        &format!("{STATUS} role=leader reachable? certificate_expires- slowdowns[]"),
+    );
     assert_keys(&agent.json(&["members"]), &format!("{MEMBER} role=leader"));
     assert_keys(&agent.json(&["leases"]), &format!("{LEASE} mode=exclusive"));
     assert_keys(&agent.json(&["holder", "free"]), NAME);

@@ -1,18 +1,20 @@
-//! A leader that is much slower than a healthy majority hands over.
+//! A leader hands over if it is much slower than a healthy majority, or if its state machine hangs.
 //!
 //! The measure is the [commit time](Consensus::commit_time): that of the leader, and the one that each other voter would have. The
 //! disks of an idle cluster say nothing, so the leader first commits an entry without effect. The successor then has a majority
 //! that has just synced.
 //!
 //! The leadership doesn't go back and forth: the successor must be several times faster, and keeps it for a while.
+//!
+//! A state machine waits for the disk when the format version rises. Its leader then still commits, but can answer no request.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::context::NodeContext;
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     raft::Consensus,
-    runtime::{self, clock},
+    runtime::{self, Stopwatch, clock},
     state_machine::{Command, Entry},
     types::NodeId,
 };
@@ -22,16 +24,27 @@ const FACTOR: u32 = 4;
 /// And that in this many looks in a row.
 const LOOKS: u32 = 5;
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// No leader hands over for this long after the last transfer.
+const SYNC_LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// No slow leader hands over for this long after the last transfer.
 const HOLD_OFF: Duration = Duration::from_secs(60);
+/// A state machine hangs if it applies no committed entry for this time, and for this many syncs of the other voters.
+const APPLY_HANGS_AFTER: Duration = Duration::from_secs(1);
+const VERSION_SYNCS: u32 = 4;
 
 /// Runs until the node stops.
 pub(super) async fn run(context: NodeContext) {
     let NodeContext { consensus, .. } = &context;
     let mut leadership = consensus.watch_leadership();
-    let mut looks = 0;
+    let (mut looks, mut last_progress) = (0, (0, Stopwatch::start()));
     while leadership.wait_for(|now| now.is_leader).await {
         runtime::sleep(LOOK_PAUSE).await;
+        let applied = context.replica.read().index();
+        if applied != last_progress.0 || consensus.unapplied_entries() == 0 {
+            last_progress = (applied, Stopwatch::start());
+        } else if last_progress.1.elapsed() >= APPLY_HANGS_AFTER + VERSION_SYNCS * consensus.commit_delay() {
+            hand_over_if_still_at(applied, &context).await;
+            continue;
+        }
         looks = if faster_voter(consensus).is_some() { looks + 1 } else { 0 };
         if looks < LOOKS {
             continue;
@@ -65,19 +78,44 @@ fn faster_voter(consensus: &Consensus) -> Option<(NodeId, Duration)> {
     fastest.filter(|(_, theirs)| !consensus.is_slow_commit(*theirs) && theirs.saturating_mul(FACTOR) <= own)
 }
 
-/// Commits an entry, and looks again when the voters have reported how long it took them.
+/// Looks again when the voters have reported how long an entry took them.
 async fn confirm_after_sync(consensus: &Consensus) -> Option<(NodeId, Duration)> {
-    let term = consensus.leadership().term;
+    let synced = majority_that_syncs(consensus, 2 * LOOK_PAUSE + consensus.round_trip()).await?;
+    let membership = consensus.membership();
+    let is_settled = membership.is_committed && !membership.is_joint;
+    faster_voter(consensus).filter(|(successor, _)| is_settled && synced.contains(successor))
+}
+
+/// If the disks of the others hang, too, nobody could be elected. This leader can then at least renew the leases.
+async fn hand_over_if_still_at(applied: u64, context: &NodeContext) {
+    let NodeContext { consensus, replica, settings, .. } = context;
+    if majority_that_syncs(consensus, Duration::ZERO).await.is_some() && replica.read().index() == applied {
+        tracing::warn!(applied, "this leader can't apply committed entries, and hands over; check its disk");
+        consensus.transfer_leadership(settings.timing.election_timeout_max).await;
+    }
+}
+
+/// Appends an entry without effect, and waits until the other voters that have stored it are a majority, and then for `linger`.
+/// Returns these voters, if this node still leads.
+async fn majority_that_syncs(consensus: &Consensus, linger: Duration) -> Option<BTreeSet<NodeId>> {
+    let (term, (_, index_before)) = (consensus.leadership().term, consensus.replication());
     let entry =
         Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets: Vec::new() } };
-    let (_, index_before) = consensus.replication();
-    runtime::timeout(ANSWER_TIME_MAX, consensus.propose_in(term, entry)).await.ok()?.ok()?;
-    runtime::sleep(2 * LOOK_PAUSE + consensus.round_trip()).await;
-    let ((replication, _), membership) = (consensus.replication(), consensus.membership());
-    let has_synced =
-        |voter: &NodeId| replication.get(voter).is_some_and(|it| it.matched_index > index_before);
-    let others = consensus.other_voters();
-    let is_majority = 2 * others.iter().filter(|voter| has_synced(voter)).count() > others.len() + 1;
-    let is_settled = membership.is_committed && !membership.is_joint && consensus.leadership().term == term;
-    faster_voter(consensus).filter(|(successor, _)| is_majority && is_settled && has_synced(successor))
+    // Its outcome would wait for the state machine.
+    let _ = runtime::timeout(SYNC_LOOK_PAUSE, consensus.propose_in(term, entry)).await;
+    let majority = || {
+        let ((replication, _), others) = (consensus.replication(), consensus.other_voters());
+        let has_synced =
+            |voter: &&NodeId| replication.get(voter).is_some_and(|it| it.matched_index > index_before);
+        let synced: BTreeSet<NodeId> = others.iter().filter(has_synced).copied().collect();
+        (2 * synced.len() > others.len() + 1 && consensus.leadership().term == term).then_some(synced)
+    };
+    let has_synced = async {
+        while majority().is_none() && consensus.leadership().term == term {
+            runtime::sleep(SYNC_LOOK_PAUSE).await;
+        }
+    };
+    runtime::timeout(ANSWER_TIME_MAX, has_synced).await.ok()?;
+    runtime::sleep(linger).await;
+    majority()
 }

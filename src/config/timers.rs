@@ -14,17 +14,17 @@
 //!
 //! | timer | with the default [`Timing`](super::Timing) | in |
 //! | --- | --- | --- |
-//! | heartbeats, and probes of members that are late | 100 ms | `raft/timer.rs` |
-//! | a leader without a quorum falls silent; a follower stops protecting its leader | 550 ms + R | `raft/peers.rs`, `raft/leader_contact.rs` |
-//! | the first voter starts an election | 750 ms + R | `raft/campaigns.rs` |
-//! | an election is repeated | 400 to 550 ms + 2 to 3 R + 3 to 5 S | `raft/campaigns.rs` |
-//! | log entries are sent again | 400 ms + 2 (R + S) | `raft/peers.rs` |
+//! | heartbeats, and probes of members that are late | 100 ms | openraft, `raft/elections/mod.rs` |
+//! | a leader without a quorum falls silent; a follower stops protecting its leader | 550 ms + R | `raft/elections/peers.rs`, `raft/elections/leader_contact.rs` |
+//! | the first voter starts an election | 750 ms + R | `raft/elections/mod.rs` |
+//! | an election is repeated | 400 to 550 ms + 2 to 3 R + 3 to 5 S | `raft/elections/campaigns.rs` |
+//! | log entries are sent again | 400 ms + 2 (R + S) | `raft/elections/peers.rs` |
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/attempts.rs` |
 //! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer.rs` |
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/pace.rs` |
 //! | a relay is looked for | when one of the above suspects a peer | `agent/relay/mod.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
-//! | a slow leader hands over | 3 s | `agent/handover.rs` |
+//! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover.rs` |
 //! | a silent connection is closed; connecting; a handshake | 3 s; 3 s; 6 s | `transport/tcp.rs` |
 //! | a lookup is given up | 30 s | `transport/lookups.rs` |
 

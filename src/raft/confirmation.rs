@@ -3,8 +3,8 @@
 //! Concurrent renewals share one confirmation, by openraft's `ReadIndex`. With three voters, the term of a follower that
 //! forwards a renewal saves that round trip.
 //!
-//! Rejected: openraft's leader lease (`LeaseRead`). It can serve stale answers, because a restarted follower forgets the leader
-//! lease that it has granted.
+//! Rejected: openraft's leader lease (`LeaseRead`). It can serve stale answers: its clock stops while a machine is suspended, and
+//! followers end it early (`elections/`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,7 +13,12 @@ use openraft::{
     errors::{LinearizableReadError, RaftError},
 };
 
-use super::{Consensus, ConsensusError, not_leader, peers::Sent, types::read_state};
+use super::{
+    Consensus, ConsensusError,
+    elections::{Elections, Sent, VoterSets},
+    not_leader,
+    types::read_state,
+};
 use crate::{
     config::timers::{ANSWER_TIME_MAX, MEASURED_DELAY_MAX},
     runtime::{self, Either, injected_bug::injected},
@@ -39,7 +44,8 @@ impl Consensus {
     pub(crate) async fn confirm_leadership(&self) -> Result<LeadershipProof, ConsensusError> {
         injected!(LeaderConfirmsAlone => if let Some(proof) = self.confirm_alone() { return Ok(proof) });
         let now = self.leadership();
-        let start = self.peers.begin_message(now.is_leader.then_some(now.term));
+        let start =
+            self.elections.with(|it, at| it.peers.begin_message(at, now.is_leader.then_some(now.term)));
         let by_probes = async {
             runtime::sleep(self.timing.heartbeat / 2).await;
             runtime::timeout(ANSWER_TIME_MAX, self.confirm_by_any_answers(now.term, start)).await
@@ -75,17 +81,19 @@ impl Consensus {
         start: Sent,
     ) -> Result<LeadershipProof, ConsensusError> {
         loop {
-            let next_answer = self.peers.next_answer();
-            if self.with_voters(|_, sets| self.peers.has_confirmed(start, sets)) {
-                let peers = self.peers.clone();
-                if let Some(proof) = self.proof_if(term, move |sets| peers.has_confirmed(start, sets)).await {
+            let next_answer = self.elections.next_answer();
+            if self.with_voters(|elections, _, _, sets| elections.peers.has_confirmed(start, sets)) {
+                let elections = self.elections.clone();
+                let has_confirmed = move |sets: &VoterSets| elections.lock().peers.has_confirmed(start, sets);
+                if let Some(proof) = self.proof_if(term, has_confirmed).await {
                     return Ok(proof);
                 }
             }
             let now = self.leadership();
-            let silence = || self.with_voters(|_, sets| self.peers.quorum_age(term, sets));
-            let is_lost =
-                self.peers.is_silenced() && silence().is_none_or(|silence| silence > SUDDEN_DELAY_MAX);
+            let is_lost = self.with_voters(|Elections { peers, .. }, now, _, sets| {
+                peers.is_silenced()
+                    && peers.quorum_age(now, term, sets).is_none_or(|age| age > SUDDEN_DELAY_MAX)
+            });
             if !now.is_leader || now.term != term || is_lost {
                 return Err(NO_QUORUM);
             }
@@ -120,7 +128,7 @@ impl Consensus {
     async fn proof_if(
         &self,
         term: u64,
-        is_quorum: impl FnOnce(&[BTreeSet<NodeId>]) -> bool + Send + 'static,
+        is_quorum: impl FnOnce(&VoterSets) -> bool + Send + 'static,
     ) -> Option<LeadershipProof> {
         let proof = read_state(&self.raft, move |state| {
             let is_quorum = is_quorum(state.membership_state.effective().membership().get_joint_config());

@@ -91,17 +91,6 @@ struct Cache {
     durable_end: u64,
 }
 
-/// Whether an entry is in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum EntryStatus {
-    /// It is not in the log. There may be another entry at its index.
-    Missing,
-    /// It is in the log, but not on disk yet.
-    Writing,
-    /// It is on disk.
-    Durable,
-}
-
 impl Cache {
     /// The index of the first entry. If the log is empty, the index of the next entry.
     fn first_index(&self) -> u64 {
@@ -265,15 +254,10 @@ impl Log {
         cache.purged.is_some() || cache.range(&..).any(may_be_command)
     }
 
-    /// Whether the entry with this id is in the log.
-    pub(super) fn entry_status(&self, id: &LogId) -> EntryStatus {
+    /// Whether the entry with this id is in the log, and on the disk.
+    fn is_durable(&self, id: &LogId) -> bool {
         let cache = self.read();
-        match cache.id_at(id.index) {
-            Some(found) if found != *id => EntryStatus::Missing,
-            Some(_) if id.index < cache.durable_end => EntryStatus::Durable,
-            Some(_) => EntryStatus::Writing,
-            None => EntryStatus::Missing,
-        }
+        cache.id_at(id.index) == Some(*id) && id.index < cache.durable_end
     }
 
     /// The last entry that this node knows to be committed.
@@ -420,7 +404,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         // After a snapshot of another member, the log may continue at a later index, which the journal must know first.
-        let is_old = self.entry_status(&log_id) == EntryStatus::Durable;
+        let is_old = self.is_durable(&log_id);
         {
             let mut cache = self.write();
             let count = (log_id.index + 1).saturating_sub(cache.first_index());

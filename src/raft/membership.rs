@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use openraft::{
-    ChangeMembers, Instant as _, Precondition,
+    ChangeMembers, EntryPayload, Precondition,
     async_runtime::watch::WatchReceiver as _,
     errors::{ClientWriteError, RaftError},
     type_config::alias::WatchReceiverOf,
@@ -46,6 +46,20 @@ impl Membership {
         names.len() < in_memory().count()
     }
 
+    /// The joint configuration that leads from its voters to others.
+    fn joint(
+        &self,
+        promote: &BTreeSet<NodeId>,
+        demote: &BTreeSet<NodeId>,
+    ) -> Result<openraft::Membership<NodeId, Member>, ConsensusError> {
+        let old: BTreeSet<NodeId> =
+            self.members.iter().filter(|(_, it)| it.1).map(|(node, _)| *node).collect();
+        let new = &(&old | promote) - demote;
+        let members: BTreeMap<_, _> = self.members.iter().map(|(node, it)| (*node, it.0.clone())).collect();
+        openraft::Membership::new(vec![old, new], members)
+            .map_err(|error| ConsensusError::Unknown(error.to_string()))
+    }
+
     /// Whether it lists a later start of this member than the one with this number.
     pub(crate) fn has_start_after(&self, node: NodeId, start_number: u64) -> bool {
         self.members.get(&node).is_some_and(|(member, _)| member.start_number > start_number)
@@ -57,7 +71,8 @@ impl Membership {
 pub(crate) struct Replication {
     /// Time since the member last answered, with a disk that works. `None` if it has not in this term.
     pub(crate) last_ack_age: Option<Duration>,
-    /// Time since the leader sent the last Raft message that the member has accepted. It includes the round trip.
+    /// Time since the leader sent the last Raft message that the member has accepted, with nothing left to write. It includes the
+    /// round trip.
     pub(crate) accepted_age: Option<Duration>,
     /// The last log index that the member is known to have.
     pub(crate) matched_index: u64,
@@ -81,24 +96,10 @@ pub(crate) enum ConfigChange {
     FinishJoint,
 }
 
-impl From<ConfigChange> for ChangeMembers<NodeId, Member> {
-    fn from(change: ConfigChange) -> Self {
-        match change {
-            ConfigChange::Set(node, member) => Self::SetNodes(BTreeMap::from([(node, member)])),
-            ConfigChange::Voters { promote, demote } => {
-                Self::Batch(vec![Self::AddVoterIds(promote), Self::RemoveVoters(demote)])
-            }
-            ConfigChange::Remove(nodes) => Self::RemoveNodes(nodes),
-            ConfigChange::FinishJoint => Self::AddVoterIds(BTreeSet::new()),
-        }
-    }
-}
-
 impl Consensus {
     /// The present membership.
     pub(crate) fn membership(&self) -> Membership {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let membership = effective.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -116,31 +117,27 @@ impl Consensus {
     /// The voters after the last change that has finished. Until a change has, the cluster needs a majority of them.
     /// `None` before the first membership is committed.
     pub(crate) fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         // A joint configuration has the old voters first.
         metrics.committed_membership_config.membership().get_joint_config().first().cloned()
     }
 
     /// The sets of voters of which the cluster needs a majority: two during a change, and none before the first entry.
     pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         metrics.membership_config.membership().get_joint_config().clone()
     }
 
     /// The shortest [`ttl_max_ms`](Member::ttl_max_ms) of all members that have one, and whether all have one.
     pub(crate) fn ttl_max(&self) -> (Option<Duration>, bool) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let limits = || metrics.membership_config.membership().nodes().map(|(_, member)| member.ttl_max_ms);
         (limits().filter(|ms| *ms > 0).min().map(Duration::from_millis), limits().all(|ms| ms > 0))
     }
 
     /// Whether a majority of the voters has no data directory. Then a restart of all agents can lose the cluster.
     pub(crate) fn is_in_memory(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let is_in_memory = |node: &NodeId| membership.get_node(node).is_some_and(|member| member.in_memory);
         membership.voter_ids().filter(is_in_memory).count() > membership.voter_ids().count() / 2
@@ -148,15 +145,13 @@ impl Consensus {
 
     /// The replication to each other member, and this node's own last log index. The map is empty on a follower.
     pub(crate) fn replication(&self) -> (BTreeMap<NodeId, Replication>, u64) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let acks = metrics.heartbeat.as_ref();
+        let metrics = self.metrics.borrow_watched();
+        let (term, elections, now) = (metrics.current_term, self.elections.lock(), self.elections.now());
         let others = metrics.replication.iter().flatten().filter(|(node, _)| **node != metrics.id);
         let replication = others.map(|(node, matched)| {
-            let last_ack = acks.and_then(|acks| acks.get(node).copied().flatten());
             let replication = Replication {
-                last_ack_age: self.peers.working_age(metrics.current_term, *node),
-                accepted_age: last_ack.map(|sent| sent.into_inner().elapsed()),
+                last_ack_age: elections.peers.working_age(now, term, *node),
+                accepted_age: elections.peers.accepted_age(now, term, *node),
                 matched_index: matched.map_or(0, |id| id.index),
             };
             (*node, replication)
@@ -174,29 +169,46 @@ impl Consensus {
         current: &Membership,
         change: ConfigChange,
     ) -> Result<(), ConsensusError> {
-        let conditions = [
-            Precondition::CommittedLeaderId { committed_leader_id: leader_of(term) },
-            Precondition::LastMembershipLogId { last_membership_log_id: current.log_id },
-        ];
-        match self.raft.change_membership_if(change, true, conditions).await {
-            Ok(response) => {
-                // openraft can respond before it updates its metrics.
-                let shows_change = |metrics: &Metrics| {
-                    *metrics.committed_membership_config.log_id() >= Some(response.log_id)
-                };
-                // The change is committed, also if the node stops meanwhile.
-                let _ = self.raft.metrics().wait_until(shows_change).await;
-                Ok(())
+        let conditions = |last_membership_log_id| {
+            [
+                Precondition::CommittedLeaderId { committed_leader_id: leader_of(term) },
+                Precondition::LastMembershipLogId { last_membership_log_id },
+            ]
+        };
+        let finish_joint = ChangeMembers::AddVoterIds(BTreeSet::new());
+        let (change, after) = match change {
+            ConfigChange::Set(node, member) => {
+                (ChangeMembers::SetNodes(BTreeMap::from([(node, member)])), current.log_id)
             }
-            // A change may have several entries, and the next leader finishes it if the first one is committed.
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ConsensusError::Unknown("the leader has changed meanwhile".to_owned()))
+            ConfigChange::Remove(nodes) => (ChangeMembers::RemoveNodes(nodes), current.log_id),
+            ConfigChange::FinishJoint => (finish_joint, current.log_id),
+            // openraft would change a single voter without a joint configuration. But the planner, and the evidence that a cluster
+            // is lost, rely on a majority of the old voters knowing the new ones.
+            ConfigChange::Voters { promote, demote } => {
+                let joint = current.joint(&promote, &demote)?;
+                let append =
+                    self.raft.append_membership(joint, EntryPayload::Blank, conditions(current.log_id));
+                (finish_joint, Some(append.await.map_err(failed_change)?.log_id))
             }
-            Err(RaftError::APIError(error)) => Err(ConsensusError::Unknown(error.to_string())),
-            // Other members may have the entry already.
-            Err(RaftError::Fatal(error)) => Err(ConsensusError::Unknown(error.to_string())),
-        }
+        };
+        let response = self.raft.change_membership_if(change, true, conditions(after)).await;
+        let log_id = Some(response.map_err(failed_change)?.log_id);
+        // openraft can respond before it updates its metrics. The change is committed, also if the node stops meanwhile.
+        let _ = self.raft.metrics().wait_until(|it| *it.committed_membership_config.log_id() >= log_id).await;
+        Ok(())
     }
+}
+
+/// A change may have several entries, and the next leader finishes it if the first one is committed. Other members may also have
+/// the entry of a node that has stopped.
+fn failed_change(error: RaftError<Types, ClientWriteError<Types>>) -> ConsensusError {
+    ConsensusError::Unknown(match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
+            "the leader has changed meanwhile".to_owned()
+        }
+        RaftError::APIError(error) => error.to_string(),
+        RaftError::Fatal(error) => error.to_string(),
+    })
 }
 
 /// The candidates for a leadership transfer: voters that answered within the span. The one with the longest log comes
@@ -284,7 +296,7 @@ impl AddressBook {
         if membership.voter_ids().any(|voter| voter == node) {
             return 0;
         }
-        u32::try_from(membership.learner_ids().count()).unwrap_or(u32::MAX)
+        u32::try_from(membership.non_write_voter_ids().count()).unwrap_or(u32::MAX)
     }
 
     /// Remembers the address that a member announces. Ignored for a node that is no member.

@@ -3,19 +3,20 @@
 //! Types of openraft are used only in this folder. The rest of the crate uses [`Consensus`] to propose entries, to
 //! confirm that this node is the leader, and to find the leader.
 
-mod campaigns;
 mod confirmation;
 mod contact;
 mod disaster_recovery;
 mod disk_monitor;
-mod leader_contact;
+mod elections;
+mod leadership;
 pub(crate) mod log;
 mod membership;
-pub(crate) mod network;
-mod peers;
+pub(crate) mod messages;
+mod network;
 mod pending_acquires;
 mod probe;
 mod proposals;
+mod receiver;
 mod replica;
 mod replication;
 #[cfg(feature = "chaos")]
@@ -25,6 +26,7 @@ mod runtime_adapter {
     pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;
 }
 mod settings;
+mod shared_elections;
 #[cfg(feature = "chaos")]
 mod simulated;
 pub(crate) mod state_machine_adapter;
@@ -46,6 +48,7 @@ use std::{
 use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::{ForwardToLeader, InitializeError, RaftError},
+    type_config::alias::WatchReceiverOf,
 };
 
 pub(crate) use self::replica::{ApplyListener, Replica, TableReadGuard};
@@ -55,25 +58,26 @@ pub(crate) use self::{
     confirmation::LeadershipProof,
     disaster_recovery::{JournalSummary, StoppedMember},
     disk_monitor::DiskDelay,
+    leadership::{LeaderInfo, LeadershipWatch},
     membership::{ConfigChange, Membership},
-    network::{ReceiveError, Receiver},
+    receiver::{ReceiveError, Receiver},
     settings::Compaction,
     types::{FLEET_VERSION, Member},
 };
 use self::{
-    leader_contact::{LeaderContact, ProbingLeader},
+    leadership::AnnouncedLeader,
     log::Log,
     membership::AddressBook,
     network::Network,
-    peers::Peers,
     proposals::ProposalQueue,
     replication::PacerFactory,
+    shared_elections::SharedElections,
     state_machine_adapter::StateMachineAdapter,
-    types::{Handle, Types},
+    types::{Handle, Metrics, Types},
 };
 use crate::{
     config::{Quotas, Timing},
-    runtime::{self, Either, Tasks, injected_bug::injected, watch},
+    runtime::{self, Tasks, injected_bug::injected, watch},
     storage::{Journal, RecoveredState},
     transport::Transport,
     types::NodeId,
@@ -90,8 +94,10 @@ pub(crate) struct Consensus {
     raft: Handle,
     log: Log,
     addresses: AddressBook,
-    contact: LeaderContact,
-    peers: Peers,
+    metrics: WatchReceiverOf<Types, Metrics>,
+    leadership: LeadershipWatch,
+    announced_leader: Arc<watch::Sender<AnnouncedLeader>>,
+    elections: SharedElections,
     replica: Arc<Replica>,
     transport: Arc<dyn Transport>,
     timing: Timing,
@@ -106,29 +112,6 @@ pub(crate) struct PersistedState {
     pub(crate) has_voted: bool,
     /// The log has entries, or had some before they were purged. So the cluster was formed.
     pub(crate) has_log: bool,
-}
-
-/// The leader, as far as this node knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LeaderInfo {
-    /// The present term.
-    pub(crate) term: u64,
-    /// The leader of that term, if known.
-    pub(crate) leader: Option<NodeId>,
-    /// Whether this node is the leader of that term.
-    pub(crate) is_leader: bool,
-}
-
-impl LeaderInfo {
-    /// Takes a leader into account that has probed this node, and that openraft doesn't know yet.
-    fn or_later(self, probing: ProbingLeader) -> Self {
-        match probing {
-            Some((term, leader)) if term > self.term || term == self.term && self.leader.is_none() => {
-                Self { term, leader: Some(leader), is_leader: false }
-            }
-            _ => self,
-        }
-    }
 }
 
 /// Why a proposal or a confirmation failed.
@@ -173,22 +156,16 @@ impl Consensus {
         let has_started = Arc::new(AtomicBool::new(false));
         let state_machine =
             StateMachineAdapter::restore(journal, replica.clone(), snapshot, has_started.clone()).await?;
-        let (addresses, peers) = (AddressBook::default(), Peers::new(node, *timing));
+        let (addresses, elections) = (AddressBook::default(), SharedElections::new(node, *timing));
         let pacers = PacerFactory {
-            peers: peers.clone(),
+            elections: elections.clone(),
             addresses: addresses.clone(),
             log: log.clone(),
             urgent: replica.watch_urgent(),
             heartbeat: timing.heartbeat,
             lag_max: compaction.entries + compaction.kept,
         };
-        let contact = LeaderContact::new(timing);
-        let network = Network {
-            transport: transport.clone(),
-            addresses: addresses.clone(),
-            pacers,
-            contact: contact.clone(),
-        };
+        let network = Network { transport: transport.clone(), addresses: addresses.clone(), pacers };
         let raft = openraft::Raft::build(node, Arc::new(config), network, log.clone(), state_machine)
             .await
             .map_err(io::Error::other)?;
@@ -196,11 +173,24 @@ impl Consensus {
         has_started.store(true, Ordering::Release);
         tasks.spawn(compact_large_log(log.clone(), raft.clone()));
         addresses.fill(raft.metrics());
-        let leadership = LeadershipWatch::new(&raft, &contact);
-        let proposals = ProposalQueue::new(raft.clone(), leadership, replica.clone(), quotas, tasks.clone());
-        let timing = *timing;
-        let consensus =
-            Self { raft, log, addresses, contact, peers, replica, transport, timing, tasks, proposals };
+        let (announced_leader, announced) = watch::channel(None);
+        let leadership = LeadershipWatch::new(raft.metrics(), announced, &tasks);
+        let proposals =
+            ProposalQueue::new(raft.clone(), leadership.clone(), replica.clone(), quotas, tasks.clone());
+        let consensus = Self {
+            metrics: raft.metrics(),
+            raft,
+            log,
+            addresses,
+            leadership,
+            announced_leader: Arc::new(announced_leader),
+            elections,
+            replica,
+            transport,
+            timing: *timing,
+            tasks,
+            proposals,
+        };
         consensus.tasks.spawn(consensus.clone().run_timer());
         Ok((consensus, persisted))
     }
@@ -242,32 +232,23 @@ impl Consensus {
 
     /// The present leader, as far as this node knows. A node that has stopped is no leader.
     pub(crate) fn leadership(&self) -> LeaderInfo {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let known = LeaderInfo {
-            term: metrics.current_term,
-            leader: metrics.current_leader,
-            is_leader: metrics.state.is_leader() && metrics.running_state.is_ok(),
-        };
-        known.or_later(self.contact.probing_leader())
+        self.leadership.now()
     }
 
     /// Why the node has stopped for good. `None` while it runs.
     pub(crate) fn stop_reason(&self) -> Option<String> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
     /// Watches for changes of the leader. Each task needs its own watch.
     pub(crate) fn watch_leadership(&self) -> LeadershipWatch {
-        LeadershipWatch::new(&self.raft, &self.contact)
+        self.leadership.clone()
     }
 
     /// The number of committed entries that this node has not applied yet, as far as it knows.
     pub(crate) fn unapplied_entries(&self) -> u64 {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let index = |id: &Option<types::LogId>| id.as_ref().map_or(0, |id| id.index);
         index(&metrics.cluster_committed).saturating_sub(index(&metrics.last_applied))
     }
@@ -325,7 +306,7 @@ impl Consensus {
 
     /// Shuts the node down.
     pub(crate) async fn shutdown(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "the Raft node did not shut down cleanly");
         }
     }
@@ -338,49 +319,5 @@ async fn compact_large_log(log: Log, raft: Handle) {
         if raft.trigger().snapshot().await.is_err() {
             return;
         }
-    }
-}
-
-/// Watches the leader, for one task. It uses openraft's *server* metrics, which change only with vote, state and
-/// leader. The other metrics change with every entry, and would wake the task a dozen times for each.
-#[derive(Clone)]
-pub(crate) struct LeadershipWatch {
-    probing: watch::Receiver<ProbingLeader>,
-    server: openraft::type_config::alias::WatchReceiverOf<Types, openraft::metrics::RaftServerMetrics<Types>>,
-}
-
-impl LeadershipWatch {
-    fn new(raft: &Handle, contact: &LeaderContact) -> Self {
-        Self { probing: contact.watch_probing_leader(), server: raft.server_metrics() }
-    }
-
-    /// The present leader. The term is that of the last vote on disk, or that of a later leader.
-    pub(crate) fn now(&self) -> LeaderInfo {
-        let server = self.server.borrow_watched();
-        let known = LeaderInfo {
-            term: server.vote.leader_id.term,
-            leader: server.current_leader,
-            is_leader: server.state.is_leader(),
-        };
-        known.or_later(*self.probing.borrow())
-    }
-
-    /// Waits until the condition holds. Returns false if the node stops before. Cancel-safe.
-    pub(crate) async fn wait_for(&mut self, condition: impl Fn(LeaderInfo) -> bool) -> bool {
-        while !condition(self.now()) {
-            if self.changed().await.is_none() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Waits for a change. `None` if the node has stopped. Cancel-safe.
-    pub(crate) async fn changed(&mut self) -> Option<LeaderInfo> {
-        match runtime::select2(self.server.changed(), self.probing.changed()).await {
-            Either::First(changed) => changed.ok()?,
-            Either::Second(changed) => changed.ok()?,
-        }
-        Some(self.now())
     }
 }

@@ -1,40 +1,32 @@
-//! Implements openraft's network over the transport. Each message is one call, encoded by `codec`.
+//! Implements openraft's network over the transport. Each message is one call (`messages.rs`), and `receiver.rs` answers it.
 //!
 //! Replication, votes and heartbeats use the control connection, and snapshots the bulk connection. Both may share a slow
 //! link. So log entries and snapshots are sent in parts, whose size follows the speed of the link. `replication/`
 //! decides on sizes and pauses.
 
-use std::{
-    borrow::Cow,
-    future::Future,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{borrow::Cow, future::Future, pin::pin, sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::Stream;
 use openraft::{
     Instant as _, OptionalSend,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
-    },
+    raft::{self, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse},
     type_config::TypeConfigExt as _,
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Consensus,
-    leader_contact::LeaderContact,
-    log::EntryStatus,
     membership::AddressBook,
-    peers::Peers,
+    messages::{
+        APPEND, AppendRequest, AppendResponse, PRE_VOTE, SNAPSHOT, SnapshotChunk, SnapshotProgress, TRANSFER,
+        TransferRequest, TransferResponse, VOTE, VoteRequest, VoteResponse,
+    },
     replication::{Pacer, PacerFactory, pipeline, transfer_time_max},
-    types::{Member, Snapshot, SnapshotMeta, Types, Vote},
+    shared_elections::SharedElections,
+    types::{Member, Snapshot, Types, Vote},
 };
 use crate::{
     codec,
@@ -43,41 +35,11 @@ use crate::{
     types::NodeId,
 };
 
-/// The transport methods of Raft messages. The numbers are part of the wire format.
-pub(crate) const APPEND: Method = Method(1);
-pub(crate) const VOTE: Method = Method(2);
-pub(crate) const PRE_VOTE: Method = Method(3);
-pub(crate) const TRANSFER: Method = Method(4);
-pub(crate) const SNAPSHOT: Method = Method(5);
-pub(crate) const PROBE: Method = Method(6);
-
-/// A part of a snapshot.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct SnapshotChunk {
-    pub(super) vote: Vote,
-    pub(super) meta: SnapshotMeta,
-    /// The size of the whole snapshot in bytes.
-    pub(super) total: u64,
-    /// The position of this chunk in the snapshot.
-    pub(super) offset: u64,
-    pub(super) data: Bytes,
-}
-
-/// The response to a part of a snapshot.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum SnapshotProgress {
-    /// The peer has all bytes before this position. The next part begins there.
-    Received(u64),
-    /// The peer has the whole snapshot. This is openraft's response.
-    Installed(SnapshotResponse<Types>),
-}
-
 /// Creates a [`PeerClient`] for each peer.
 pub(crate) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) addresses: AddressBook,
     pub(super) pacers: PacerFactory,
-    pub(super) contact: LeaderContact,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -88,8 +50,7 @@ impl RaftNetworkFactory<Types> for Network {
             transport: self.transport.clone(),
             addresses: self.addresses.clone(),
             pacer: self.pacers.pacer(target),
-            peers: self.pacers.peers.clone(),
-            contact: self.contact.clone(),
+            elections: self.pacers.elections.clone(),
             node: target,
             peer: Peer { address: node.addr.clone(), node: Some(target) },
         }
@@ -101,8 +62,7 @@ pub(crate) struct PeerClient {
     transport: Arc<dyn Transport>,
     addresses: AddressBook,
     pacer: Pacer,
-    peers: Peers,
-    contact: LeaderContact,
+    elections: SharedElections,
     node: NodeId,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
@@ -144,17 +104,22 @@ impl PeerClient {
     }
 
     /// Sends the entries that fit into a message. openraft sends the others after the response.
-    pub(super) async fn append(&self, rpc: AppendEntriesRequest<Types>) -> pipeline::Response {
-        let term = rpc.vote.leader_id.term;
-        let sent = self.peers.begin_message(Some(term));
-        if !self.peers.may_send(term, self.node, !rpc.entries.is_empty()) {
+    pub(super) async fn append(&self, request: AppendRequest) -> pipeline::Response {
+        let (term, has_entries) = (request.vote.leader_id.term, !request.entries.is_empty());
+        let (sent, within) = self.elections.with(|it, now| {
+            (
+                it.peers.begin_append(now, term, self.node, has_entries),
+                it.peers.append_timeout(now, self.node),
+            )
+        });
+        let Some(sent) = sent else {
             let error = NetworkError::<Types>::from_string("this leader has no contact to a quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
-        }
+        };
         let send = |request, within| self.call_encoded(ConnectionClass::Control, APPEND, request, within);
-        let response = self.pacer.append(rpc, self.peers.append_timeout(self.node), send).await;
-        if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
-            self.peers.note_accepted(self.node, sent);
+        let response = self.pacer.append(request, within, send).await;
+        if response.as_ref().is_ok_and(AppendResponse::accepts_leader) {
+            self.elections.note_answer(|elections, now| elections.peers.note_accepted(now, self.node, sent));
         }
         response
     }
@@ -175,10 +140,11 @@ impl RaftNetworkV2<Types> for PeerClient {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        rpc: raft::AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.append(rpc).await
+    ) -> pipeline::AppendResult {
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
+        pipeline::to_result(self.append(rpc.into()).await, prev, last)
     }
 
     fn stream_append<'s, S>(
@@ -187,34 +153,41 @@ impl RaftNetworkV2<Types> for PeerClient {
         _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, pipeline::AppendResult>, RPCError<Types>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = raft::AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let client = &*self;
-        let call = move |rpc| client.append(rpc);
+        let call = move |rpc: pipeline::Request| client.append(rpc.into());
         let responses: BoxStream<'s, _> = Box::pin(client.pacer.stream(input, call));
         Box::pin(async move { Ok(responses) })
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: raft::VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(ConnectionClass::Control, VOTE, &rpc, option.soft_ttl()).await
+    ) -> Result<raft::VoteResponse<Types>, RPCError<Types>> {
+        let request = VoteRequest::from(rpc);
+        let response: VoteResponse =
+            self.call(ConnectionClass::Control, VOTE, &request, option.soft_ttl()).await?;
+        Ok(response.into())
     }
 
     async fn pre_vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: raft::VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let (sent, heard) = (self.peers.begin_message(None), self.contact.last_message());
-        let mut response: VoteResponse<Types> =
-            self.call(ConnectionClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?;
-        self.peers.note_pre_vote(self.node, sent);
-        // The leader has spoken meanwhile. openraft ends a pre-vote at a heartbeat, but knows nothing of probes.
-        response.vote_granted &= self.contact.last_message() == heard;
-        Ok(response)
+    ) -> Result<raft::VoteResponse<Types>, RPCError<Types>> {
+        let request = VoteRequest::from(rpc);
+        let (sent, heard) =
+            self.elections.with(|it, now| (it.peers.begin_message(now, None), it.contact.last_message()));
+        let mut response: VoteResponse =
+            self.call(ConnectionClass::Control, PRE_VOTE, &request, option.soft_ttl()).await?;
+        self.elections.with(|elections, now| {
+            elections.peers.note_pre_vote(now, self.node, sent);
+            // The leader has spoken meanwhile. openraft ends a pre-vote at a heartbeat, but knows nothing of probes.
+            response.is_granted &= elections.contact.last_message() == heard;
+        });
+        Ok(response.into())
     }
 
     async fn transfer_leader(
@@ -222,7 +195,10 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.call(ConnectionClass::Control, TRANSFER, &rpc, option.soft_ttl()).await
+        let request = TransferRequest::from(rpc);
+        let response: TransferResponse =
+            self.call(ConnectionClass::Control, TRANSFER, &request, option.soft_ttl()).await?;
+        Ok(response.map_err(Into::into))
     }
 
     async fn full_snapshot(
@@ -256,7 +232,10 @@ impl RaftNetworkV2<Types> for PeerClient {
                 self.pacer.message_size().adapt(None);
             }
             let received = match response {
-                Ok(SnapshotProgress::Installed(response)) => return Ok(response),
+                Ok(SnapshotProgress::Installed(vote)) => {
+                    self.elections.lock().peers.note_snapshot(self.node);
+                    return Ok(SnapshotResponse::new(vote));
+                }
                 Ok(SnapshotProgress::Received(bytes)) => usize::try_from(bytes).unwrap_or(usize::MAX),
                 // openraft would begin again with a new snapshot.
                 Err(_) if offset > 0 && last_progress.elapsed() < option.soft_ttl() => {
@@ -278,163 +257,5 @@ impl RaftNetworkV2<Types> for PeerClient {
             }
             (offset, last_progress) = (received, Types::now());
         }
-    }
-}
-
-/// Passes the Raft messages of other members to openraft.
-pub(crate) struct Receiver {
-    consensus: Consensus,
-    /// The snapshot that is being received. A new one replaces it.
-    partial_snapshot: Mutex<Option<PartialSnapshot>>,
-}
-
-struct PartialSnapshot {
-    vote: Vote,
-    meta: SnapshotMeta,
-    total: u64,
-    data: BytesMut,
-}
-
-/// Why a Raft message was not processed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ReceiveError {
-    #[error(transparent)]
-    Codec(#[from] codec::CodecError),
-    #[error("the node has stopped: {0}")]
-    Stopped(String),
-    #[error("the snapshot has more than the announced {total} bytes")]
-    SnapshotTooLong { total: u64 },
-    #[error("this node is still writing the log entries that the snapshot contains; send the snapshot again")]
-    LogNotFlushed,
-}
-
-impl Receiver {
-    pub(super) fn new(consensus: Consensus) -> Self {
-        Self { consensus, partial_snapshot: Mutex::new(None) }
-    }
-
-    /// The connection over which this member sends Raft messages has closed.
-    /// If it leads, `is_gone` asks it, and resolves to whether it has failed.
-    pub(crate) async fn disconnected(&self, member: NodeId, is_gone: impl Future<Output = bool>) {
-        self.consensus.campaign_if_gone(member, is_gone).await;
-    }
-
-    /// Processes one message and returns the response. `None` if the method is not a Raft message.
-    pub(crate) async fn receive(
-        &self,
-        method: Method,
-        payload: &[u8],
-    ) -> Option<Result<Bytes, ReceiveError>> {
-        let stopped = |error: &dyn std::fmt::Display| ReceiveError::Stopped(error.to_string());
-        let consensus = &self.consensus;
-        let response = match method {
-            APPEND => match codec::decode(payload) {
-                Ok(rpc) => {
-                    let arrived = Types::now();
-                    let response = consensus.raft.append_entries(rpc).await;
-                    if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
-                        self.consensus.contact.note_message(arrived);
-                    }
-                    response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
-                }
-                Err(error) => Err(error.into()),
-            },
-            VOTE => match codec::decode(payload) {
-                Ok(rpc) => {
-                    consensus.answer_vote(rpc).await.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
-                }
-                Err(error) => Err(error.into()),
-            },
-            PRE_VOTE => match codec::decode(payload) {
-                Ok(rpc) => {
-                    let response = consensus.answer_pre_vote(rpc).await;
-                    response.map(|r| codec::encode(&r)).ok_or_else(|| stopped(&"it answers no pre-vote"))
-                }
-                Err(error) => Err(error.into()),
-            },
-            TRANSFER => match codec::decode(payload) {
-                Ok(rpc) => {
-                    consensus.contact.note_transfer();
-                    let response = consensus.raft.handle_transfer_leader(rpc).await;
-                    response.map(|r| codec::encode(&r)).map_err(|e| stopped(&e))
-                }
-                Err(error) => Err(error.into()),
-            },
-            PROBE => match (codec::decode(payload), consensus.stop_reason()) {
-                (Ok(probe), None) => Ok(codec::encode(&consensus.answer_probe(probe))),
-                (Ok(_), Some(reason)) => Err(stopped(&reason)),
-                (Err(error), _) => Err(error.into()),
-            },
-            SNAPSHOT => Box::pin(self.receive_chunk(payload)).await,
-            _ => return None,
-        }
-        .map(Bytes::from);
-        Some(response)
-    }
-
-    /// Whether this node's log already has the last entry of the snapshot on disk, and `vote` is still the vote of
-    /// this node. Then the snapshot brings nothing new, and the leader can continue with the entries after it.
-    ///
-    /// This happens when delayed entries arrive before a snapshot that was sent later. openraft 0.10.0-alpha.37 would
-    /// install the snapshot, and would reset the log's progress to the snapshot's last entry although the log is
-    /// longer. With debug assertions this panics. Without them the node would treat entries that it has acknowledged
-    /// as not written.
-    async fn log_contains(&self, meta: &SnapshotMeta, vote: Vote) -> Result<bool, ReceiveError> {
-        const ATTEMPTS: u32 = 100;
-        const PAUSE: Duration = Duration::from_millis(10);
-        let Some(last) = meta.last_log_id else { return Ok(false) };
-        for _ in 0..ATTEMPTS {
-            let own_vote = super::types::read_state(&self.consensus.raft, |state| *state.vote_ref()).await;
-            if own_vote.ok_or_else(|| ReceiveError::Stopped("the Raft node has stopped".to_owned()))? != vote
-            {
-                return Ok(false);
-            }
-            match self.consensus.log.entry_status(&last) {
-                EntryStatus::Missing => return Ok(false),
-                EntryStatus::Durable => return Ok(true),
-                EntryStatus::Writing => runtime::sleep(PAUSE).await,
-            }
-        }
-        // Installing the snapshot now would cause the error described above. The leader sends it again.
-        Err(ReceiveError::LogNotFlushed)
-    }
-
-    async fn receive_chunk(&self, payload: &[u8]) -> Result<Vec<u8>, ReceiveError> {
-        let SnapshotChunk { vote, meta, total, offset, data } = codec::decode(payload)?;
-        let PartialSnapshot { meta, data, .. } = {
-            let mut partial = self.partial_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-            let continues = |it: &PartialSnapshot| it.vote == vote && it.meta == meta && it.total == total;
-            let mut snapshot = partial.take().filter(continues).unwrap_or_else(|| PartialSnapshot {
-                vote,
-                meta,
-                total,
-                data: BytesMut::new(),
-            });
-            if snapshot.data.len() as u64 == offset {
-                snapshot.data.extend_from_slice(&data);
-            }
-            let received = snapshot.data.len() as u64;
-            if received < total {
-                *partial = Some(snapshot);
-                return Ok(codec::encode(&SnapshotProgress::Received(received)));
-            }
-            if received > total {
-                return Err(ReceiveError::SnapshotTooLong { total });
-            }
-            snapshot
-        };
-        let response = if self.log_contains(&meta, vote).await? {
-            SnapshotResponse::new(vote)
-        } else {
-            let snapshot = Snapshot { meta, snapshot: data.freeze() };
-            let arrived = Types::now();
-            let response = self.consensus.raft.install_full_snapshot(vote, snapshot).await;
-            let response = response.map_err(|error| ReceiveError::Stopped(error.to_string()))?;
-            if response.vote == vote {
-                self.consensus.contact.note_message(arrived);
-            }
-            response
-        };
-        Ok(codec::encode(&SnapshotProgress::Installed(response)))
     }
 }

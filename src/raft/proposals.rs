@@ -266,7 +266,8 @@ impl Consensus {
         let mut entries: Vec<_> = entries.into_iter().map(|entry| Ok(Proposal(Arc::new(entry)))).collect();
         let count = entries.len();
         // openraft would accept them, and their effect would be unknown.
-        if self.peers.is_silenced() && !self.has_recent_quorum_ack() {
+        let is_silenced = self.elections.lock().peers.is_silenced();
+        if is_silenced && !self.has_recent_quorum_ack() {
             return vec![Err(ConsensusError::NotLeader { leader: None }); count];
         }
         let _pending = proposals.check_quotas(&mut entries);

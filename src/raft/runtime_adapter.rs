@@ -118,6 +118,14 @@ impl openraft_rt::Instant for Instant {
     fn now() -> Self {
         Self(runtime::Instant::now())
     }
+
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        self.0.checked_add(span).map(Self)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        self.0.checked_sub(span).map(Self)
+    }
 }
 
 impl Add<Duration> for Instant {

@@ -1,10 +1,9 @@
-//! openraft's settings. One of them is needed for safety, and names the test that fails without it.
+//! openraft's settings.
 
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::{
     config::{Timing, timers::ANSWER_TIME_MAX},
-    runtime::injected_bug::injected,
     types::{floor_ms, limits::ENTRIES_PER_APPEND_MAX},
 };
 
@@ -29,10 +28,9 @@ pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result
     let answer_ms = floor_ms(ANSWER_TIME_MAX.max(timing.election_timeout_max));
     let config = Config {
         cluster_name: "leasehold".to_owned(),
-        // `timer.rs` sends the heartbeats and starts the elections. So these times only say how long openraft waits for an answer,
-        // and they must differ.
-        enable_tick: false,
-        heartbeat_interval: answer_ms,
+        heartbeat_interval: floor_ms(timing.heartbeat),
+        // `elections/` starts the elections. So these times only say how long openraft waits for an answer, and they must differ.
+        enable_elect: false,
         election_timeout_min: answer_ms + 1,
         election_timeout_max: answer_ms + 2,
         install_snapshot_timeout: floor_ms(timing.election_timeout_max * 20),
@@ -45,13 +43,10 @@ pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result
         // Followers receive an entry while the leader still writes it to its own disk. This needs entries that are
         // readable before `append` returns.
         broadcast_submitted_on_append: Some(true),
-        // Safety: with openraft's default a restarted leader continues its old term, with log ids that it may have used
-        // before the power loss. Acknowledged writes were lost in 10 of 60 simulated power losses.
-        // Pinned by `raft::tests::consensus::restarted_leader_needs_a_new_election`.
+        // Otherwise a restarted leader would start an election at once, without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
-        backoff: "20ms 40ms 80ms ...400ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms ...400ms".to_owned()),
         ..Config::default()
     };
-    injected!(LeaderKeepsTermOnRestart => let config = Config { enable_leader_restore: Some(true), ..config });
     config.validate()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{RaftLogReader as _, async_runtime::watch::WatchReceiver as _, raft::VoteRequest};
 
 use super::{Consensus, LeadershipProof};
 use crate::{runtime, state_machine::Entry};
@@ -11,10 +11,20 @@ impl Consensus {
     /// [`LeaderConfirmsAlone`](crate::runtime::injected_bug::InjectedBug::LeaderConfirmsAlone): a node that believes
     /// that it is the leader doesn't ask a quorum.
     pub(super) fn confirm_alone(&self) -> Option<LeadershipProof> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let read_index = metrics.last_applied.as_ref().map_or(0, |id| id.index);
         metrics.state.is_leader().then_some(LeadershipProof { term: metrics.current_term, read_index })
+    }
+
+    /// [`LeaderKeepsTermOnRestart`](crate::runtime::injected_bug::InjectedBug::LeaderKeepsTermOnRestart): a node that led before
+    /// its restart gives itself the vote of that leader.
+    pub(super) async fn continue_last_term(&self) {
+        if let Ok(Some(vote)) = self.log.clone().read_vote().await
+            && vote.committed
+            && vote.leader_id.voted_for == *self.raft.node_id()
+        {
+            let _ = self.raft.vote(VoteRequest::new(vote, self.log.last_id())).await;
+        }
     }
 
     /// [`ExpiryInAnyTerm`](crate::runtime::injected_bug::InjectedBug::ExpiryInAnyTerm): proposes an entry again

@@ -1,110 +1,76 @@
-//! The task that takes the place of openraft's ticks: on a leader it sends heartbeats and probes, and on a follower it starts
-//! elections (`campaigns.rs`).
-//!
-//! openraft's own timers are off. They are fixed at the start, and also say when an answer is thrown away, so they can't be
-//! both quick and patient. Each election begins with a pre-vote, and openraft still decides every vote and commit.
-//!
-//! Rejected: a slower default profile, which would delay every failover.
+//! The task that ticks the pure machine in `elections/`, and carries out its actions: probes on a leader, and elections on a
+//! follower.
 
 use std::time::Duration;
 
 use openraft::{
-    Instant as _,
     async_runtime::watch::WatchReceiver as _,
     errors::{LinearizableReadError, RaftError},
-    raft::linearizable_read::LinearizerOption,
-    type_config::TypeConfigExt as _,
+    raft::{TransferLeaderRequest, linearizable_read::LinearizerOption},
 };
 
 use super::{
     Consensus,
-    campaigns::Campaigns,
-    probe::LeaderState,
-    types::{Types, read_state},
+    elections::{FollowerView, LeaderActions, LeaderView},
+    messages::VoteRequest,
+    types::{Vote, read_state},
 };
-use crate::{runtime, transport::Peer, types::NodeId};
-
-/// A silent learner is probed at every fourth heartbeat. There can be hundreds.
-const BEATS_PER_LEARNER_PROBE: u64 = 4;
+use crate::{
+    runtime::{self, injected_bug::injected},
+    transport::Peer,
+    types::NodeId,
+};
 
 impl Consensus {
     /// Runs until the node stops.
     pub(super) async fn run_timer(self) {
-        // This waits until the node runs.
-        let start = read_state(&self.raft, |state| {
-            (*state.vote_ref(), state.membership_state.effective().membership().voter_ids().count())
-        });
-        let Some((vote, voters)) = start.await else { return };
+        injected!(LeaderKeepsTermOnRestart => self.continue_last_term().await);
         let mut leadership = self.watch_leadership();
-        if voters == 1 {
-            self.campaign(vote).await;
-        }
-        let (mut campaigns, mut has_overslept) = (Campaigns::default(), false);
-        for beat in 0.. {
+        loop {
             let now = leadership.now();
             let pause = if now.is_leader {
-                campaigns.has_led = true;
-                if let Some(successor) = self.lead(now.term, beat).await {
-                    self.end_handover_if_overdue(&mut campaigns, now.term, successor).await;
-                }
-                self.timing.heartbeat
-            } else if has_overslept {
-                // A follower that was stalled itself may have heartbeats in its socket.
+                self.tick_as_leader(now.term).await;
                 self.timing.heartbeat
             } else {
-                self.campaign_if_due(&mut campaigns).await
+                let Some(pause) = self.tick_as_follower().await else { return };
+                pause
             };
-            let began = Types::now();
             if runtime::timeout(pause, leadership.changed()).await == Ok(None) {
                 return;
             }
-            has_overslept = !has_overslept && began.elapsed() > pause + pause / 8 + self.timing.heartbeat / 2;
         }
     }
 
-    /// Sends a heartbeat, and probes the members that are late. If this leader hands over instead, returns its successor.
-    async fn lead(&self, term: u64, beat: u64) -> Option<NodeId> {
-        self.peers.begin_message(Some(term));
-        let has_quorum = self.with_voters(|_, sets| self.peers.may_have_quorum(term, sets));
-        if self.peers.set_silenced(!has_quorum) && has_quorum {
+    async fn tick_as_leader(&self, term: u64) {
+        let LeaderActions { resumes, probes, suspects } = {
+            let (committed, disk) = (self.log.committed().map_or(0, |id| id.index), self.log.disk_delay());
+            let metrics = self.metrics.borrow_watched();
+            let membership = metrics.membership_config.membership();
+            let (voters, learners) =
+                (membership.get_joint_config(), &membership.non_write_voter_ids().collect());
+            let view = LeaderView { term, voters, learners, committed, disk };
+            self.elections.with(|elections, now| elections.tick_as_leader(now, &view))
+        };
+        if resumes {
             let _ = self.raft.trigger().reset_backoff([]).await;
+            self.send_heartbeat().await;
         }
-        let is_slow = self.commits_slowly();
-        let due = self.members_to_probe(term, is_slow, beat.is_multiple_of(BEATS_PER_LEARNER_PROBE));
-        self.send_heartbeat().await;
-        if due.is_empty() {
-            return None;
+        if probes.is_empty() {
+            return;
         }
-        if let Err(successor) = self.check_core_leads().await {
-            return successor;
+        match self.check_core_leads().await {
+            Ok(()) => {}
+            Err(Some(successor)) => return self.end_handover_if_overdue(term, successor).await,
+            Err(None) => return,
         }
-        let committed = self.log.committed().map_or(0, |id| id.index);
-        for member in due {
-            let (leader, round_trip) = (*self.raft.node_id(), self.peers.round_trip(member));
-            self.probe(
-                member,
-                Some(LeaderState { leader, term, has_quorum, committed, round_trip, is_slow }),
-            );
-            if self.peers.is_silent(term, member)
-                && self.peers.leads_for(term) >= self.timing.election_timeout_max
-                && let Some(address) = self.address_of(member)
-            {
+        for (member, state) in probes {
+            self.probe(member, Some(state));
+        }
+        for member in suspects {
+            if let Some(address) = self.address_of(member) {
                 self.transport.suspect(&Peer { address, node: Some(member) });
             }
         }
-        None
-    }
-
-    fn members_to_probe(&self, term: u64, all_voters: bool, silent_learners: bool) -> Vec<NodeId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        self.peers.retain(|node| membership.get_node(node).is_some());
-        let is_late = |node: &NodeId| self.peers.is_late(term, *node);
-        let voters = membership.voter_ids().filter(|voter| all_voters || is_late(voter));
-        let learners = membership.learner_ids().filter(is_late);
-        let learners = learners.filter(|learner| silent_learners || !self.peers.is_silent(term, *learner));
-        voters.chain(learners).filter(|node| *node != metrics.id).collect()
     }
 
     /// Whether openraft leads, and doesn't hand over. While it waits for the disk, so does this. So no probe protects a leader that
@@ -117,6 +83,72 @@ impl Consensus {
                 Err(forward.leader_id)
             }
             Err(RaftError::Fatal(_)) => Err(None),
+        }
+    }
+
+    /// To step down, this node gives its successor the vote of the next term, which that one should have asked for. A vote that
+    /// nobody counts is harmless: a real request is still checked against the log.
+    async fn end_handover_if_overdue(&self, term: u64, successor: NodeId) {
+        let commit_delay = self.commit_delay();
+        if self.elections.with(|elections, now| elections.tick_in_handover(now, term, commit_delay)) {
+            tracing::info!(%successor, "no voter has taken over the leadership; this agent takes part in an election");
+            let (vote, last_log_id) = (Vote::new(term + 1, successor), self.log.last_id());
+            self.answer_vote(VoteRequest { vote, last_log_id, is_transfer: true }).await;
+        }
+    }
+
+    /// Returns the time until the next tick. `None` if the node has stopped.
+    async fn tick_as_follower(&self) -> Option<Duration> {
+        let view = self.follower_view().await?;
+        let chance = runtime::random_between(Duration::ZERO, Duration::from_secs(1)).as_secs_f64();
+        let actions = self.elections.with(|elections, now| elections.tick_as_follower(now, &view, chance));
+        if let Some(leader) = actions.silent_leader {
+            tracing::info!(%leader, "the leader is silent");
+        }
+        if actions.campaigns {
+            self.campaign(&view).await;
+        }
+        Some(actions.pause)
+    }
+
+    /// Waits until the node runs, and while it saves a vote. `None` if it has stopped.
+    async fn follower_view(&self) -> Option<FollowerView> {
+        let (node, log, elections) = (*self.raft.node_id(), self.log.clone(), self.elections.clone());
+        read_state(&self.raft, move |state| {
+            let (vote, memberships) = (state.vote_ref(), &state.membership_state);
+            FollowerView {
+                term: vote.leader_id.term,
+                leader: vote.committed.then_some(vote.leader_id.voted_for),
+                last_vote: state.vote_last_modified().map(|at| elections.moment_of(at)),
+                voters: memberships.effective().get_joint_config().clone(),
+                is_committed_voter: memberships.committed().voter_ids().any(|voter| voter == node),
+                disk: log.disk_delay(),
+            }
+        })
+        .await
+    }
+
+    /// Asks for a pre-vote, unless this node follows another leader than in the view.
+    async fn campaign(&self, view: &FollowerView) {
+        if let Some(leader) = view.leader.filter(|leader| leader != self.raft.node_id()) {
+            // A transfer to another node only ends openraft's leader lease on this one.
+            let transfer = TransferLeaderRequest::new(Vote::new_committed(view.term, leader), leader, None);
+            let _ = self.raft.handle_transfer_leader(transfer).await;
+        }
+        // It fails only if the node has stopped.
+        let _ = self.raft.trigger().elect(true).await;
+    }
+
+    /// The connection over which this member sends Raft messages has closed. If it is the leader, and `is_gone` resolves to
+    /// true, this starts an election.
+    pub(super) async fn campaign_if_gone(&self, member: NodeId, is_gone: impl Future<Output = bool>) {
+        let Some(view) = self.follower_view().await else { return };
+        let Some(pause) = self.elections.lock().handle_close(member, &view) else { return };
+        runtime::sleep(pause).await;
+        let is_suspected = self.elections.lock().suspects_leader();
+        if is_suspected && is_gone.await && self.elections.with(|it, now| it.handle_leader_gone(now)) {
+            tracing::info!(leader = %member, "the connection of the leader has closed, and it didn't return");
+            self.campaign(&view).await;
         }
     }
 }

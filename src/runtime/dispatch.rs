@@ -201,6 +201,22 @@ impl Instant {
         )
     }
 
+    /// `None` if the clock has no such reading.
+    pub(crate) fn checked_add(self, span: Duration) -> Option<Self> {
+        match self {
+            Self::Tokio(instant) => instant.checked_add(span).map(Self::Tokio),
+            Self::Simulated(moment) => (span <= Moment::NEVER.since(moment)).then(|| self + span),
+        }
+    }
+
+    /// `None` if the clock has no such reading.
+    pub(crate) fn checked_sub(self, span: Duration) -> Option<Self> {
+        match self {
+            Self::Tokio(instant) => instant.checked_sub(span).map(Self::Tokio),
+            Self::Simulated(moment) => (span <= moment.since(Moment::ZERO)).then(|| self - span),
+        }
+    }
+
     /// Sleeps until this instant.
     #[expect(clippy::disallowed_methods, reason = "the library sleeps here")]
     pub(crate) async fn reached(self) {

@@ -181,6 +181,8 @@ mod switch {
         JoinsStranger,
         /// An agent works on all requests as they arrive.
         EverythingAdmitted,
+        /// A leader that hears of a later one only in a probe stops its work, but openraft goes on leading.
+        ProbeHiddenFromRaft,
     }
 
     thread_local! {

@@ -16,8 +16,8 @@ use leasehold::{
 };
 
 use crate::{
-    MS, S, batching, deployment, fleet, overload, redeployment, schedules, sets, shards, slow_links,
-    slow_parts, swarm,
+    MS, S, batching, deployment, fleet, leadership, overload, redeployment, schedules, sets, shards,
+    slow_links, slow_parts, swarm,
 };
 
 /// Each bug must be found with this many seeds.
@@ -106,6 +106,11 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if bug == InjectedBug::ShardGivenAwayEarly {
         // This panics when a shard has two owners, or is taken away early.
         shards::run(seed, is_injected.then_some(bug));
+        return Ok(());
+    }
+    if bug == InjectedBug::ProbeHiddenFromRaft {
+        // This panics when the cluster stands still.
+        leadership::depose_by_a_probe(seed, is_injected.then_some(bug));
         return Ok(());
     }
     if slow_parts::BUGS.contains(&bug) {

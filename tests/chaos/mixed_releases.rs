@@ -53,10 +53,10 @@ fn all_rules_hold_while_agents_are_upgraded_and_go_back() {
 }
 
 /// The format version of release 0.1.0, and the first one with sets.
-const RELEASED_VERSION: u8 = 1;
-const SETS_VERSION: u8 = 4;
+pub(crate) const RELEASED_VERSION: u8 = 1;
+pub(crate) const SETS_VERSION: u8 = 4;
 
-async fn restart_with(sim: &Sim, agent: usize, version: u8) {
+pub(crate) async fn restart_with(sim: &Sim, agent: usize, version: u8) {
     sim.set_format_version(agent, version);
     sim.nemesis(NemesisOp::Crash(agent));
     sim.nemesis(NemesisOp::Restart(agent));

@@ -17,21 +17,21 @@ pub(crate) const BUGS: [InjectedBug; 3] = [
     InjectedBug::ExpiriesPauseOnSlowLinks,
 ];
 
-fn cluster(seed: u64, bug: Option<InjectedBug>) -> SimBuilder {
+pub(crate) fn cluster(seed: u64, bug: Option<InjectedBug>) -> SimBuilder {
     bug.into_iter().fold(Sim::builder().seed(seed).agents(3), SimBuilder::inject_bug)
 }
 
-fn links(round_trip: Duration) -> LinkConditions {
+pub(crate) fn links(round_trip: Duration) -> LinkConditions {
     LinkConditions { delay: (round_trip / 2, round_trip / 2), slow: 0.0, ..LinkConditions::default() }
 }
 
-fn cut(sim: &Sim, one: usize, other: usize) {
+pub(crate) fn cut(sim: &Sim, one: usize, other: usize) {
     sim.nemesis(NemesisOp::Cut { from: one, to: other });
     sim.nemesis(NemesisOp::Cut { from: other, to: one });
 }
 
 /// The leader, and then the two followers.
-async fn roles(sim: &Sim) -> [usize; 3] {
+pub(crate) async fn roles(sim: &Sim) -> [usize; 3] {
     for agent in 0..3 {
         sim.ready(agent).await;
     }
@@ -40,7 +40,7 @@ async fn roles(sim: &Sim) -> [usize; 3] {
 }
 
 /// Runs a program on the machine of an agent, and returns how long it took.
-async fn time_on<F>(sim: &Sim, agent: usize, program: impl FnOnce(Agent) -> F) -> Duration
+pub(crate) async fn time_on<F>(sim: &Sim, agent: usize, program: impl FnOnce(Agent) -> F) -> Duration
 where
     F: Future<Output = ()> + 'static,
 {
@@ -53,7 +53,7 @@ where
     sim.now() - began
 }
 
-async fn acquire(agent: Agent) {
+pub(crate) async fn acquire(agent: Agent) {
     let name = format!("free/{}", agent.name());
     agent.lease(&name).wait_at_most(60 * S).acquire().await.unwrap().release().await.unwrap();
 }

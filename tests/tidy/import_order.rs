@@ -49,6 +49,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str], &str)] = &[
 const PURE_CODE: &[&str] = &[
     "src/state_machine/",
     "src/expiry/",
+    "src/raft/elections/",
     "src/agent/membership/planner.rs",
     "src/agent/fleet/answers.rs",
     "src/agent/fleet/belonging.rs",

@@ -4,10 +4,8 @@ use std::{collections::BTreeSet, fs};
 
 use crate::source_files::repository_root;
 
-/// Packages whose versions are pinned: each release of an alpha can change its interface, and stored data must stay
-/// readable.
-const PINNED_PACKAGES: [&str; 6] =
-    ["openraft", "openraft-macros", "openraft-rt", "openraft-rt-tokio", "bincode", "sled"];
+/// Packages whose versions are pinned, because stored data must stay readable.
+const PINNED_PACKAGES: [&str; 2] = ["bincode", "sled"];
 
 fn read(file: &str) -> String {
     fs::read_to_string(repository_root().join(file)).unwrap()
@@ -50,7 +48,6 @@ fn other_workspaces_use_the_same_versions_of_packages() {
 #[test]
 fn versions_of_pinned_packages_are_exact() {
     let (manifest, lock) = (read("Cargo.toml"), read("Cargo.lock"));
-    let mut versions = BTreeSet::new();
     for name in PINNED_PACKAGES {
         let line = manifest.lines().find(|line| line.starts_with(&format!("{name} = "))).unwrap();
         let version = line.split("version = \"=").nth(1).unwrap_or_else(|| panic!("not pinned: {line}"));
@@ -59,15 +56,13 @@ fn versions_of_pinned_packages_are_exact() {
             lock.split("[[package]]").filter(|p| p.contains(&format!("name = \"{name}\"\n"))).collect();
         assert_eq!(locked.len(), 1, "{name}");
         assert!(locked[0].contains(&format!("version = \"{version}\"")), "{name}: {}", locked[0]);
-        if name.starts_with("openraft") {
-            versions.insert(version.to_owned());
-        }
     }
-    assert_eq!(versions.len(), 1, "{versions:?}");
-    let version = versions.first().unwrap();
-    assert_eq!(
-        read("deny.toml").matches(&format!("{version}\"")).count(),
-        2,
-        "deny.toml must ban all other versions of openraft"
-    );
+}
+
+/// cargo takes one version of 0.10 for a whole program.
+#[test]
+fn program_can_use_a_later_openraft() {
+    let manifest = read("Cargo.toml");
+    let lines: Vec<&str> = manifest.lines().filter(|line| line.starts_with("openraft")).collect();
+    assert!(!lines.is_empty() && lines.iter().all(|line| line.contains("version = \"0.10.")), "{lines:?}");
 }

@@ -116,7 +116,7 @@ fn bootstrap_responses_have_their_golden_encoding() {
 
 #[test]
 fn methods_and_codes_keep_their_numbers() {
-    use raft::network::{APPEND, PRE_VOTE, PROBE, SNAPSHOT, TRANSFER, VOTE};
+    use raft::messages::{APPEND, PRE_VOTE, PROBE, SNAPSHOT, TRANSFER, VOTE};
     let methods = [APPEND, VOTE, PRE_VOTE, TRANSFER, SNAPSHOT, LEADER_REQUEST, REQUEST, BOOTSTRAP];
     assert_eq!(methods.map(|method| method.0), [1, 2, 3, 4, 5, 16, 17, 18]);
     assert_eq!([PROBE, relay::PING, relay::RELAY, QUERY].map(|method| method.0), [6, 7, 19, 20]);

@@ -195,6 +195,8 @@ pub(crate) struct SimDisk {
     tracer: Tracer,
     state: Arc<Mutex<DiskState>>,
     repaired: Arc<Notify>,
+    /// Locked by the sync that stalls. All others wait behind it.
+    stalled: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl SimDisk {
@@ -214,7 +216,13 @@ impl SimDisk {
             latency,
             rng: Rng::of(seed, RngStream::Disk(agent)),
         };
-        Self { agent, tracer, state: Arc::new(Mutex::new(state)), repaired: Arc::default() }
+        Self {
+            agent,
+            tracer,
+            state: Arc::new(Mutex::new(state)),
+            repaired: Arc::default(),
+            stalled: Arc::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, DiskState> {
@@ -413,6 +421,7 @@ impl SimDisk {
 
     /// Waits while the disk stalls.
     pub(super) async fn stall(&self) {
+        let _turn = self.stalled.lock().await;
         let stall = std::mem::take(&mut self.state().faults.stall);
         if !stall.is_zero() {
             runtime::select2(self.repaired.notified(), runtime::sleep(stall)).await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     codec,
-    raft::network::{APPEND, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE},
+    raft::messages::{APPEND, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE},
     rpc::{BOOTSTRAP, LEADER_REQUEST, Request},
     runtime::BoxFuture,
     runtime::failpoint::{Failpoint, ends_at, reach},

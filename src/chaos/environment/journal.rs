@@ -110,6 +110,10 @@ impl Journal for SimJournal {
 
     async fn save_version(&self, version: u8) -> io::Result<bool> {
         self.failure.check()?;
+        if self.disk.version() < version {
+            runtime::sleep(self.disk.sync_time()).await;
+            self.disk.stall().await;
+        }
         self.disk.save_version(version).map_err(|error| self.failure.record(&error))
     }
 

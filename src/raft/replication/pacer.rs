@@ -22,7 +22,6 @@ use futures_util::Stream;
 use openraft::{
     Instant as _,
     errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
     type_config::TypeConfigExt as _,
 };
 
@@ -37,7 +36,8 @@ use crate::{
     raft::{
         log::Log,
         membership::AddressBook,
-        peers::Peers,
+        messages::{AppendRequest, AppendResponse},
+        shared_elections::SharedElections,
         types::{LogId, Types},
     },
     runtime::{self, injected_bug::injected, watch},
@@ -56,7 +56,7 @@ fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
 
 /// Creates a [`Pacer`] for each follower.
 pub(crate) struct PacerFactory {
-    pub(in crate::raft) peers: Peers,
+    pub(in crate::raft) elections: SharedElections,
     pub(crate) addresses: AddressBook,
     pub(crate) log: Log,
     pub(crate) urgent: watch::Receiver<UrgentCommits>,
@@ -69,7 +69,7 @@ impl PacerFactory {
     pub(crate) fn pacer(&self, peer: NodeId) -> Pacer {
         Pacer {
             peer,
-            peers: self.peers.clone(),
+            elections: self.elections.clone(),
             addresses: self.addresses.clone(),
             log: self.log.clone(),
             urgent: self.urgent.clone(),
@@ -86,7 +86,7 @@ impl PacerFactory {
 /// See the module's documentation.
 pub(crate) struct Pacer {
     peer: NodeId,
-    peers: Peers,
+    elections: SharedElections,
     addresses: AddressBook,
     log: Log,
     urgent: watch::Receiver<UrgentCommits>,
@@ -120,7 +120,7 @@ impl Pacer {
     /// answer was late.
     pub(crate) async fn append<F: Future<Output = pipeline::Response>>(
         &self,
-        mut rpc: pipeline::Request,
+        mut rpc: AppendRequest,
         within: Duration,
         send: impl FnOnce(Vec<u8>, Duration) -> F,
     ) -> pipeline::Response {
@@ -151,10 +151,10 @@ impl Pacer {
         }
         let last = rpc.entries.last().map(|entry| entry.log_id);
         match (&response, last) {
-            (Ok(AppendEntriesResponse::Success), _) if is_cut => {
-                return Ok(AppendEntriesResponse::PartialSuccess(last));
+            (Ok(AppendResponse::Success), _) if is_cut => {
+                return Ok(AppendResponse::PartialSuccess(last));
             }
-            (Ok(AppendEntriesResponse::Success), Some(last)) if (count as u64) < ENTRIES_PER_APPEND_MAX => {
+            (Ok(AppendResponse::Success), Some(last)) if (count as u64) < ENTRIES_PER_APPEND_MAX => {
                 // openraft has not seen this answer yet, so it has not counted for a commit.
                 let is_late = self.log.committed() >= Some(last) && !has_waiters || self.learners() > 0;
                 self.was_late.store(is_late, Ordering::Relaxed);
@@ -166,7 +166,8 @@ impl Pacer {
 
     /// A message of the present size was answered after this time. A smaller one wouldn't make the link or the disk faster.
     pub(crate) fn note_full_message(&self, took: Duration) {
-        self.message_size.adapt(Some(took.saturating_sub(self.peers.latency(self.peer))));
+        let latency = self.elections.with(|elections, now| elections.peers.latency(now, self.peer));
+        self.message_size.adapt(Some(took.saturating_sub(latency)));
     }
 
     /// The size of the next message. Parts of a snapshot have it, too.
@@ -211,7 +212,7 @@ impl Pacer {
     /// As long as all requests succeed, openraft sends log entries, and doesn't purge them before. So the log would grow
     /// without a limit if the link is slower than the cluster's changes. If there is no snapshot yet, openraft sends the
     /// same entries again. So every other request is sent.
-    fn should_interrupt(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
+    fn should_interrupt(&self, rpc: &AppendRequest) -> bool {
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
         let lag = index(&rpc.leader_commit).saturating_sub(index(&rpc.prev_log_id));
         lag > self.lag_max && !self.was_interrupted.fetch_xor(true, Ordering::Relaxed)

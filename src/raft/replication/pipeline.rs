@@ -9,18 +9,6 @@
 //! pause, and entries that arrive meanwhile take its place. A quiet cluster announces each commit at once. Watches at followers
 //! can be later by that pause; a grant to a waiter is announced at once (`urgent_commits.rs`).
 //!
-//! # Why some responses are held back
-//!
-//! `ReadIndex` needs acknowledgements of requests that were sent *after* the read began. openraft matches responses to
-//! requests by log id: a response for log id X acknowledges every outstanding request that ends at X or before, with the
-//! send time of the newest. Two requests without entries end at the same X. So the response to the first would count for
-//! the second, which the follower may never have received. A deposed leader could then confirm a renewal, and two
-//! processes could hold one lease.
-//!
-//! Therefore a response for X is passed on only when every outstanding request that ends at X or before has its response,
-//! too. If one of these failed, its error is passed on instead, and the stream ends. For the same reason, a notification
-//! is delayed only while nothing is outstanding: openraft takes it for sent.
-//!
 //! Rejected: several outstanding requests with entries. Batches would become tiny, and 64 tasks would cost 64 requests.
 
 use std::{
@@ -33,19 +21,28 @@ use std::{
 use futures_util::{Stream, StreamExt as _};
 use openraft::{
     errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError},
+    raft::{self, AppendEntriesRequest},
 };
 
 use crate::{
-    raft::types::{LogId, Types},
+    raft::{
+        messages::AppendResponse,
+        types::{LogId, Types},
+    },
     runtime::BoxFuture,
     types::limits::APPENDS_IN_FLIGHT_MAX,
 };
 
 pub(crate) type Request = AppendEntriesRequest<Types>;
-pub(crate) type Response = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
+pub(crate) type Response = Result<AppendResponse, RPCError<Types>>;
 /// The result for openraft: the log id up to which the follower's log matches, or an error.
-pub(crate) type AppendResult = Result<Result<Option<LogId>, StreamAppendError<Types>>, RPCError<Types>>;
+pub(crate) type AppendResult = Result<raft::AppendResult<Types>, RPCError<Types>>;
+
+/// The result of a request with the entries after `prev` up to `last`.
+pub(crate) fn to_result(response: Response, prev: Option<LogId>, last: Option<LogId>) -> AppendResult {
+    let impossible = || NetworkError::from_string("the peer reports a conflict before the first entry");
+    response?.into_result(prev, last).ok_or_else(|| RPCError::Network(impossible()))
+}
 
 /// Resolves when the next commit notification may be sent.
 pub(crate) type Pause = BoxFuture<'static, ()>;
@@ -67,14 +64,7 @@ impl<F: Future<Output = Response>> Outstanding<F> {
         if let PendingResponse::Waiting(call) = &mut self.response
             && let Poll::Ready(response) = call.as_mut().poll(cx)
         {
-            self.response = PendingResponse::Received(match response {
-                // openraft would panic on this response, and a peer must not be able to cause that.
-                Ok(AppendEntriesResponse::Conflict) if self.prev.is_none() => Err(RPCError::Network(
-                    NetworkError::from_string("the peer reports a conflict before the first entry"),
-                )),
-                Ok(response) => Ok(response.into_stream_result(self.prev, self.last)),
-                Err(error) => Err(error),
-            });
+            self.response = PendingResponse::Received(to_result(response, self.prev, self.last));
         }
     }
 
@@ -158,30 +148,12 @@ where
         self.delayed.take()
     }
 
-    /// The next result for openraft, if it may be passed on; see the module documentation.
+    /// The result of the first request, if it is answered.
     fn take_result(&mut self) -> Option<AppendResult> {
-        let first = self.outstanding.front()?;
-        if matches!(first.response, PendingResponse::Waiting(_)) {
+        if matches!(self.outstanding.front()?.response, PendingResponse::Waiting(_)) {
             return None;
         }
-        let mut at = 0;
-        if first.is_accepted() {
-            let matched = first.last;
-            for (later, request) in self.outstanding.iter().enumerate().skip(1) {
-                if request.last > matched {
-                    break;
-                }
-                match &request.response {
-                    PendingResponse::Waiting(_) => return None,
-                    PendingResponse::Received(_) if request.is_accepted() => {}
-                    PendingResponse::Received(_) => {
-                        at = later;
-                        break;
-                    }
-                }
-            }
-        }
-        let taken = self.outstanding.remove(at)?;
+        let taken = self.outstanding.pop_front()?;
         if !taken.is_accepted() {
             self.input = None;
             self.outstanding.clear();
@@ -207,7 +179,6 @@ where
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendResult>> {
         let this = &mut *self;
         this.outstanding.iter_mut().for_each(|request| request.poll(cx));
-        // Send first: a response must not be passed on if it would count for a request that is sent now.
         this.send(cx);
         match this.take_result() {
             Some(result) => Poll::Ready(Some(result)),

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::{
     EntryPayload, StorageError,
-    raft::{AppendEntriesRequest, SnapshotResponse},
     storage::RaftLogStorage as _,
     testing::log::{StoreBuilder, Suite},
 };
@@ -28,7 +27,8 @@ use crate::{
     raft::{
         Compaction, ConfigChange, Consensus, ConsensusError, Member, Replica,
         log::Log,
-        network, settings,
+        messages::{self, AppendRequest, AppendResponse},
+        settings,
         state_machine_adapter::StateMachineAdapter,
         types::{self, LogId, Types, Vote},
     },
@@ -146,8 +146,7 @@ async fn term_of_a_follower_confirms_only_the_leader_of_that_term() {
     }
     let leader_id = openraft::impls::leader_id_std::LeaderId { term: term + 1, voted_for: follower };
     let vote = Vote { leader_id, committed: true };
-    let append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    consensus.raft.append_entries(append).await.unwrap();
+    consensus.raft.append_entries(AppendRequest::heartbeat(vote).into()).await.unwrap().unwrap();
     assert_eq!(consensus.durable_term(), term + 1);
     for term in [term, term + 1] {
         assert_eq!(consensus.confirm_leadership_with(follower, term).await, None);
@@ -160,7 +159,7 @@ fn settings_keep_their_safe_values() {
     for timing in [Timing::default(), Timing::fast_lan(), Timing::wan()] {
         let config = settings::openraft_config(&timing, Compaction::default()).unwrap();
         assert_eq!(config.enable_leader_restore, Some(false));
-        assert!(!config.enable_tick, "openraft's own elections would ignore the probes of a leader");
+        assert!(!config.enable_elect, "openraft's own elections would ignore the probes of a leader");
         assert_eq!(config.allow_log_reversion, None, "a follower must never lose acknowledged entries");
     }
 }
@@ -239,7 +238,7 @@ fn bootstrap(tokens_above: u64) -> Entry {
     Entry { wall_unix_ms: 0, command: Command::Bootstrap { tokens_above: Token::new(tokens_above) } }
 }
 
-/// With openraft's default, the leader would continue in its old term, and could use log ids for a second time.
+/// In its old term, the leader could use log ids for a second time.
 #[tokio::test]
 async fn restarted_leader_needs_a_new_election() {
     let journal = Arc::new(MemoryJournal::new());
@@ -444,15 +443,7 @@ async fn proposals_continue_when_other_futures_are_not_polled() {
 }
 
 fn heartbeat_of_the_next_leader(term: u64) -> Vec<u8> {
-    let leader_id =
-        openraft::impls::leader_id_std::LeaderId { term: term + 1, voted_for: NodeId::from_bits(2) };
-    let append = AppendEntriesRequest::<Types> {
-        vote: Vote { leader_id, committed: true },
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    codec::encode(&append)
+    codec::encode(&AppendRequest::heartbeat(Vote::new_committed(term + 1, NodeId::from_bits(2))))
 }
 
 /// The entry was not proposed, so the client can retry at once with the new leader.
@@ -468,7 +459,7 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
         (0..2 * PROPOSALS_IN_FLIGHT_MAX).map(|_| Box::pin(consensus.propose(bootstrap(7)))).collect();
     assert!(proposals.iter_mut().all(|proposal| proposal.as_mut().now_or_never().is_none()));
     let (receiver, append) = (consensus.receiver(), heartbeat_of_the_next_leader(term));
-    let depose = receiver.receive(network::APPEND, &append);
+    let depose = receiver.receive(messages::APPEND, &append);
     let last = runtime::select2(consensus.propose(bootstrap(7)), async {
         let _ = depose.await;
         std::future::pending::<()>().await;
@@ -484,17 +475,16 @@ async fn queued_proposal_fails_at_once_when_the_leader_is_deposed() {
 async fn change_of_a_deposed_leader_has_an_unknown_effect() {
     let (consensus, term) = start_leader_without_elections(Arc::new(MemoryJournal::new())).await;
     let (receiver, append) = (consensus.receiver(), heartbeat_of_the_next_leader(term));
-    within_10_s(receiver.receive(network::APPEND, &append)).await.unwrap().unwrap();
+    within_10_s(receiver.receive(messages::APPEND, &append)).await.unwrap().unwrap();
     let result =
         within_10_s(consensus.change(term, &consensus.membership(), ConfigChange::FinishJoint)).await;
     assert!(matches!(result, Err(ConsensusError::Unknown(_))), "{result:?}");
     consensus.shutdown().await;
 }
 
-/// Entries arrive from the leader, and then a snapshot that ends before them. openraft would reset the progress of
-/// its log, and panic.
+/// Delayed entries arrive before a snapshot that was sent later, and ends before them.
 #[tokio::test]
-async fn snapshot_is_not_installed_when_the_log_contains_it() {
+async fn snapshot_that_the_log_contains_keeps_the_later_entries() {
     let (consensus, replica) = start_node(Arc::new(MemoryJournal::new()), RecoveredState::default()).await;
     let receiver = consensus.receiver();
     let (term, leader) = (7, NodeId::from_bits(2));
@@ -502,35 +492,28 @@ async fn snapshot_is_not_installed_when_the_log_contains_it() {
     let vote = Vote { leader_id, committed: true };
     let log_id = |index| LogId::new(types::leader_of(term), index);
     let entry = |index| types::Entry { log_id: log_id(index), payload: EntryPayload::Blank };
-    let append = |prev_log_id, entries| AppendEntriesRequest::<Types> {
-        vote,
-        prev_log_id,
-        entries,
-        leader_commit: None,
-    };
+    let append = |prev_log_id, entries| AppendRequest { vote, prev_log_id, entries, leader_commit: None };
     let send = |append| async {
-        let append: AppendEntriesRequest<Types> = append;
-        within_10_s(receiver.receive(network::APPEND, &codec::encode(&append))).await.unwrap().unwrap()
+        let append: AppendRequest = append;
+        within_10_s(receiver.receive(messages::APPEND, &codec::encode(&append))).await.unwrap().unwrap()
     };
     send(append(None, (0..5).map(entry).collect())).await;
 
     let data = bytes::Bytes::from(crate::state_machine::LeaseTable::new().snapshot().to_bytes());
     let meta = types::SnapshotMeta { last_log_id: Some(log_id(2)), ..Default::default() };
-    let chunk = network::SnapshotChunk { vote, meta, total: data.len() as u64, offset: 0, data };
+    let chunk = messages::SnapshotChunk { vote, meta, total: data.len() as u64, offset: 0, data };
     let response =
-        within_10_s(receiver.receive(network::SNAPSHOT, &codec::encode(&chunk))).await.unwrap().unwrap();
-    assert_eq!(
-        codec::decode(&response),
-        Ok(network::SnapshotProgress::Installed(SnapshotResponse::new(vote)))
-    );
+        within_10_s(receiver.receive(messages::SNAPSHOT, &codec::encode(&chunk))).await.unwrap().unwrap();
+    assert_eq!(codec::decode(&response), Ok(messages::SnapshotProgress::Installed(vote)));
 
     // The node still works: it appends the next entry, and installs a snapshot that is newer than its log.
-    send(append(Some(log_id(4)), vec![entry(5)])).await;
+    let response = send(append(Some(log_id(4)), vec![entry(5)])).await;
+    assert_eq!(codec::decode(&response), Ok(AppendResponse::Success));
     assert_eq!(consensus.stop_reason(), None);
-    assert_eq!(replica.read().index(), 0);
+    assert_eq!(replica.read().index(), 2);
     let newer = types::SnapshotMeta { last_log_id: Some(log_id(9)), ..Default::default() };
-    let chunk = network::SnapshotChunk { meta: newer, ..chunk };
-    within_10_s(receiver.receive(network::SNAPSHOT, &codec::encode(&chunk))).await.unwrap().unwrap();
+    let chunk = messages::SnapshotChunk { meta: newer, ..chunk };
+    within_10_s(receiver.receive(messages::SNAPSHOT, &codec::encode(&chunk))).await.unwrap().unwrap();
     assert_eq!(replica.read().index(), 9);
     consensus.shutdown().await;
 }
@@ -538,7 +521,7 @@ async fn snapshot_is_not_installed_when_the_log_contains_it() {
 /// The connection can break at any time, and a large snapshot takes long over a slow link.
 #[tokio::test]
 async fn a_snapshot_continues_where_it_was_interrupted() {
-    use network::SnapshotProgress::{Installed, Received};
+    use messages::SnapshotProgress::{Installed, Received};
     let (consensus, replica) = start_node(Arc::new(MemoryJournal::new()), RecoveredState::default()).await;
     let receiver = consensus.receiver();
     let vote_of = |term| {
@@ -551,11 +534,11 @@ async fn a_snapshot_continues_where_it_was_interrupted() {
         types::SnapshotMeta { last_log_id: Some(LogId::new(types::leader_of(7), 9)), ..Default::default() };
     let send = |term, offset: usize, end: usize| {
         let (vote, meta, data) = (vote_of(term), meta.clone(), data.slice(offset..end));
-        let chunk = network::SnapshotChunk { vote, meta, total, offset: offset as u64, data };
+        let chunk = messages::SnapshotChunk { vote, meta, total, offset: offset as u64, data };
         let receiver = &receiver;
         async move {
-            let response = within_10_s(receiver.receive(network::SNAPSHOT, &codec::encode(&chunk))).await;
-            codec::decode::<network::SnapshotProgress>(&response.unwrap().unwrap()).unwrap()
+            let response = within_10_s(receiver.receive(messages::SNAPSHOT, &codec::encode(&chunk))).await;
+            codec::decode::<messages::SnapshotProgress>(&response.unwrap().unwrap()).unwrap()
         }
     };
     assert_eq!(send(7, 0, 3).await, Received(3));
@@ -566,7 +549,7 @@ async fn a_snapshot_continues_where_it_was_interrupted() {
     assert_eq!(send(8, 5, data.len()).await, Received(0));
     assert_eq!(send(8, 0, 5).await, Received(5));
     assert_eq!(replica.read().index(), 0);
-    assert_eq!(send(8, 5, data.len()).await, Installed(SnapshotResponse::new(vote_of(8))));
+    assert_eq!(send(8, 5, data.len()).await, Installed(vote_of(8)));
     assert_eq!(replica.read().index(), 9);
     consensus.shutdown().await;
 }

@@ -4,19 +4,17 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use openraft::{
-    RaftLogReader as _,
-    entry::RaftEntry as _,
-    raft::{AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse},
-};
+use openraft::{RaftLogReader as _, entry::RaftEntry as _};
 
-use super::ComparableAppend;
 use crate::{
     codec::FORMAT_VERSION,
     raft::{
         log::Log,
-        network::{SnapshotChunk, SnapshotProgress},
-        types::{Entry, LogId, Member, SnapshotMeta, Types, Vote},
+        messages::{
+            AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress, TransferRequest,
+            TransferResponse, VoteRequest, VoteResponse,
+        },
+        types::{Entry, LogId, Member, SnapshotMeta, Vote},
     },
     storage::{MemoryJournal, RecoveredState},
     testing::fuzz::{Choices, check_round_trip},
@@ -24,12 +22,12 @@ use crate::{
 
 /// One function for each type that is sent or stored.
 pub(crate) const CHECKS: &[fn(&[u8])] = &[
-    check_round_trip::<ComparableAppend>,
-    check_round_trip::<AppendEntriesResponse<Types>>,
-    check_round_trip::<VoteRequest<Types>>,
-    check_round_trip::<VoteResponse<Types>>,
-    check_round_trip::<TransferLeaderRequest<Types>>,
-    check_round_trip::<TransferLeaderResponse<Types>>,
+    check_round_trip::<AppendRequest>,
+    check_round_trip::<AppendResponse>,
+    check_round_trip::<VoteRequest>,
+    check_round_trip::<VoteResponse>,
+    check_round_trip::<TransferRequest>,
+    check_round_trip::<TransferResponse>,
     check_round_trip::<SnapshotChunk>,
     check_round_trip::<SnapshotProgress>,
     check_round_trip::<Entry>,

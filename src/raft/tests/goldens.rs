@@ -1,6 +1,6 @@
 //! Golden files of Raft messages and log entries, and tests with damaged bytes.
 //!
-//! openraft defines these types. These tests fail if another version of openraft encodes them differently.
+//! openraft defines the types that are stored. These tests fail if another version of openraft encodes them differently.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,21 +8,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::{
-    EntryPayload, Membership,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-    },
-};
+use openraft::{EntryPayload, Membership};
 
-use super::ComparableAppend;
 use crate::{
     codec,
     raft::{
         log::Log,
-        network::{SnapshotChunk, SnapshotProgress},
-        types::{Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Types, Vote, leader_of},
+        messages::{
+            AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress, TransferRefusal, TransferRequest,
+            TransferResponse, VoteRequest, VoteResponse,
+        },
+        types::{Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Vote, leader_of},
     },
     state_machine::{Command, Entry as TableEntry},
     storage::{MemoryJournal, RecoveredState},
@@ -33,7 +29,7 @@ use crate::{
 /// A number that needs more than 32 bits. The tests fail if a field becomes smaller.
 const LARGE: u64 = 1 << 40;
 
-type Payload = EntryPayload<Proposal, NodeId, Member>;
+type Payload = EntryPayload<Proposal, Membership<NodeId, Member>>;
 
 fn node(n: u64) -> NodeId {
     NodeId::from_bits(n)
@@ -118,79 +114,67 @@ fn votes_log_ids_and_snapshot_metadata_match_their_golden_files() {
 
 #[test]
 fn append_requests_and_responses_match_their_golden_files() {
-    let append = ComparableAppend(AppendEntriesRequest {
+    let append = AppendRequest {
         vote: vote(true),
         prev_log_id: Some(log_id(LARGE - 1)),
         entries: entries(),
         leader_commit: Some(log_id(LARGE - 2)),
-    });
-    let heartbeat = ComparableAppend(AppendEntriesRequest {
-        vote: vote(true),
-        prev_log_id: None,
-        entries: vec![],
-        leader_commit: None,
-    });
+    };
+    let heartbeat =
+        AppendRequest { vote: vote(true), prev_log_id: None, entries: vec![], leader_commit: None };
     let goldens = [
         golden::check("raft/append_entries_request", &append),
         golden::check("raft/append_entries_request_empty", &heartbeat),
     ];
-    golden::check_decoder::<ComparableAppend>(&goldens);
+    golden::check_decoder::<AppendRequest>(&goldens);
 
     let all = [
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(Some(log_id(LARGE))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(vote(false)),
+        AppendResponse::Success,
+        AppendResponse::PartialSuccess(Some(log_id(LARGE))),
+        AppendResponse::Conflict,
+        AppendResponse::HigherVote(vote(false)),
     ];
-    let goldens = all.map(|response: AppendEntriesResponse<Types>| {
+    let goldens = all.map(|response: AppendResponse| {
         let name = match &response {
-            AppendEntriesResponse::Success => "success",
-            AppendEntriesResponse::PartialSuccess(_) => "partial_success",
-            AppendEntriesResponse::Conflict => "conflict",
-            AppendEntriesResponse::HigherVote(_) => "higher_vote",
+            AppendResponse::Success => "success",
+            AppendResponse::PartialSuccess(_) => "partial_success",
+            AppendResponse::Conflict => "conflict",
+            AppendResponse::HigherVote(_) => "higher_vote",
         };
         golden::check(&format!("raft/append_entries_response_{name}"), &response)
     });
-    golden::check_all_variants::<AppendEntriesResponse<Types>>(&goldens);
-    golden::check_decoder::<AppendEntriesResponse<Types>>(&goldens);
+    golden::check_all_variants::<AppendResponse>(&goldens);
+    golden::check_decoder::<AppendResponse>(&goldens);
 }
 
 #[test]
 fn vote_requests_and_responses_match_their_golden_files() {
-    let request = VoteRequest::<Types> {
-        vote: vote(false),
-        last_log_id: Some(log_id(LARGE)),
-        leadership_transfer: true,
-    };
-    golden::check_decoder::<VoteRequest<Types>>(&[golden::check("raft/vote_request", &request)]);
-    let response = VoteResponse::<Types>::new(vote(false), Some(log_id(LARGE)), true);
-    golden::check_decoder::<VoteResponse<Types>>(&[golden::check("raft/vote_response", &response)]);
+    let request = VoteRequest { vote: vote(false), last_log_id: Some(log_id(LARGE)), is_transfer: true };
+    golden::check_decoder::<VoteRequest>(&[golden::check("raft/vote_request", &request)]);
+    let response = VoteResponse { vote: vote(false), is_granted: true, last_log_id: Some(log_id(LARGE)) };
+    golden::check_decoder::<VoteResponse>(&[golden::check("raft/vote_response", &response)]);
 }
 
 #[test]
 fn leadership_transfers_match_their_golden_files() {
-    let request = TransferLeaderRequest::<Types>::new(vote(true), node(2), Some(log_id(LARGE)));
-    golden::check_decoder::<TransferLeaderRequest<Types>>(&[golden::check(
-        "raft/transfer_request",
-        &request,
-    )]);
+    let request = TransferRequest { vote: vote(true), successor: node(2), last_log_id: Some(log_id(LARGE)) };
+    golden::check_decoder::<TransferRequest>(&[golden::check("raft/transfer_request", &request)]);
 
     let errors = [
-        TransferLeaderError::VoteChanged { expected: vote(true), actual: vote(false) },
-        TransferLeaderError::LogNotFlushed { expected: Some(log_id(LARGE)), actual: None },
+        TransferRefusal::VoteChanged { expected: vote(true), actual: vote(false) },
+        TransferRefusal::LogNotFlushed { expected: Some(log_id(LARGE)), actual: None },
     ];
-    let encoded_errors = errors.clone().map(|error| codec::encode::<TransferLeaderError<Types>>(&error));
-    golden::check_all_variants::<TransferLeaderError<Types>>(&encoded_errors);
-    let mut goldens =
-        vec![golden::check("raft/transfer_response_ok", &TransferLeaderResponse::<Types>::Ok(()))];
+    let encoded_errors = errors.clone().map(|error| codec::encode::<TransferRefusal>(&error));
+    golden::check_all_variants::<TransferRefusal>(&encoded_errors);
+    let mut goldens = vec![golden::check("raft/transfer_response_ok", &TransferResponse::Ok(()))];
     goldens.extend(errors.map(|error| {
         let name = match &error {
-            TransferLeaderError::VoteChanged { .. } => "vote_changed",
-            TransferLeaderError::LogNotFlushed { .. } => "log_not_flushed",
+            TransferRefusal::VoteChanged { .. } => "vote_changed",
+            TransferRefusal::LogNotFlushed { .. } => "log_not_flushed",
         };
-        golden::check(&format!("raft/transfer_response_{name}"), &TransferLeaderResponse::<Types>::Err(error))
+        golden::check(&format!("raft/transfer_response_{name}"), &TransferResponse::Err(error))
     }));
-    golden::check_decoder::<TransferLeaderResponse<Types>>(&goldens);
+    golden::check_decoder::<TransferResponse>(&goldens);
 }
 
 #[test]
@@ -206,10 +190,7 @@ fn snapshot_chunks_and_responses_match_their_golden_files() {
 
     let goldens = [
         golden::check("raft/snapshot_progress_received", &SnapshotProgress::Received(LARGE)),
-        golden::check(
-            "raft/snapshot_progress_installed",
-            &SnapshotProgress::Installed(SnapshotResponse::new(vote(true))),
-        ),
+        golden::check("raft/snapshot_progress_installed", &SnapshotProgress::Installed(vote(true))),
     ];
     golden::check_all_variants::<SnapshotProgress>(&goldens);
     golden::check_decoder::<SnapshotProgress>(&goldens);
@@ -249,7 +230,7 @@ fn log_with_damaged_records_is_refused_without_a_panic() {
 fn probes_have_their_golden_encodings() {
     use crate::raft::{
         DiskDelay,
-        probe::{LeaderState, Probe, ProbeReply},
+        messages::{LeaderState, Probe, ProbeReply},
     };
     let ms = std::time::Duration::from_millis;
     let leader = NodeId::from_bits(1);

@@ -10,19 +10,19 @@ use bytes::Bytes;
 use openraft::{
     EntryPayload,
     network::{RPCOption, RaftNetworkFactory as _, v2::RaftNetworkV2 as _},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
+    raft::SnapshotResponse,
 };
 
 use crate::{
     codec,
     raft::{
-        leader_contact::LeaderContact,
         log::Log,
         membership::AddressBook,
-        network::{Network, PeerClient, SnapshotChunk, SnapshotProgress},
-        peers::Peers,
+        messages::{AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress},
+        network::{Network, PeerClient},
         replication::{PacerFactory, UrgentCommits},
-        types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Types, Vote, leader_of},
+        shared_elections::SharedElections,
+        types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Vote, leader_of},
     },
     runtime::watch,
     state_machine::{Command, Entry as TableEntry},
@@ -81,19 +81,14 @@ where
     let transport = Arc::new(FakePeer { respond, sizes: Mutex::default() });
     let addresses = AddressBook::default();
     let pacers = PacerFactory {
-        peers: Peers::new(NodeId::from_bits(1), crate::Timing::default()),
+        elections: SharedElections::new(NodeId::from_bits(1), crate::Timing::default()),
         addresses: addresses.clone(),
         log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), usize::MAX).unwrap(),
         urgent: watch::channel(UrgentCommits::default()).1,
         heartbeat: HEARTBEAT,
         lag_max: 1_000,
     };
-    let mut network = Network {
-        transport: transport.clone(),
-        addresses,
-        pacers,
-        contact: LeaderContact::new(&crate::Timing::default()),
-    };
+    let mut network = Network { transport: transport.clone(), addresses, pacers };
     (network.new_client(NodeId::from_bits(2), &Member::default()).await, transport)
 }
 
@@ -107,7 +102,7 @@ fn log_id(index: u64) -> LogId {
 }
 
 /// 512 entries of 600 bytes after this index.
-fn append_after(index: u64, committed: u64) -> AppendEntriesRequest<Types> {
+fn append_after(index: u64, committed: u64) -> AppendRequest {
     let command = Command::Revoke {
         name: Name::new("x").unwrap(),
         token: Token::new(1),
@@ -117,7 +112,7 @@ fn append_after(index: u64, committed: u64) -> AppendEntriesRequest<Types> {
     };
     let payload = EntryPayload::Normal(Proposal(Arc::new(TableEntry { wall_unix_ms: 0, command })));
     let entry = |index| Entry { log_id: log_id(index), payload: payload.clone() };
-    AppendEntriesRequest {
+    AppendRequest {
         vote: vote(),
         prev_log_id: Some(log_id(index)),
         entries: (index + 1..=index + 512).map(entry).collect(),
@@ -127,12 +122,12 @@ fn append_after(index: u64, committed: u64) -> AppendEntriesRequest<Types> {
 
 #[tokio::test]
 async fn entries_that_do_not_fit_into_a_message_are_sent_later() {
-    let (client, peer) = peer(|_, _| Some(codec::encode(&AppendEntriesResponse::<Types>::Success))).await;
+    let (client, peer) = peer(|_, _| Some(codec::encode(&AppendResponse::Success))).await;
     let mut sent = 0;
     for _ in 0..10 {
         match client.append(append_after(sent, 600)).await.unwrap() {
-            AppendEntriesResponse::PartialSuccess(Some(last)) => sent = last.index,
-            AppendEntriesResponse::Success => break,
+            AppendResponse::PartialSuccess(Some(last)) => sent = last.index,
+            AppendResponse::Success => break,
             other => panic!("{other:?}"),
         }
     }
@@ -144,7 +139,7 @@ async fn entries_that_do_not_fit_into_a_message_are_sent_later() {
 
 #[tokio::test]
 async fn a_peer_that_is_very_far_behind_gets_every_other_request() {
-    let (client, peer) = peer(|_, _| Some(codec::encode(&AppendEntriesResponse::<Types>::Success))).await;
+    let (client, peer) = peer(|_, _| Some(codec::encode(&AppendResponse::Success))).await;
     let append = async |committed| client.append(append_after(100, committed)).await.is_ok();
     assert!(append(1_100).await);
     assert!(!append(1_101).await);
@@ -166,7 +161,7 @@ async fn a_lost_part_of_a_snapshot_is_sent_again() {
         if chunk.offset == *received {
             *received += chunk.data.len() as u64;
         }
-        let installed = SnapshotProgress::Installed(SnapshotResponse::new(vote()));
+        let installed = SnapshotProgress::Installed(vote());
         let is_complete = *received == TOTAL as u64;
         let progress = if is_complete { installed } else { SnapshotProgress::Received(*received) };
         (number % 5 != 4).then(|| codec::encode(&progress))

@@ -16,13 +16,13 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use openraft::{
     EntryPayload,
     errors::{RPCError, Unreachable},
-    raft::{AppendEntriesResponse, StreamAppendError},
+    raft::AppendError,
 };
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::sync::oneshot;
 
 use crate::{
     raft::{
+        messages::AppendResponse,
         replication::pipeline::{AppendResult, Pipeline, Request, Response},
         types::{Entry, LogId, Vote, leader_of},
     },
@@ -141,7 +141,7 @@ impl PipelineHarness {
     }
 
     fn accept(&self, nth: usize) {
-        self.respond(nth, Ok(AppendEntriesResponse::Success));
+        self.respond(nth, Ok(AppendResponse::Success));
     }
 }
 
@@ -182,49 +182,21 @@ fn outstanding_commit_notifications_are_bounded() {
     assert_eq!(pipeline.sent(), APPENDS_IN_FLIGHT_MAX);
 }
 
-/// openraft would count a response for index 5 for both requests, with the send time of the second.
 #[test]
-fn a_response_waits_until_later_requests_with_the_same_end_are_answered() {
-    let mut pipeline = PipelineHarness::new();
-    pipeline.send(5, 5);
-    assert!(pipeline.next().is_none());
-    pipeline.send(5, 5);
-    assert!(pipeline.next().is_none());
-    assert_eq!(pipeline.sent(), 2);
-    pipeline.accept(0);
-    assert!(pipeline.next().is_none(), "the second is not answered");
-    pipeline.accept(1);
-    assert_eq!(pipeline.accepted(), at(5));
-    assert_eq!(pipeline.accepted(), at(5));
-    assert!(pipeline.next().is_none());
-}
-
-#[test]
-fn a_request_sent_in_the_poll_that_receives_a_response_counts() {
-    let mut pipeline = PipelineHarness::new();
-    // Also in a pause: the response must not count for a notification that was never sent.
-    pipeline.set_paused(true);
-    pipeline.send(5, 5);
-    assert!(pipeline.next().is_none());
-    pipeline.accept(0);
-    pipeline.send(5, 5);
-    assert!(pipeline.next().is_none());
-    assert_eq!(pipeline.sent(), 2);
-}
-
-#[test]
-fn an_error_of_the_later_request_is_the_result_of_both() {
-    for failure in [lost(), Ok(AppendEntriesResponse::HigherVote(vote(2)))] {
+fn results_keep_the_order_of_the_requests_and_end_with_an_error() {
+    for failure in [lost(), Ok(AppendResponse::HigherVote(vote(2)))] {
         let higher = failure.is_ok();
         let mut pipeline = PipelineHarness::new();
         pipeline.send(5, 5);
         assert!(pipeline.next().is_none());
         pipeline.send(5, 5);
         assert!(pipeline.next().is_none());
-        pipeline.accept(0);
         pipeline.respond(1, failure);
+        assert!(pipeline.next().is_none(), "the first is not answered");
+        pipeline.accept(0);
+        assert_eq!(pipeline.accepted(), at(5));
         match pipeline.next() {
-            Some(Some(Ok(Err(StreamAppendError::HigherVote(_))))) => assert!(higher),
+            Some(Some(Ok(Err(AppendError::HigherVote(_))))) => assert!(higher),
             Some(Some(Err(RPCError::Unreachable(_)))) => assert!(!higher),
             other => panic!("{other:?}"),
         }
@@ -239,9 +211,9 @@ fn the_first_conflict_ends_the_stream_and_cancels_later_requests() {
     assert!(pipeline.next().is_none());
     pipeline.send(5, 6);
     assert!(pipeline.next().is_none());
-    pipeline.respond(0, Ok(AppendEntriesResponse::Conflict));
+    pipeline.respond(0, Ok(AppendResponse::Conflict));
     assert!(
-        matches!(pipeline.next(), Some(Some(Ok(Err(StreamAppendError::Conflict(id)))) ) if Some(id) == at(5))
+        matches!(pipeline.next(), Some(Some(Ok(Err(AppendError::Conflict { log_id: id, .. }))) ) if Some(id) == at(5))
     );
     let script = pipeline.script.borrow();
     assert!(script.sent[1].1.as_ref().is_some_and(oneshot::Sender::is_closed));
@@ -258,21 +230,20 @@ fn the_stream_ends_after_a_part_of_a_request() {
     assert!(pipeline.next().is_none());
     pipeline.send(5, 9);
     assert!(pipeline.next().is_none());
-    pipeline.respond(1, Ok(AppendEntriesResponse::PartialSuccess(at(7))));
+    pipeline.respond(1, Ok(AppendResponse::PartialSuccess(at(7))));
     assert!(pipeline.next().is_none(), "the first is not answered");
     pipeline.accept(0);
     assert_eq!((pipeline.accepted(), pipeline.accepted()), (at(5), at(7)));
     assert!(matches!(pipeline.next(), Some(None)));
 }
 
-/// openraft would panic on this response.
 #[test]
 fn a_conflict_before_the_first_entry_is_a_network_error() {
     let mut pipeline = PipelineHarness::new();
     let first = Request { prev_log_id: None, ..request(0, 1) };
     pipeline.script.borrow_mut().to_send.push_back(first);
     assert!(pipeline.next().is_none());
-    pipeline.respond(0, Ok(AppendEntriesResponse::Conflict));
+    pipeline.respond(0, Ok(AppendResponse::Conflict));
     assert!(matches!(pipeline.next(), Some(Some(Err(RPCError::Network(_))))));
 }
 
@@ -285,54 +256,6 @@ fn the_stream_ends_after_the_last_response() {
     pipeline.accept(0);
     assert_eq!(pipeline.accepted(), at(6));
     assert!(matches!(pipeline.next(), Some(None)));
-}
-
-/// In any order of responses: a result for X is passed on only when every sent request that ends at X or before is accepted.
-#[test]
-fn a_result_never_counts_for_an_unanswered_request() {
-    let mut rng = StdRng::seed_from_u64(7);
-    let (mut passed_on, mut held_back) = (0, 0);
-    for _ in 0..2_000 {
-        let mut pipeline = PipelineHarness::new();
-        let mut end = 5;
-        let mut accepted = Vec::new();
-        for _ in 0..40 {
-            pipeline.set_paused(rng.random());
-            match rng.random_range(0..4) {
-                0 => pipeline.send(end, end),
-                1 => {
-                    let more = rng.random_range(1..4);
-                    pipeline.send(end, end + more);
-                    end += more;
-                }
-                2 => {
-                    let waiting: Vec<usize> = (0..pipeline.sent())
-                        .filter(|n| pipeline.script.borrow().sent[*n].1.is_some())
-                        .collect();
-                    if !waiting.is_empty() {
-                        let nth = waiting[rng.random_range(0..waiting.len())];
-                        let fails = rng.random_range(0..20) == 0;
-                        pipeline
-                            .respond(nth, if fails { lost() } else { Ok(AppendEntriesResponse::Success) });
-                        accepted.resize(pipeline.sent(), false);
-                        accepted[nth] = !fails;
-                    }
-                }
-                _ => match pipeline.next() {
-                    Some(Some(Ok(Ok(upto)))) => {
-                        accepted.resize(pipeline.sent(), false);
-                        for (nth, (last, _)) in pipeline.script.borrow().sent.iter().enumerate() {
-                            assert!(*last > upto || accepted[nth], "{upto:?} vouches for {last:?}");
-                        }
-                        passed_on += 1;
-                    }
-                    Some(_) => break,
-                    None => held_back += usize::from(accepted.first() == Some(&true)),
-                },
-            }
-        }
-    }
-    assert!(passed_on > 1_000 && held_back > 100, "{passed_on} {held_back}");
 }
 
 #[test]

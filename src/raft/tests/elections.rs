@@ -1,0 +1,315 @@
+//! Scripts for the pure machine: evidence at given times, and the actions that must follow. All have the default timing.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{Elections, FollowerView, LeaderActions, LeaderView};
+use crate::{
+    config::Timing,
+    raft::{
+        disk_monitor::DiskDelay,
+        messages::{LeaderState, ProbeReply},
+    },
+    types::{Moment, NodeId},
+};
+
+const TERM: u64 = 5;
+
+fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+fn node(number: u64) -> NodeId {
+    NodeId::from_bits(number)
+}
+
+/// One of the voters 1 to 3. Node 1 leads, and node 4 is a learner.
+struct Script {
+    elections: Elections,
+    view: FollowerView,
+    /// In milliseconds.
+    time: u64,
+    chance: f64,
+}
+
+impl Script {
+    fn new(number: u64) -> Self {
+        let view = FollowerView {
+            term: TERM,
+            leader: Some(node(1)),
+            last_vote: Some(Moment::ZERO),
+            voters: vec![[1, 2, 3].map(node).into()],
+            is_committed_voter: number <= 3,
+            disk: DiskDelay::default(),
+        };
+        Self { elections: Elections::new(node(number), Timing::default()), view, time: 0, chance: 0.0 }
+    }
+
+    /// A member that has just heard its leader.
+    fn follower(number: u64) -> Self {
+        let mut script = Self::new(number);
+        script.hear_heartbeat();
+        script
+    }
+
+    fn now(&self) -> Moment {
+        Moment::ZERO + ms(self.time)
+    }
+
+    fn at(&mut self, time: u64) -> &mut Self {
+        assert!(time >= self.time);
+        self.time = time;
+        self
+    }
+
+    fn hear_heartbeat(&mut self) {
+        self.view.last_vote = Some(self.now());
+        self.elections.contact.note_message(self.now(), self.now());
+    }
+
+    fn hear_probe(&mut self, round_trip: u64, has_quorum: bool) {
+        let (leader, round_trip) = (node(1), ms(round_trip));
+        let state = LeaderState { leader, term: TERM, has_quorum, committed: 0, round_trip, is_slow: false };
+        self.elections.contact.note_probe(self.now(), state, 0);
+    }
+
+    fn grants_pre_vote(&mut self) -> bool {
+        self.elections.handle_pre_vote(self.now(), None)
+    }
+
+    /// Ticks after each pause, until the node campaigns. Returns that time, or `None` if it doesn't within a minute.
+    fn next_campaign(&mut self) -> Option<u64> {
+        let end = self.time + 60_000;
+        while self.time < end {
+            let actions = self.elections.tick_as_follower(self.now(), &self.view, self.chance);
+            if actions.campaigns {
+                return Some(self.time);
+            }
+            self.time += u64::try_from(actions.pause.as_millis()).unwrap().max(1);
+        }
+        None
+    }
+
+    /// Its pre-vote has succeeded, and its election fails.
+    fn lose_election(&mut self) {
+        (self.view.term, self.view.leader, self.view.last_vote) =
+            (self.view.term + 1, None, Some(self.now()));
+    }
+
+    fn lead(&mut self) -> LeaderActions {
+        let (voters, learners) = (&self.view.voters, &BTreeSet::from([node(4)]));
+        let view = LeaderView { term: TERM, voters, learners, committed: 0, disk: self.view.disk };
+        self.elections.tick_as_leader(self.now(), &view)
+    }
+
+    fn probed(&mut self) -> Vec<u64> {
+        self.lead().probes.iter().map(|(member, _)| member.to_bits()).collect()
+    }
+
+    /// These members accept a heartbeat at once.
+    fn accept_heartbeat(&mut self, members: &[u64]) {
+        for member in members {
+            let sent = self.elections.peers.begin_append(self.now(), TERM, node(*member), false).unwrap();
+            self.elections.peers.note_accepted(self.now(), node(*member), sent);
+        }
+    }
+
+    fn answer_probe(&mut self, member: u64, term: u64) {
+        let sent = self.elections.peers.begin_message(self.now(), Some(TERM));
+        let reply = ProbeReply { term, disk: DiskDelay::default(), commit_time: None };
+        self.elections.peers.note_probe(self.now(), node(member), sent, Some(reply));
+    }
+
+    fn may_send(&mut self, member: u64, has_entries: bool) -> bool {
+        self.elections.peers.begin_append(self.now(), TERM, node(member), has_entries).is_some()
+    }
+}
+
+#[test]
+fn voters_take_turns_after_a_silence_and_a_learner_never_campaigns() {
+    let campaigns = [2, 3, 4].map(|number| Script::follower(number).next_campaign());
+    assert_eq!(campaigns, [Some(750), Some(850), None]);
+}
+
+#[test]
+fn voter_campaigns_until_its_removal_is_committed() {
+    for (is_committed_voter, expected) in [(true, Some(750)), (false, None)] {
+        let mut script = Script::follower(2);
+        script.view.voters = vec![[1, 3].map(node).into()];
+        script.view.is_committed_voter = is_committed_voter;
+        assert_eq!(script.next_campaign(), expected);
+    }
+}
+
+#[test]
+fn only_voter_campaigns_at_its_start() {
+    let mut script = Script::new(1);
+    (script.view.voters, script.view.leader) = (vec![[node(1)].into()], None);
+    assert_eq!(script.next_campaign(), Some(0));
+}
+
+#[test]
+fn slow_link_lengthens_the_turns_and_the_protection() {
+    let mut script = Script::follower(3);
+    script.at(500).hear_probe(700, true);
+    assert!(!script.at(1_749).grants_pre_vote());
+    assert_eq!(script.next_campaign(), Some(500 + 750 + 700 + 100 + 700));
+}
+
+#[test]
+fn probe_of_a_leader_without_a_quorum_delays_no_election() {
+    let mut script = Script::follower(2);
+    script.at(500).hear_probe(0, false);
+    assert_eq!(script.next_campaign(), Some(750));
+}
+
+#[test]
+fn message_that_is_still_being_written_delays_the_election() {
+    let mut script = Script::follower(2);
+    script.at(600).view.last_vote = Some(Moment::ZERO + ms(600));
+    assert_eq!(script.next_campaign(), Some(1_350));
+}
+
+#[test]
+fn follower_protects_its_leader_and_then_gives_way_once() {
+    let mut script = Script::follower(3);
+    assert!(!script.at(549).grants_pre_vote());
+    assert!(script.at(750).grants_pre_vote());
+    assert!(script.at(1_100).grants_pre_vote());
+    assert_eq!(script.next_campaign(), Some(750 + 400));
+}
+
+#[test]
+fn stalled_follower_first_reads_its_socket() {
+    let mut script = Script::follower(2);
+    assert_eq!(script.elections.tick_as_follower(Moment::ZERO, &script.view, 0.0).pause, ms(750));
+    assert_eq!(script.at(5_000).next_campaign(), Some(5_100));
+}
+
+#[test]
+fn voter_with_a_stalled_disk_does_not_campaign() {
+    let mut script = Script::follower(2);
+    script.view.disk.stalled_for = ms(551);
+    assert_eq!(script.next_campaign(), None);
+}
+
+#[test]
+fn pauses_double_after_failed_elections_up_to_a_limit() {
+    let mut script = Script::follower(2);
+    let mut last = script.next_campaign().unwrap();
+    let pauses = [(); 5].map(|()| {
+        script.lose_election();
+        let next = script.next_campaign().unwrap();
+        next - std::mem::replace(&mut last, next)
+    });
+    assert_eq!(pauses, [400, 800, 1_600, 1_600, 1_600]);
+}
+
+#[test]
+fn pause_has_a_random_part_and_room_for_slow_syncs() {
+    let mut script = Script::new(2);
+    (script.view.leader, script.view.disk.last_write, script.chance) = (None, ms(1_000), 0.5);
+    assert_eq!(script.next_campaign(), Some(400 + 3_000 + (150 + 2_000) / 2));
+}
+
+#[test]
+fn voters_ask_in_turn_after_the_connection_of_the_leader_has_closed() {
+    for (number, pause) in [(2, 50), (3, 100)] {
+        let mut script = Script::follower(number);
+        assert_eq!(script.elections.handle_close(node(4), &script.view), None);
+        assert!(!script.grants_pre_vote());
+        assert_eq!(script.elections.handle_close(node(1), &script.view), Some(ms(pause)));
+        let now = script.at(pause).now();
+        assert!(script.elections.handle_leader_gone(now));
+        assert!(!script.elections.handle_leader_gone(now), "it campaigns twice");
+    }
+}
+
+#[test]
+fn closed_connection_starts_no_election_after_the_leader_or_a_candidate_has_spoken() {
+    let speakers: [fn(&mut Script); 2] = [Script::hear_heartbeat, |script| assert!(script.grants_pre_vote())];
+    for speak in speakers {
+        let mut script = Script::follower(3);
+        script.elections.handle_close(node(1), &script.view).unwrap();
+        assert!(script.elections.suspects_leader());
+        speak(script.at(50));
+        assert!(!script.elections.handle_leader_gone(script.now()));
+    }
+}
+
+#[test]
+fn leader_probes_only_late_members_and_silent_learners_rarely() {
+    let mut script = Script::new(1);
+    script.accept_heartbeat(&[2, 3, 4]);
+    assert_eq!(script.at(100).probed(), [0; 0]);
+    script.accept_heartbeat(&[2]);
+    assert_eq!(script.at(200).probed(), [3, 4]);
+    let probed = [600, 700, 800, 900].map(|time| {
+        script.at(time).accept_heartbeat(&[2]);
+        script.probed()
+    });
+    assert_eq!(probed, [vec![3], vec![3], vec![3, 4], vec![3]]);
+    assert_eq!(script.lead().suspects, [node(3)]);
+}
+
+#[test]
+fn member_that_answers_heartbeats_but_no_entries_is_probed_and_does_not_work() {
+    let mut script = Script::new(1);
+    script.accept_heartbeat(&[2, 3, 4]);
+    let entries = script.elections.peers.begin_append(Moment::ZERO, TERM, node(3), true).unwrap();
+    script.at(200).accept_heartbeat(&[2, 3, 4]);
+    assert_eq!(script.probed(), [3]);
+    assert_eq!(script.elections.peers.working_age(script.now(), TERM, node(3)), Some(ms(200)));
+    script.elections.peers.note_accepted(script.now(), node(3), entries);
+    script.at(300).accept_heartbeat(&[2, 3, 4]);
+    assert_eq!(script.probed(), [0; 0]);
+}
+
+#[test]
+fn slow_leader_probes_all_voters() {
+    let mut script = Script::new(1);
+    script.accept_heartbeat(&[2, 3, 4]);
+    script.view.disk.last_write = ms(200);
+    let probes = script.lead().probes;
+    assert!(probes.len() == 2 && probes.iter().all(|(_, state)| state.is_slow), "{probes:?}");
+}
+
+#[test]
+fn leader_without_a_quorum_falls_silent_and_speaks_again() {
+    let mut script = Script::new(1);
+    let protects_itself =
+        |script: &Script| script.elections.protects_leader(script.now(), Some((TERM, &script.view.voters)));
+    assert!(script.lead().probes.iter().all(|(_, state)| state.has_quorum));
+    assert!(script.at(549).may_send(2, false) && protects_itself(&script));
+    assert!(script.at(550).lead().probes.iter().all(|(_, state)| !state.has_quorum));
+    assert!(!script.may_send(2, false) && !script.may_send(2, true) && !protects_itself(&script));
+    script.answer_probe(2, TERM);
+    assert!(script.may_send(2, true));
+    assert!(script.at(650).lead().resumes && script.may_send(3, false) && protects_itself(&script));
+    assert!(!script.at(750).lead().resumes);
+}
+
+#[test]
+fn silent_leader_sends_a_heartbeat_to_a_member_with_a_later_term() {
+    let mut script = Script::new(1);
+    script.lead();
+    script.at(600).answer_probe(2, TERM + 1);
+    assert!(!script.lead().resumes);
+    assert!(script.may_send(2, false) && !script.may_send(3, false));
+}
+
+#[test]
+fn deposed_leader_lets_the_others_go_first_unless_its_handover_has_failed() {
+    for (hands_over, pause) in [(false, 1_600), (true, 400)] {
+        let mut script = Script::new(1);
+        script.lead();
+        if hands_over {
+            let overdue = [0, 1_499, 1_500].map(|time| {
+                let now = script.at(time).now();
+                script.elections.tick_in_handover(now, TERM, ms(100))
+            });
+            assert_eq!(overdue, [false, false, true]);
+        }
+        script.at(1_500).lose_election();
+        assert_eq!(script.next_campaign(), Some(1_500 + pause));
+    }
+}

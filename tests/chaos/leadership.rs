@@ -1,0 +1,124 @@
+//! Leaders that can't go on in their term. The cluster must not stand still.
+
+use std::{panic::catch_unwind, time::Duration};
+
+use leasehold::{
+    MemberRole,
+    chaos::{DiskFault, InjectedBug, NemesisOp, Sim},
+};
+
+use crate::{
+    MS, S,
+    cluster::find_leader,
+    mixed_releases::{RELEASED_VERSION, SETS_VERSION, restart_with},
+    slow_parts::{acquire, cluster, cut, links, roles, time_on},
+};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Waits for the condition, and returns whether it holds within 3 s.
+async fn soon(sim: &Sim, condition: impl Fn() -> bool) -> bool {
+    let end = sim.now() + 3 * S;
+    while !condition() && sim.now() < end {
+        sim.sleep(MS).await;
+    }
+    condition()
+}
+
+/// The leader is cut off with an entry that only it has. Its successor loses its last follower, reaches the old leader for a moment,
+/// and dies. The third voter can't win with its shorter log.
+fn depose_for_a_moment(seed: u64, bug: Option<InjectedBug>, reconnect_after: Duration) {
+    let script = async move |sim: Sim| {
+        let [old, one, other] = roles(&sim).await;
+        let status = |agent| sim.agent(agent).unwrap().status();
+        sim.nemesis(NemesisOp::LinkConditions(links(40 * MS)));
+        sim.sleep(S).await;
+        let (agent, term) = (sim.ready(old).await, status(old).term);
+        cut(&sim, old, one);
+        cut(&sim, old, other);
+        let _entry = sim.spawn_on(old, async move { drop(agent.lease("a").wait_at_most(S).acquire().await) });
+
+        assert!(soon(&sim, || status(one).term.max(status(other).term) > term).await);
+        let [new, third] = if status(one).term > term { [one, other] } else { [other, one] };
+        assert!(soon(&sim, || status(third).term > term).await);
+        sim.nemesis(NemesisOp::Cut { from: new, to: third });
+        assert!(soon(&sim, || status(new).role == MemberRole::Leader).await);
+        cut(&sim, new, third);
+        sim.sleep(reconnect_after).await;
+        sim.nemesis(NemesisOp::Heal { from: new, to: old });
+        sim.nemesis(NemesisOp::Heal { from: old, to: new });
+        assert!(soon(&sim, || status(old).term > term).await);
+        cut(&sim, new, old);
+        sim.nemesis(NemesisOp::Crash(new));
+
+        sim.sleep(S).await;
+        sim.nemesis(NemesisOp::HealAll);
+        assert!(time_on(&sim, third, acquire).await < 5 * S);
+    };
+    cluster(seed, bug).run(script).unwrap();
+}
+
+/// With some of these times, the first message of the successor is a probe. Then this panics if the bug is injected.
+pub(crate) fn depose_by_a_probe(seed: u64, bug: Option<InjectedBug>) {
+    (0..12).for_each(|step| depose_for_a_moment(seed, bug, step * 110 * MS));
+}
+
+#[test]
+fn leader_that_hears_of_its_successor_only_in_a_probe_can_be_elected_again() {
+    depose_by_a_probe(0, None);
+    let with_bug = catch_unwind(|| depose_by_a_probe(0, Some(InjectedBug::ProbeHiddenFromRaft)));
+    assert!(with_bug.is_err(), "a probe is never the first message");
+}
+
+/// A rolling upgrade, in which the last agent hands over to one whose disk then stalls. Returns that leader when it can't apply the
+/// entry that raises the format version.
+async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {
+    for agent in 0..3 {
+        sim.set_format_version(agent, RELEASED_VERSION);
+        sim.nemesis(NemesisOp::Restart(agent));
+    }
+    let [last, one, other] = roles(sim).await;
+    for agent in [one, other] {
+        restart_with(sim, agent, SETS_VERSION).await;
+    }
+    sim.nemesis(NemesisOp::Stop(last));
+    assert!(soon(sim, || !sim.has_process(last)).await);
+    let leader = find_leader(sim).await;
+    time_on(sim, leader, acquire).await;
+    sim.sleep(S).await;
+    sim.nemesis(NemesisOp::Disk { agent: leader, fault: DiskFault::Stall(HOUR) });
+    sim.set_format_version(last, SETS_VERSION);
+    sim.nemesis(NemesisOp::Restart(last));
+    let agent = sim.ready(leader).await;
+    assert!(soon(sim, || agent.status().behind > 0).await);
+    sim.sleep(500 * MS).await;
+    let status = agent.status();
+    assert!(status.role == MemberRole::Leader && status.behind > 0, "it doesn't hang: {status:?}");
+    leader
+}
+
+#[test]
+fn leader_whose_state_machine_hangs_hands_over() {
+    let script = async |sim: Sim| {
+        let hung = raise_the_version_on_a_stalled_disk(&sim).await;
+        assert!(time_on(&sim, hung, acquire).await < 3 * S);
+        assert_ne!(find_leader(&sim).await, hung);
+        sim.nemesis(NemesisOp::Disk { agent: hung, fault: DiskFault::Repair });
+    };
+    cluster(0, None).start_no_agents().run(script).unwrap();
+}
+
+#[test]
+fn leader_whose_state_machine_hangs_stays_while_no_other_could_be_elected() {
+    let script = async |sim: Sim| {
+        let hung = raise_the_version_on_a_stalled_disk(&sim).await;
+        sim.nemesis(NemesisOp::Disk { agent: (hung + 1) % 3, fault: DiskFault::Stall(HOUR) });
+        let term = sim.ready(hung).await.status().term;
+        sim.sleep(15 * S).await;
+        let status = sim.ready(hung).await.status();
+        assert!(status.role == MemberRole::Leader && status.term == term && status.has_quorum, "{status:?}");
+        (0..3).for_each(|agent| sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Repair }));
+        assert!(time_on(&sim, hung, acquire).await < S);
+    };
+    cluster(0, None).start_no_agents().run(script).unwrap();
+}

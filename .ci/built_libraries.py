@@ -1,0 +1,31 @@
+"""Finds the libraries that `.ci/run` builds for the tests. Checks that use them compile no dependency a second time."""
+
+import json
+import subprocess
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+# cargo's arguments for the two builds of the library.
+FOR_TESTS = ("--features=leasehold/redis", "--test=integration")
+AS_SHIPPED = ("--package=leasehold-cli",)
+
+
+def libraries(build: tuple[str, ...]) -> dict[str, Path]:
+    """The file of each library, by its name. Builds the missing ones."""
+    command = ["cargo", "test", "--locked", "--no-run", *build, "--message-format=json-render-diagnostics"]
+    messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
+    artifacts = [message for message in messages if "filenames" in message]
+    files = {}
+    # If there are two versions of a library, the later one counts.
+    for artifact in sorted(artifacts, key=lambda artifact: artifact["package_id"]):
+        kind = artifact["target"]["kind"]
+        # The libraries of macros and build scripts have no debug assertions.
+        if kind == ["proc-macro"] or ({"lib", "rlib"} & {*kind} and artifact["profile"]["debug_assertions"]):
+            files[artifact["target"]["name"]] = Path(artifact["filenames"][0])
+    return files
+
+
+def compiler_arguments(files: dict[str, Path]) -> list[str]:
+    """The arguments with which rustc and rustdoc find these libraries."""
+    folders = [f"-Ldependency={folder}" for folder in {file.parent for file in files.values()}]
+    return folders + [f"--extern={name}={file}" for name, file in files.items()]

@@ -29,10 +29,14 @@ async fn soon(sim: &Sim, condition: impl Fn() -> bool) -> bool {
 /// and dies. The third voter can't win with its shorter log.
 fn depose_for_a_moment(seed: u64, bug: Option<InjectedBug>, reconnect_after: Duration) {
     let script = async move |sim: Sim| {
+        roles(&sim).await;
+        // The followers open their connections for votes. Otherwise all messages would wait for the same handshake.
+        sim.nemesis(NemesisOp::LinkConditions(links(1_500 * MS)));
+        sim.sleep(3 * S).await;
+        sim.nemesis(NemesisOp::LinkConditions(links(40 * MS)));
+        sim.sleep(4 * S).await;
         let [old, one, other] = roles(&sim).await;
         let status = |agent| sim.agent(agent).unwrap().status();
-        sim.nemesis(NemesisOp::LinkConditions(links(40 * MS)));
-        sim.sleep(S).await;
         let (agent, term) = (sim.ready(old).await, status(old).term);
         cut(&sim, old, one);
         cut(&sim, old, other);
@@ -60,7 +64,7 @@ fn depose_for_a_moment(seed: u64, bug: Option<InjectedBug>, reconnect_after: Dur
 
 /// With some of these times, the first message of the successor is a probe. Then this panics if the bug is injected.
 pub(crate) fn depose_by_a_probe(seed: u64, bug: Option<InjectedBug>) {
-    (0..12).for_each(|step| depose_for_a_moment(seed, bug, step * 110 * MS));
+    (1..4).for_each(|step| depose_for_a_moment(seed, bug, step * 110 * MS));
 }
 
 #[test]

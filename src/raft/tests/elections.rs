@@ -195,11 +195,11 @@ fn voter_with_a_stalled_disk_does_not_campaign() {
 #[test]
 fn pauses_double_after_failed_elections_up_to_a_limit() {
     let mut script = Script::follower(2);
-    let mut last = script.next_campaign().unwrap();
+    script.next_campaign().unwrap();
     let pauses = [(); 5].map(|()| {
-        script.lose_election();
-        let next = script.next_campaign().unwrap();
-        next - std::mem::replace(&mut last, next)
+        let lost = script.time + 100;
+        script.at(lost).lose_election();
+        script.next_campaign().unwrap() - lost
     });
     assert_eq!(pauses, [400, 800, 1_600, 1_600, 1_600]);
 }

@@ -46,7 +46,9 @@ pub(super) fn find(context: &NodeContext) -> Vec<Slowdown> {
     {
         found.extend(link(name_of(leader), consensus.round_trip()));
     }
-    for (peer, relay) in settings.backends.routes.relayed() {
+    // Behind a NAT, an agent may have found its own address only through a relay. It never needs that link.
+    let relayed = settings.backends.routes.relayed().into_iter();
+    for (peer, relay) in relayed.filter(|(peer, _)| *peer != settings.address.get()) {
         let members = consensus.membership().members;
         let name_at = |address: String| {
             let member = members.values().find(|(member, _)| member.addr == address);

@@ -228,6 +228,9 @@ impl From<RunError> for SimErrorKind {
 }
 
 impl Sim {
+    /// The address of the [load balancer](NemesisOp::Balancer).
+    pub const BALANCER: &'static str = super::environment::BALANCER;
+
     /// Settings for a run.
     pub fn builder() -> SimBuilder {
         SimBuilder::new()

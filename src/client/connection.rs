@@ -15,10 +15,20 @@
 //!   agent is enough to show that.
 //! - **More than half of the client's addresses belong to the new cluster, and none to the old one.** Then the old one
 //!   has lost its majority. An address that doesn't answer belongs to neither. A DNS name counts with each of its hosts.
+//!   A load balancer shows only one of its agents, so the client also stays while its present agent has a majority.
 //!
 //! Either way the client tells the new cluster its longest ttl. Other clients may hold such leases, and be cut off.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
@@ -30,7 +40,7 @@ use crate::{
     lease::{SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
-    transport::{LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
+    transport::{CallError, LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
     types::{AgentName, ClusterId, ClusterName, Deadline, NodeId, round_to_ms},
 };
 
@@ -42,6 +52,8 @@ const NEXT_AGENT_DELAY: Duration = Duration::from_millis(250);
 const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause after all addresses have failed.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The first and the longest pause between new connections, while no agent is found.
+const RECONNECT_PAUSE: (Duration, Duration) = (Duration::from_millis(750), Duration::from_secs(4));
 
 /// See the module's documentation.
 pub(super) struct ClusterConnection {
@@ -114,12 +126,28 @@ impl Connector {
         within: ConnectTime,
     ) -> Result<(Hosts, ClusterConnection), ConnectError> {
         let (transport, identity) = self.transport();
-        match self.find_agent(transport.as_ref(), clock, within).await {
+        let found = self.find_agent(transport.as_ref(), clock, within);
+        let found = match runtime::select2(found, self.keep_reconnecting(transport.as_ref())).await {
+            Either::First(found) => found,
+            Either::Second(never) => match never {},
+        };
+        match found {
             Ok((hosts, status)) => Ok((hosts, ClusterConnection::new(transport, &identity, &status))),
             Err(error) => {
                 transport.shutdown().await;
                 Err(error)
             }
+        }
+    }
+
+    /// A load balancer may have chosen an agent that is starting, or hangs. It chooses again for a new connection.
+    async fn keep_reconnecting(&self, transport: &dyn Transport) -> Infallible {
+        let mut pause = RECONNECT_PAUSE.0;
+        loop {
+            runtime::sleep(pause + slow_link_allowance(transport)).await;
+            let within = pause + slow_link_allowance(transport);
+            join_all(self.addresses.iter().map(|address| transport.reconnect(address, within))).await;
+            pause = (pause + pause / 4).min(RECONNECT_PAUSE.1);
         }
     }
 
@@ -173,7 +201,7 @@ impl Connector {
                     failure = failure.filter(|_| timeout < SHORT_ATTEMPT).or(Some(error));
                 }
                 Err(error) => return Err(error),
-                Ok((at, status)) => return Ok((Hosts::new(hosts, at), status)),
+                Ok((at, status)) => return Ok((Hosts::connected(hosts, at, &status), status)),
             }
             runtime::sleep(PAUSE).await;
         }
@@ -266,28 +294,44 @@ impl Connector {
         status
     }
 
-    /// Tells the first agent that answers to form a cluster.
+    /// Tells the first agent that answers to form a cluster. An error names the failure at each host that was asked.
     pub(super) async fn init(&self, clock: &dyn Clock, within: Duration) -> Result<ClusterId, InitError> {
         let (transport, _identity) = self.transport();
-        let caller = transport.as_ref();
+        // After a request without an answer, a refusal doesn't prove that no cluster was formed.
+        let (caller, may_have_formed) = (transport.as_ref(), &AtomicBool::new(false));
         let result = repeat_init(clock, within, |timeout| async move {
             // Sorted, so that two commands at the same time reach the same agent.
             let mut hosts = self.hosts(caller).await;
             hosts.sort();
-            let mut result = Err(InitError::Unavailable { detail: "there is no address".to_owned() });
+            let mut failures = Vec::new();
             for host in hosts {
-                result = match try_call_once(caller, &host, &Call::init(), timeout).await {
-                    Ok(reply) => InitError::check(reply),
-                    Err(error) if error.is_certificate_refusal() => {
-                        Err(InitError::Refused { detail: error.to_string() })
+                let result = match try_call_once(caller, &host, &Call::init(), timeout).await {
+                    Ok(reply) => {
+                        may_have_formed
+                            .fetch_or(matches!(reply, Err(RequestError::Unknown(_))), Ordering::Relaxed);
+                        InitError::check(reply)
                     }
-                    Err(error) => Err(InitError::Unavailable { detail: error.to_string() }),
+                    Err(error) if error.is_certificate_refusal() => {
+                        Err(InitError::Refused { detail: error.reason() })
+                    }
+                    Err(error) => {
+                        may_have_formed
+                            .fetch_or(matches!(error, CallError::Unknown { .. }), Ordering::Relaxed);
+                        Err(InitError::Unavailable { detail: error.reason() })
+                    }
                 };
-                if !result.as_ref().is_err_and(InitError::is_retryable) {
-                    break;
+                match result {
+                    Err(InitError::Refused { detail }) if !may_have_formed.load(Ordering::Relaxed) => {
+                        failures.push(format!("{host}: {detail}"));
+                        return Err(InitError::Refused { detail: failures.join("; ") });
+                    }
+                    Err(InitError::Refused { detail } | InitError::Unavailable { detail }) => {
+                        failures.push(format!("{host}: {detail}"));
+                    }
+                    result => return result,
                 }
             }
-            result
+            Err(InitError::Unavailable { detail: failures.join("; ") })
         })
         .await;
         transport.shutdown().await;
@@ -333,9 +377,10 @@ impl Connector {
             .and_then(|cluster| clusters.iter().position(|found| *found == Some(cluster)))
             .and_then(|at| Some((at, agents[at].as_ref()?)));
         match found {
-            Some((at, status)) => {
-                Some((Hosts::new(hosts, at), ClusterConnection::new(transport, &identity, status)))
-            }
+            Some((at, status)) => Some((
+                Hosts::connected(hosts, at, status),
+                ClusterConnection::new(transport, &identity, status),
+            )),
             None => {
                 transport.shutdown().await;
                 None

@@ -2,7 +2,7 @@
 //!
 //! The client stays with one agent while that one answers. If it is unreachable, silent, stopped or without a leader,
 //! the client moves on to the next address. This applies to all requests, and the failed request is sent again. After a failure it
-//! also looks its DNS names up again (`hosts.rs`).
+//! also looks its DNS names up again (`hosts.rs`), and for another agent behind the same address (`failover/reconnections.rs`).
 //!
 //! An agent can be silent although the connection is not broken, for example after a SIGSTOP. So when an answer is overdue, the
 //! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after a
@@ -22,6 +22,8 @@
 //! cluster. A request that refers to a lease or to a log index is not repeated at another one.
 
 mod following;
+mod reconnections;
+mod single_agents;
 
 use std::{
     future::Future,
@@ -35,6 +37,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use self::reconnections::{AgentChanges, Reconnections};
 use super::{
     connection::{ClusterConnection, Connector},
     hosts::Hosts,
@@ -45,12 +48,12 @@ use crate::{
     expiry::holder::LossReason,
     lease::{
         AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
-        classify_call_error, slow_link_allowance, try_ask_once, try_call_once,
+        classify_call_error, try_ask_once,
     },
-    rpc::{Call, Query, QueryReply, Request, RequestError, Response, Slowdown, StatusReport},
+    rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
-    transport::CallError,
+    transport::{CallError, Security},
     types::{AgentName, NodeId},
 };
 
@@ -73,7 +76,8 @@ pub(super) struct FailoverClient {
     /// The connection to the present cluster.
     connection: watch::Sender<Arc<ClusterConnection>>,
     /// Notified when an agent belongs to another cluster.
-    found_other_cluster: Notify,
+    found_other_cluster: Arc<Notify>,
+    reconnections: Arc<Reconnections>,
     /// Wakes its receivers when the current agent changes.
     hosts: watch::Sender<Hosts>,
     /// Notified when an agent has failed.
@@ -100,10 +104,12 @@ impl FailoverClient {
         clock: Arc<dyn Clock>,
         tasks: Tasks,
     ) -> Arc<Self> {
+        let found_other_cluster = Arc::new(Notify::new());
         Arc::new(Self {
             connector,
             connection: watch::Sender::new(Arc::new(connection)),
-            found_other_cluster: Notify::new(),
+            reconnections: Reconnections::new(found_other_cluster.clone()),
+            found_other_cluster,
             hosts: watch::Sender::new(hosts),
             agent_failed: Notify::new(),
             answer_times: AnswerTimes::default(),
@@ -120,6 +126,10 @@ impl FailoverClient {
 
     pub(super) fn addresses(&self) -> &[String] {
         &self.connector.addresses
+    }
+
+    pub(super) fn security(&self) -> &Security {
+        &self.connector.security
     }
 
     pub(super) fn hosts(&self) -> Vec<String> {
@@ -139,16 +149,6 @@ impl FailoverClient {
         self.connection().transport.certificate(address)
     }
 
-    /// Sends the call to the agent at this address, once.
-    pub(super) async fn call_at<R>(
-        &self,
-        address: &str,
-        call: &Call<R>,
-        timeout: Duration,
-    ) -> Result<R, RequestError> {
-        call.reply(self.ask_over(&self.connection(), address, call.request(), timeout).await)
-    }
-
     async fn ask_over(
         &self,
         connection: &ClusterConnection,
@@ -163,38 +163,6 @@ impl FailoverClient {
             }
             Response::Failed(classify_call_error(&error))
         })
-    }
-
-    /// The status of the agent at this address, also if it belongs to another cluster.
-    pub(super) async fn status_at(
-        &self,
-        address: &str,
-        timeout: Duration,
-    ) -> Result<StatusReport, RequestError> {
-        let connection = self.connection();
-        let start = self.clock.now();
-        match try_call_once(connection.transport.as_ref(), address, &Call::status(), timeout).await {
-            Ok(result) => result,
-            Err(error) if is_from_other_cluster(&error) => {
-                let left = timeout.saturating_sub(self.clock.now().since(start));
-                self.connector.status_at(address, left).await
-            }
-            Err(error) => Err(classify_call_error(&error)),
-        }
-    }
-
-    /// What the agent at this address finds slow.
-    pub(super) async fn slowdowns_at(
-        &self,
-        address: &str,
-        timeout: Duration,
-    ) -> Result<Vec<Slowdown>, RequestError> {
-        let transport = self.connection().transport.clone();
-        match Query::Slowdowns.ask(&*transport, address, timeout + slow_link_allowance(&*transport)).await {
-            Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
-            Ok(_) => Ok(Vec::new()),
-            Err(error) => Err(classify_call_error(&error)),
-        }
     }
 
     /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
@@ -219,12 +187,13 @@ impl FailoverClient {
         });
     }
 
-    /// Sends the request to one agent. If that is not the `current` one, and answers first, it takes its place.
+    /// Sends the request to one agent. If that is not the `current` one, and answers first, it takes its place. `seen` is for an
+    /// address that may be a load balancer.
     async fn attempt(
         &self,
         connection: &ClusterConnection,
         request: &Request,
-        (at, current): (&str, &str),
+        (at, current, seen): (&str, &str, Option<AgentChanges>),
         (left, suspicion): (Duration, Duration),
     ) -> Result<Response, RequestError> {
         let (_place, left) = self.room.enter(request, left).await?;
@@ -257,7 +226,12 @@ impl FailoverClient {
             Ok(_) | Err(RequestError::Refused(_)) => {}
             // Others were asked long ago, and the agent may have recovered since.
             Err(_) if request.wait_time().is_none() && began.elapsed() > suspicion => {}
-            Err(failure) => self.move_on(at, failure),
+            Err(failure) => {
+                if let Some(seen) = seen.filter(|_| !failure.is_overload()) {
+                    self.reconnections.start(&self.tasks, &connection.transport, at, seen);
+                }
+                self.move_on(at, failure);
+            }
         }
         result
     }
@@ -275,6 +249,27 @@ impl FailoverClient {
         }
     }
 
+    /// Waits until a load balancer leads to another agent. It makes new connections while the answer is overdue.
+    async fn wait_for_other_agent(
+        &self,
+        request: &Request,
+        at: &str,
+        seen: Option<AgentChanges>,
+        patience: Duration,
+    ) {
+        let Some(seen) = seen else { return std::future::pending().await };
+        let reconnect = async {
+            while request.wait_time().is_none() {
+                let least = patience.clamp(SUSPICION_MIN, SUSPICION_MAX);
+                runtime::sleep(self.answer_times.suspicion(request, least, 0)).await;
+                self.reconnections.start(&self.tasks, &self.connection().transport, at, seen);
+            }
+            std::future::pending::<()>().await;
+        };
+        // Boxed, because it is rare, and would make the futures of all requests larger.
+        Box::pin(runtime::select2(self.reconnections.changed(at, seen), reconnect)).await;
+    }
+
     async fn ask_with_failover(
         &self,
         request: &Request,
@@ -285,7 +280,7 @@ impl FailoverClient {
         // The agent before the next one, while an earlier copy has no answer.
         let mut missed_at: Option<String> = None;
         // Each open attempt owns its address.
-        let mut sent_to: Vec<(Weak<str>, Stopwatch)> = Vec::new();
+        let mut sent_to: Vec<(Weak<str>, Option<AgentChanges>, Stopwatch)> = Vec::new();
         let mut failures = 0;
         let mut connection = self.connection();
         if request.has_acquire_of_other_than(connection.node) {
@@ -309,32 +304,38 @@ impl FailoverClient {
                 // It has no effect, and would keep a place at the agent that this client has left.
                 attempts = Attempts::default();
             }
-            let (at, current) = {
+            let (at, current, seen) = {
                 let hosts = self.hosts.borrow();
                 let at = missed_at.take().and_then(|missed| hosts.after(&missed)).unwrap_or(hosts.current());
-                (at.to_owned(), hosts.current().to_owned())
+                let seen = hosts.may_be_balancer(at).then(|| self.reconnections.changes(at));
+                (at.to_owned(), hosts.current().to_owned(), seen)
             };
-            let suspicion = self.suspicion(request, patience.unwrap_or((left / 2).max(timeout / 4)), left);
+            let patience = patience.unwrap_or((left / 2).max(timeout / 4));
+            let suspicion = self.suspicion(request, patience, left);
             // A change may wait for disks, and two copies of it at one agent would only wait together. But an answer can be lost.
-            sent_to
-                .retain(|(address, sent)| address.strong_count() > 0 && sent.elapsed() < ANSWER_TIME_MAX / 2);
-            let is_there =
-                |(address, _): &(Weak<str>, _)| address.upgrade().is_some_and(|address| *address == *at);
+            sent_to.retain(|(address, _, sent)| {
+                address.strong_count() > 0 && sent.elapsed() < ANSWER_TIME_MAX / 2
+            });
+            let is_there = |(address, then, _): &(Weak<str>, _, _)| {
+                *then == seen && address.upgrade().is_some_and(|address| *address == *at)
+            };
             if !request.changes_log() || !sent_to.iter().any(is_there) {
                 let (updated, over) = (retries.updated(request), connection.clone());
                 let address = Arc::<str>::from(at.as_str());
-                sent_to.push((Arc::downgrade(&address), Stopwatch::start()));
+                sent_to.push((Arc::downgrade(&address), seen, Stopwatch::start()));
                 attempts.start(async move {
                     self.attempt(
                         &over,
                         updated.as_deref().unwrap_or(request),
-                        (&address, &current),
+                        (&address, &current, seen),
                         (left, suspicion),
                     )
                     .await
                 });
             }
-            let missed = self.wait_until_missed(request, &at, suspicion);
+            // A request with a short timeout must find the other agent before its end.
+            let other_agent = self.wait_for_other_agent(request, &at, seen, patience.min(left / 4));
+            let missed = runtime::select2(self.wait_until_missed(request, &at, suspicion), other_agent);
             let mut waited = attempts.wait(&mut retries, missed).await;
             if request.wait_time().is_none() && attempts.has_open() {
                 missed_at = Some(at);

@@ -37,8 +37,8 @@ impl Client {
         };
         let since_unix_ms = clock::wall_unix_ms().saturating_sub(floor_ms(within));
         let (call, members) = (&Call::history(filter, since_unix_ms), self.status().await?.members);
-        let ask = |_, address: String| async move {
-            self.shared.requester.call_at(&address, call, STATUS_TIMEOUT).await
+        let ask = |node, address: String| async move {
+            self.shared.requester.read_at_member((node, &address), call, STATUS_TIMEOUT).await
         };
         let ClusterHistory { events, more, silent } = ClusterHistory::collect(members, ask).await;
         let silent = silent.into_iter().map(|(member, failure)| match failure {

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 
-use crate::{runtime, transport::Transport, types::limits::MEMBERS_MAX};
+use crate::{rpc::StatusReport, runtime, transport::Transport, types::limits::MEMBERS_MAX};
 
 /// The shortest time between two lookups of a connected client.
 pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
@@ -67,11 +67,29 @@ pub(super) struct Hosts {
     all: Vec<String>,
     /// An index of `all`.
     current: usize,
+    /// The addresses of the members, as far as they are known.
+    of_members: Vec<String>,
 }
 
 impl Hosts {
     pub(super) fn new(all: Vec<String>, current: usize) -> Self {
-        Self { all, current }
+        Self { all, current, of_members: Vec::new() }
+    }
+
+    /// The same with an agent that has this status.
+    pub(super) fn connected(all: Vec<String>, current: usize, status: &StatusReport) -> Self {
+        let mut hosts = Self::new(all, current);
+        hosts.note_members(status);
+        hosts
+    }
+
+    pub(super) fn note_members(&mut self, status: &StatusReport) {
+        self.of_members = status.members.iter().map(|member| member.address.clone()).collect();
+    }
+
+    /// Whether several agents may be behind this address.
+    pub(super) fn may_be_balancer(&self, address: &str) -> bool {
+        !self.of_members.iter().any(|member| member == address)
     }
 
     pub(super) fn all(&self) -> &[String] {
@@ -115,7 +133,7 @@ impl Hosts {
         self.all.rotate_left(self.current);
         found
             .sort_by_cached_key(|host| self.all.iter().position(|known| known == host).unwrap_or(usize::MAX));
-        *self = Self::new(found, 0);
+        (self.all, self.current) = (found, 0);
         self.current() != before
     }
 }

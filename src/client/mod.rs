@@ -53,7 +53,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 ///
 /// The client sends its requests to one agent, and moves on to the next if that one doesn't answer. Its leases don't
 /// depend on a single agent: they stay valid while a majority of the cluster runs and one of the addresses is
-/// reachable.
+/// reachable. An address may be a TCP load balancer: the client connects to it again when its agent fails.
 ///
 /// Cheap to clone; all clones are the same client. Dropping the last clone closes the client in the background, and
 /// its leases are lost with [`LossReason::ClientClosed`](crate::LossReason::ClientClosed). [`close`](Self::close)
@@ -117,12 +117,12 @@ impl Client {
         Self { shared: Arc::new(Shared { requester, renewer, cluster, tasks }) }
     }
 
-    /// The status of the current agent. Cancel-safe.
+    /// The status of the current agent. Behind a load balancer, it prefers an agent with a majority. Cancel-safe.
     ///
     /// # Errors
     /// [`ReadError`] if no agent answered within 10 s.
     pub async fn status(&self) -> Result<StatusReport, ReadError> {
-        Ok(Call::status().send(&*self.shared.requester, READ_TIMEOUT).await.result?)
+        Ok(Box::pin(self.shared.requester.status(READ_TIMEOUT)).await?)
     }
 
     /// The status of the agent at this address, also if it belongs to another cluster. Takes at most 2 s. Cancel-safe.
@@ -140,6 +140,30 @@ impl Client {
     /// [`ReadError`] if it doesn't answer.
     pub async fn slowdowns_of(&self, address: &str) -> Result<Vec<Slowdown>, ReadError> {
         Ok(self.shared.requester.slowdowns_at(address, STATUS_TIMEOUT).await?)
+    }
+
+    /// The status of a member, which the current agent asks for. So it also works where this client can't reach the member's address,
+    /// as behind a load balancer. Takes about 2 s at most. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ReadError`] if one of the two didn't answer, or if the current agent has release 0.1.2 or an older one.
+    pub async fn status_of_member(&self, node: NodeId) -> Result<StatusReport, ReadError> {
+        Ok(self.shared.requester.call_through_agent(node, &Call::status(), STATUS_TIMEOUT).await?)
+    }
+
+    /// The same for [`slowdowns_of`](Self::slowdowns_of).
+    ///
+    /// # Errors
+    /// As [`status_of_member`](Self::status_of_member).
+    pub async fn slowdowns_of_member(&self, node: NodeId) -> Result<Vec<Slowdown>, ReadError> {
+        Ok(self.shared.requester.slowdowns_through_agent(node, STATUS_TIMEOUT).await?)
+    }
+
+    /// Says that the ticket or the certificate of this client has expired, and what to do. `None` while it is valid. Agents refuse such
+    /// a client, so its leases are lost as if no agent answered.
+    #[must_use]
+    pub fn expired_credentials(&self) -> Option<String> {
+        self.shared.requester.security().describe_expiry()
     }
 
     /// The agents that this client may ask: its [addresses](Self::addresses), with each DNS name that has several hosts
@@ -173,7 +197,13 @@ impl Client {
         let requester = &self.shared.requester;
         let members = Call::members().send(&**requester, READ_TIMEOUT).await.result?;
         let Some(member) = members.into_iter().find(|member| member.node == node) else { return Ok(()) };
-        Ok(requester.call_at(&member.address, &Call::leave(node), LEAVE_TIMEOUT).await?)
+        let call = Call::leave(node);
+        // A member that has left can't answer a second request, so this one takes only one way.
+        let status = requester.status_at(&member.address, STATUS_TIMEOUT).await;
+        if !status.is_ok_and(|status| status.node == node) && self.status_of_member(node).await.is_ok() {
+            return Ok(requester.call_through_agent(node, &call, LEAVE_TIMEOUT).await?);
+        }
+        Ok(requester.call_at(&member.address, &call, LEAVE_TIMEOUT).await?)
     }
 
     /// The addresses that the client was configured with.

@@ -1,13 +1,12 @@
 //! The variables for secrets, tickets and certificates.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
 use super::variables::Variables;
 use crate::{
     agent::AgentBuilder,
     client::{Client, ClientBuilder},
     transport::{Secret, Ticket, Tls},
-    types::limits::TLS_FILE_BYTES_MAX,
 };
 
 /// The secret and the certificates. A cluster that moves from one to the other has both.
@@ -65,13 +64,8 @@ pub(super) fn client_with_ticket(variables: &mut Variables) -> Option<(ClientBui
 }
 
 fn read_ticket(path: &Path) -> Result<Ticket, String> {
-    // Opening a pipe could block for ever.
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(format!("{path:?} is not a regular file; give the path of the file with the ticket"));
     }
-    let mut text = String::new();
-    File::open(path)
-        .and_then(|file| file.take(TLS_FILE_BYTES_MAX as u64).read_to_string(&mut text))
-        .map_err(|error| format!("can't read {path:?}: {error}; check the path and the permissions"))?;
-    text.trim_start_matches('\u{feff}').parse::<Ticket>().map_err(|error| error.to_string())
+    Ticket::from_file(path).map_err(|error| error.to_string())
 }

@@ -14,7 +14,7 @@ pub enum InitError {
     /// The settings are wrong. The error lists all faults.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// An agent belongs to a cluster already.
+    /// An agent belongs to a cluster already. If an answer was lost, an earlier attempt of this call may have formed it.
     #[error(
         "the agents have formed cluster {cluster} already, and new agents join it by themselves; see `leasehold status`"
     )]
@@ -25,7 +25,7 @@ pub enum InitError {
     /// No agent formed a cluster in time. One may still do so.
     #[error("no cluster was formed in time: {detail}; check that the agents run, and try again")]
     Unavailable {
-        /// The last cause.
+        /// The last cause at each host.
         detail: String,
     },
     /// The agent has no discovery, or doesn't accept the caller.

@@ -110,6 +110,7 @@ impl HttpListener {
         let listener =
             TcpListener::bind(crate::config::without_missing_ipv6(address)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
+        crate::transport::limit_packet_size(&listener, address.ip());
         let mut security = api.agent.security().clone();
         let is_local = address.ip().to_canonical().is_loopback();
         let has_token = api.access.has_tokens(&security.permissions.get());

@@ -30,7 +30,10 @@ use crate::{
     runtime,
     runtime::clock::Clock,
     state_machine::Acquire,
-    transport::{CallError, ConnectionClass, Payload, Peer, Transport, error::says_agent_is_full},
+    transport::{
+        CallError, ConnectionClass, Payload, Peer, Transport,
+        error::{says_agent_is_full, says_credentials_have_expired},
+    },
     types::{ClusterId, Deadline, Moment, backoff, floor_ms, round_to_ms},
 };
 
@@ -142,7 +145,10 @@ impl RetryState {
         let verb = if has_heard_of_no_majority { "reached a majority" } else { "answered" };
         let mut detail = format!("{asked} {verb} within {:?} ({last_failure})", round_to_ms(timeout));
         // The asked agent may have failed in the same way, and have given this advice.
-        if !last_failure.contains(ADVICE) && !says_agent_is_full(&last_failure) {
+        if !last_failure.contains(ADVICE)
+            && !says_agent_is_full(&last_failure)
+            && !says_credentials_have_expired(&last_failure)
+        {
             detail = format!("{detail}; {ADVICE}");
         }
         let failure =

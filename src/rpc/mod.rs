@@ -3,6 +3,7 @@
 mod call;
 mod cluster_history;
 mod fleet;
+mod member_calls;
 mod message;
 mod past_event;
 mod permission;
@@ -17,6 +18,7 @@ pub(crate) use self::{
     call::{Call, JoinReply, Page, first_page},
     cluster_history::ClusterHistory,
     fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
+    member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{
         BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
         QueueStatus, REQUEST, RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest,

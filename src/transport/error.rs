@@ -17,7 +17,12 @@ pub(crate) fn says_agent_is_full(text: &str) -> bool {
     says_agent_is_busy(text) || text.contains(TOO_MANY_CONNECTIONS)
 }
 
-/// The same for an agent that has too many requests.
+/// Whether it says that the agent doesn't accept this side's ticket or certificate any more.
+pub(crate) fn says_credentials_have_expired(text: &str) -> bool {
+    text.contains("no TLS connection: ") && text.contains(" has expired")
+}
+
+/// Whether it says that an agent has too many requests.
 pub(crate) fn says_agent_is_busy(text: &str) -> bool {
     text.contains(BUSY)
 }

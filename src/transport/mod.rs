@@ -71,7 +71,10 @@ pub(crate) use self::{
     tcp::{Resolver, TcpSettings, TcpTransport},
 };
 #[cfg(feature = "http")]
-pub(crate) use self::{security::PeerIdentity, tcp::accept_http};
+pub(crate) use self::{
+    security::PeerIdentity,
+    tcp::{accept_http, limit_packet_size},
+};
 pub(crate) use crate::types::Role;
 use crate::{
     codec,
@@ -293,6 +296,16 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// The caller misses an answer of this peer. A transport that knows other ways to it tries them.
     fn suspect(&self, peer: &Peer) {
         let _ = peer;
+    }
+
+    /// Makes a new connection for the requests to this address, which may be a load balancer. Later calls use it, and those under way
+    /// go on over the old one. Returns whether it leads to another agent. Does nothing if the next call would connect anyway.
+    ///
+    /// # Errors
+    /// There is no new connection within this time. The old one stays in use.
+    async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
+        let _ = (address, within);
+        Ok(false)
     }
 
     /// The certificate of the peer at this address, while there is a connection to it.

@@ -20,6 +20,10 @@ impl Tls {
         match *self {}
     }
 
+    pub(super) fn describe_expiry(&self) -> Option<String> {
+        match *self {}
+    }
+
     pub(super) fn covers(&self, _: Role) -> bool {
         match *self {}
     }

@@ -68,6 +68,11 @@ impl Security {
         None
     }
 
+    /// Says that this side's ticket or certificate has expired, and what to do. `None` while it is valid.
+    pub(crate) fn describe_expiry(&self) -> Option<String> {
+        self.tls.as_ref()?.describe_expiry()
+    }
+
     /// Whether this side's certificate permits the role. Always true without TLS.
     pub(crate) fn covers(&self, role: Role) -> bool {
         self.tls.as_ref().is_none_or(|tls| tls.covers(role))

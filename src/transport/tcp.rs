@@ -4,6 +4,7 @@ mod client_connection;
 mod connection_limiter;
 mod connector;
 mod listener;
+mod packet_size;
 mod persistent_connection;
 mod server;
 mod stream;
@@ -25,7 +26,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::join_all};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -33,16 +34,16 @@ use tokio_util::{
 
 pub(super) use self::connection_limiter::QuotaPermit;
 pub(crate) use self::connector::Resolver;
-#[cfg(feature = "http")]
-pub(crate) use self::stream::accept_http;
 use self::{
     connection_limiter::ConnectionLimiter, connector::SystemResolver,
     persistent_connection::PersistentConnection,
 };
+#[cfg(feature = "http")]
+pub(crate) use self::{packet_size::limit_packet_size, stream::accept_http};
 use super::{
     ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},
-    error::{BindError, CallError},
+    error::{BindError, CallError, NotSentReason},
     lookups::Lookups,
 };
 use crate::{
@@ -253,6 +254,19 @@ fn list_hosts(mut hosts: Vec<SocketAddr>) -> Vec<String> {
     hosts.iter().map(ToString::to_string).collect()
 }
 
+/// A socket that will connect to this address, or listen on it.
+fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    packet_size::limit_packet_size(&socket, address.ip());
+    Ok(socket)
+}
+
+async fn open_stream(host: SocketAddr) -> io::Result<TcpStream> {
+    let stream = new_socket(host)?.connect(host).await?;
+    set_nodelay(&stream)?;
+    Ok(stream)
+}
+
 /// Disables Nagle's algorithm, which would delay small messages.
 fn set_nodelay(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
@@ -285,6 +299,10 @@ impl Transport for TcpTransport {
         let progress = CallProgress::default();
         let call = connection.call(&self.shared, to, method, &payload, within, &progress);
         complete_call(to, within, &self.shared.stop, &progress, call).await
+    }
+
+    async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
+        self.shared.connection(address, ConnectionClass::Request).replace(&self.shared, within).await
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {

@@ -39,6 +39,8 @@ class Link:
     """Each packet takes a random time up to this longer, so packets are also reordered."""
     loss: float = 0
     """The share of the packets that are lost."""
+    packet_bytes_max: int = PACKET_BYTES_MAX
+    """Larger packets are dropped, and nobody is told."""
 
 
 HEALTHY, CUT = Link(), Link(loss=1)
@@ -103,7 +105,7 @@ class Network:
                 if receiver is None:
                     continue
                 link = self.links.get((senders[device], receiver), HEALTHY)
-                if random.random() >= link.loss:
+                if random.random() >= link.loss and len(packet) <= link.packet_bytes_max:
                     due = time.monotonic() + link.delay + random.uniform(0, link.jitter)
                     heapq.heappush(under_way, (due, next(numbers), receiver, packet))
             while under_way and under_way[0][0] <= time.monotonic():

@@ -94,7 +94,10 @@ pub(crate) fn ticket(args: &ConnectArgs) -> Result<Option<Ticket>, CliError> {
             let what = format!("the ticket file {path:?}");
             let text =
                 file::read_text(path, file::TOKEN_FILE_BYTES_MAX).map_err(|error| unusable(&what, error))?;
-            text.parse().map_err(|error| unusable(&what, error))
+            // A pipe and standard input can be read only once.
+            let is_once = !path.is_file() || path.starts_with("/dev/fd") || path == Path::new("/dev/stdin");
+            if is_once { text.parse() } else { Ticket::from_file(path) }
+                .map_err(|error| unusable(&what, error))
         }
     };
     place(TICKET, args.ticket_file.as_ref(), args.origins.of("ticket_file"))?.map(read).transpose()

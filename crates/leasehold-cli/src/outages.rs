@@ -24,6 +24,8 @@ pub(crate) async fn report_outages(client: &Client, report: impl Fn(&str)) -> In
             is_reported = is_down;
             if !is_down {
                 report("the cluster answers again");
+            } else if let Some(expiry) = client.expired_credentials() {
+                report(&format!("waiting for the cluster: {expiry}"));
             } else if let Some(Ok(status)) = runtime::timeout(STATUS_TIMEOUT, client.status()).await {
                 report(&format!(
                     "waiting for the cluster: {}",

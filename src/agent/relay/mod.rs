@@ -206,6 +206,10 @@ impl Transport for RelayingTransport {
         }
     }
 
+    async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
+        self.direct.reconnect(address, within).await
+    }
+
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
         self.direct.resolve(address).await
     }

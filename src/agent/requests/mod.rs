@@ -7,10 +7,13 @@
 //!                                         │
 //!                                         └─────────► forwarder ──► the leader's server ──► its leader_handler
 //! ```
+//!
+//! `member_calls` passes a request on to one particular member.
 
 mod forwarder;
 pub(super) mod leader_handler;
 pub(super) mod leader_route;
+mod member_calls;
 mod replica_handler;
 pub(super) mod replica_state;
 pub(super) mod router;

@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::member_calls;
 use crate::{
     admission::{Overloaded, Party},
     agent::{
@@ -25,13 +26,17 @@ use crate::{
     lease::{FinalResponse, Requester as _},
     raft,
     rpc::{
-        BOOTSTRAP, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST, QUERY, Query,
-        QueryReply, REQUEST, Request, RequestError, Response, TimedRequest, code,
+        BOOTSTRAP, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST, MEMBER_REQUEST,
+        MEMBER_SLOWDOWNS, QUERY, Query, QueryReply, REQUEST, Request, RequestError, Response, TimedRequest,
+        code,
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
     transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
-    types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
+    types::{
+        NodeId,
+        limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
+    },
 };
 
 /// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap,
@@ -242,6 +247,35 @@ impl AgentServer {
         respond(caller, &reply)
     }
 
+    async fn handle_member_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        let (member, timed): (NodeId, TimedRequest) = decode(&payload)?;
+        drop(payload);
+        if let Err(denial) = timed.request.check_permission(&caller.rights, Some(&caller.agent)) {
+            return respond(caller, &Response::Failed(RequestError::Refused(denial)));
+        }
+        let Serving { node, transport, .. } = &**self.serving()?;
+        if member == node.id() {
+            return self.handle_request(caller, codec::encode(&timed).into()).await;
+        }
+        let (party, within) =
+            (Party::Client(caller.role, caller.agent.clone()), timed.timeout.min(REQUEST_TIMEOUT_MAX));
+        let admitted = self.start.settings.admission.admit(party, &timed.request, within).await;
+        let _ticket = admitted.map_err(|Overloaded| RequestRefusal::busy())?;
+        let response = member_calls::ask((node, &**transport), member, &timed.request, within).await;
+        respond(caller, &response.unwrap_or_else(Response::Failed))
+    }
+
+    async fn handle_member_slowdowns(
+        &self,
+        caller: &Caller,
+        payload: Bytes,
+    ) -> Result<Bytes, RequestRefusal> {
+        let (member, within): (NodeId, Duration) = decode(&payload)?;
+        let Serving { node, transport, .. } = &**self.serving()?;
+        let within = within.min(REQUEST_TIMEOUT_MAX);
+        respond(caller, &member_calls::slowdowns((node, &**transport), member, within).await)
+    }
+
     async fn handle_bootstrap(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
         require_member(caller)?;
         let request: BootstrapRequest = decode(&payload)?;
@@ -286,6 +320,8 @@ impl Handler for AgentServer {
             REQUEST => Box::pin(self.handle_request(caller, payload)),
             LEADER_REQUEST => Box::pin(self.handle_leader_request(caller, payload)),
             QUERY => Box::pin(self.handle_query(caller, payload)),
+            MEMBER_REQUEST => Box::pin(self.handle_member_request(caller, payload)),
+            MEMBER_SLOWDOWNS => Box::pin(self.handle_member_slowdowns(caller, payload)),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
             DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),

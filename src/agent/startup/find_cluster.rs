@@ -180,6 +180,7 @@ async fn find_existing_cluster(
                 return Err(ConfigError { faults: vec![fault] }.into());
             }
             let answer = try_call_once(transport.as_ref(), address, &Call::status(), REQUEST_TIMEOUT).await;
+            let has_answered = answer.as_ref().err().is_none_or(|error| error.is_refusal());
             let failure = match answer {
                 // A founder that has only promised has no members yet.
                 Ok(Ok(status))
@@ -195,6 +196,10 @@ async fn find_existing_cluster(
                 Ok(Ok(_)) => "it is not a member of the cluster to join".to_owned(),
                 Err(error) => error.reason(),
             };
+            if has_answered && matches!(settings.start_mode, StartMode::Join(_)) {
+                // It may be a load balancer that has chosen an agent without a cluster, even this one.
+                let _ = transport.reconnect(address, REQUEST_TIMEOUT).await;
+            }
             failures.insert(address.clone(), failure);
         }
         let (wait, remedy) = match expected {

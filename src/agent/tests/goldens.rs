@@ -120,6 +120,7 @@ fn methods_and_codes_keep_their_numbers() {
     let methods = [APPEND, VOTE, PRE_VOTE, TRANSFER, SNAPSHOT, LEADER_REQUEST, REQUEST, BOOTSTRAP];
     assert_eq!(methods.map(|method| method.0), [1, 2, 3, 4, 5, 16, 17, 18]);
     assert_eq!([PROBE, relay::PING, relay::RELAY, QUERY].map(|method| method.0), [6, 7, 19, 20]);
+    assert_eq!([crate::rpc::MEMBER_REQUEST, crate::rpc::MEMBER_SLOWDOWNS].map(|method| method.0), [30, 31]);
     let codes =
         [code::MALFORMED, code::NO_SUCH_METHOD, code::NOT_PERMITTED, code::NOT_SERVING, code::CONSENSUS];
     assert_eq!(codes, [1, 2, 3, 4, 5]);

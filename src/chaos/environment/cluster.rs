@@ -354,7 +354,14 @@ impl SimCluster {
             NemesisOp::Heal { from, to } => network.change(|links| links.heal(*from, *to)),
             NemesisOp::Isolate(agent) => network.change(|links| links.isolate(*agent)),
             NemesisOp::Rejoin(agent) => network.change(|links| links.rejoin(*agent)),
-            NemesisOp::HealAll => network.change(|links| links.heal_all()),
+            NemesisOp::HealAll => {
+                network.change(|links| links.heal_all());
+                network.middleboxes().unroutable.clear();
+            }
+            NemesisOp::Balancer(agents) => {
+                network.middleboxes().set_backends(agents.iter().map(|agent| self.address(*agent)).collect());
+            }
+            NemesisOp::Unroutable { from, to } => drop(network.middleboxes().unroutable.insert((*from, *to))),
             NemesisOp::LinkConditions(conditions) => {
                 network.change(|links| links.set_all(conditions.clone()))
             }

@@ -15,7 +15,8 @@ use crate::{
         IdentityStore, Journal, LastStart, StorageError, StoredIdentity, WriteCallback, WriteSnapshot,
     },
     transport::{
-        CallError, Caller, ConnectionClass, Handler, Method, Payload, Peer, RequestRefusal, Transport,
+        CallError, Caller, ConnectionClass, Handler, Method, NotSentReason, Payload, Peer, RequestRefusal,
+        Transport,
     },
 };
 
@@ -131,6 +132,10 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         let answer = self.0.call_versioned(to, class, method, payload, within).await;
         reach(after).await;
         answer
+    }
+
+    async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
+        self.0.reconnect(address, within).await
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {

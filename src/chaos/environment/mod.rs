@@ -20,6 +20,7 @@ mod failpoint_layers;
 mod failpoints;
 mod journal;
 mod link_conditions;
+mod middleboxes;
 mod nemesis_op;
 mod network;
 #[cfg(test)]
@@ -29,6 +30,7 @@ mod transport;
 pub(crate) use self::{
     cluster::{ClusterConfig, SimCluster, machine},
     failpoints::Failpoints,
+    middleboxes::BALANCER,
     network::lock,
 };
 pub use self::{

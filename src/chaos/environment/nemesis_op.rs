@@ -150,6 +150,17 @@ pub enum NemesisOp {
         /// Some of them.
         stale: Vec<usize>,
     },
+    /// Lets the load balancer at [`Sim::BALANCER`](crate::chaos::Sim::BALANCER) pass new connections to these agents in turn. Open
+    /// connections stay.
+    Balancer(Vec<usize>),
+    /// Drops the new connections from a machine to the address of an agent, which may be its own, as a NAT does. Those through the load
+    /// balancer arrive. [`HealAll`](Self::HealAll) ends it.
+    Unroutable {
+        /// The agent on that machine.
+        from: usize,
+        /// The agent with the address.
+        to: usize,
+    },
 }
 
 impl NemesisOp {
@@ -178,10 +189,12 @@ impl NemesisOp {
             Self::RestoreDisk { agent, from, .. } => vec![*agent, *from],
             Self::Cut { from, to }
             | Self::Heal { from, to }
+            | Self::Unroutable { from, to }
             | Self::LinkConditionsBetween { from, to, .. } => {
                 vec![*from, *to]
             }
             Self::SecondFleet { agents, stale } => [&agents[..], stale].concat(),
+            Self::Balancer(agents) => agents.clone(),
             Self::HealAll
             | Self::DnsAnswerMax(_)
             | Self::Dns(_)

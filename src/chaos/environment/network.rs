@@ -34,6 +34,7 @@ use super::{
     connection::SimConnection,
     dns::Dns,
     link_conditions::{LinkConditions, Links, MessageFate},
+    middleboxes::Middleboxes,
     transport::SimTransport,
 };
 use crate::{
@@ -69,6 +70,7 @@ pub(super) struct Shared {
     links: Mutex<Links>,
     endpoints: Mutex<Endpoints>,
     pub(super) dns: Mutex<Dns>,
+    pub(super) middleboxes: Mutex<Middleboxes>,
     pub(super) messages: AtomicU64,
     /// The time that a process needs for a small message.
     pub(super) message_time: Mutex<Duration>,
@@ -121,6 +123,7 @@ impl SimNetwork {
             links: Mutex::new(Links::new(seed, conditions)),
             endpoints: Mutex::default(),
             dns: Mutex::new(Dns::new(seed)),
+            middleboxes: Mutex::default(),
             messages: AtomicU64::new(0),
             message_time: Mutex::default(),
         };
@@ -144,6 +147,10 @@ impl SimNetwork {
     /// The DNS name of all agents.
     pub(super) fn dns(&self) -> MutexGuard<'_, Dns> {
         lock(&self.shared.dns)
+    }
+
+    pub(super) fn middleboxes(&self) -> MutexGuard<'_, Middleboxes> {
+        lock(&self.shared.middleboxes)
     }
 
     /// The longest time for which a message waited for a slow link.

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::{
     connection::{Reply, SimConnection},
     dns::{DNS_NAME, SECOND_DNS_NAME},
+    middleboxes::BALANCER,
     network::{Endpoint, Shared, lock},
 };
 use crate::{
@@ -66,6 +67,16 @@ impl SimTransport {
         }
     }
 
+    fn connector(&self) -> Connector {
+        let Self { shared, endpoint, lookups, round_trip, .. } = self;
+        Connector {
+            shared: shared.clone(),
+            endpoint: endpoint.clone(),
+            lookups: lookups.clone(),
+            round_trip: round_trip.clone(),
+        }
+    }
+
     /// The connection to a peer. Opens one if there is none.
     async fn connection(
         &self,
@@ -80,13 +91,7 @@ impl SimTransport {
         if let Some(old) = present.take().filter(|old| old.is_broken()) {
             self.shared.close_connection(&self.endpoint, old);
         }
-        let Self { shared, endpoint, lookups, round_trip, .. } = self;
-        let connector = Connector {
-            shared: shared.clone(),
-            endpoint: endpoint.clone(),
-            lookups: lookups.clone(),
-            round_trip: round_trip.clone(),
-        };
+        let connector = self.connector();
         let (address, (sender, result)) = (to.address.clone(), oneshot::channel());
         self.endpoint.spawn(async move {
             let connected = connector.connect(&address, class).await;
@@ -157,10 +162,11 @@ impl Connector {
                 self.lookups.for_connection(address, look_up).await.map(|(hosts, _)| hosts)
             }
             DNS_NAME => self.lookups.fresh(address, look_up).await,
+            BALANCER => Ok(Vec::from_iter(lock(&self.shared.middleboxes).choose_backend())),
             _ => Ok(vec![address.to_owned()]),
         };
         for host in hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })? {
-            match timeout(CONNECT_TIMEOUT, self.connect_to_host(&host, class)).await {
+            match timeout(CONNECT_TIMEOUT, self.connect_to_host(&host, class, address == BALANCER)).await {
                 Ok(Err(NotSentReason::Unreachable { .. })) => {}
                 connected => {
                     return connected
@@ -175,10 +181,14 @@ impl Connector {
         &self,
         to: &str,
         class: ConnectionClass,
+        is_balanced: bool,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
         let shared = &self.shared;
         let caller = self.endpoint.agent;
         let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
+        if !is_balanced && lock(&shared.middleboxes).unroutable.contains(&(caller, host_agent)) {
+            return pending().await;
+        }
         let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
         let began = Stopwatch::start();
         sleep(there.delay).await;
@@ -243,6 +253,20 @@ impl Transport for SimTransport {
         // Boxed, because it is large and would be moved from future to future.
         let attempt = Box::pin(self.attempt(to, class, (method, payload, within), &progress));
         complete_call(to, within, self.endpoint.closing(), &progress, attempt).await
+    }
+
+    async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
+        let class = ConnectionClass::Request;
+        let pooled = self.endpoint.connection_to(address, class);
+        let is_open =
+            |present: &Option<Arc<SimConnection>>| present.as_ref().is_some_and(|it| !it.is_broken());
+        if !pooled.try_lock().is_ok_and(|present| is_open(&present)) {
+            return Ok(false);
+        }
+        let new = timeout(within, self.connector().connect(address, class)).await;
+        let new = new.unwrap_or(Err(NotSentReason::ConnectTimedOut { within }))?;
+        let old = pooled.lock().await.replace(new.clone());
+        Ok(old.is_some_and(|old| !Arc::ptr_eq(&old.host, &new.host)))
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {

@@ -28,9 +28,17 @@ impl FailoverClient {
         loop {
             let old = self.connection();
             let allowance = slow_link_allowance(&*old.transport);
-            if let Some((hosts, new)) =
-                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await
+            let mut successor =
+                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await;
+            if let Some((_, new)) = &successor
+                && old.cluster != ClusterId::NONE
+                && !old.cluster.is_earlier_generation(new.cluster)
+                && self.has_majority_behind_balancer(allowance).await
             {
+                new.transport.shutdown().await;
+                successor = None;
+            }
+            if let Some((hosts, new)) = successor {
                 if old.cluster != ClusterId::NONE {
                     tracing::warn!(
                         client = %self.connector.name, old = %old.cluster, new = %new.cluster,
@@ -54,6 +62,17 @@ impl FailoverClient {
             runtime::select2(self.found_other_cluster.notified(), self.watch_over_long_leases(&renewer))
                 .await;
         }
+    }
+
+    /// Whether the current address may be a load balancer, and its connection leads to an agent with a majority.
+    async fn has_majority_behind_balancer(&self, allowance: Duration) -> bool {
+        let at = self.hosts.borrow().current().to_owned();
+        let may_be_balancer = self.hosts.borrow().may_be_balancer(&at);
+        may_be_balancer
+            && self
+                .call_at(&at, &Call::status(), FOLLOW_PAUSE + allowance)
+                .await
+                .is_ok_and(|it| it.has_quorum)
     }
 
     /// Asks an agent from time to time while the client has leases that are longer than a new cluster waits. Their renewals are
@@ -93,6 +112,10 @@ impl FailoverClient {
                     else {
                         continue;
                     };
+                    self.hosts.send_if_modified(|hosts| {
+                        hosts.note_members(&status);
+                        false
+                    });
                     let addresses: Vec<String> =
                         status.members.into_iter().map(|member| member.address).collect();
                     // Otherwise the members have addresses that aren't meant for this client.

@@ -8,10 +8,7 @@ use std::{future::pending, io, net::SocketAddr, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::{
-    io::AsyncWriteExt as _,
-    net::{TcpStream, lookup_host},
-};
+use tokio::{io::AsyncWriteExt as _, net::lookup_host};
 
 use super::{
     super::{
@@ -20,7 +17,7 @@ use super::{
         framed::{self, HandshakeReadError},
         handshake::{self, Callee},
     },
-    TcpContext, TcpSettings, set_nodelay,
+    TcpContext, TcpSettings, open_stream,
     stream::{self, PeerCertificate, Stream},
 };
 use crate::{
@@ -158,9 +155,8 @@ async fn connect_to(
         return Err(unreachable(detail.to_owned()));
     }
     let (within, began) = (settings.connect_timeout, Stopwatch::start());
-    let stream = timeout(within, TcpStream::connect(host)).await;
+    let stream = timeout(within, open_stream(host)).await;
     let stream = stream.map_err(|_| NotSentReason::ConnectTimedOut { within })?;
-    let stream = stream.and_then(|stream| set_nodelay(&stream).map(|()| stream));
     let stream = stream.map_err(|error| unreachable(error.to_string()))?;
     // The other kernel answers this, also while its process is busy or stopped.
     shared.round_trip.note(began.elapsed());
@@ -190,6 +186,13 @@ async fn connect_to(
     };
     let (stream, certificate, callee) = timeout(within, handshake)
         .await
-        .unwrap_or_else(|_| Err(failed(format!("no answer to the hello within {within:?}"))))?;
+        .unwrap_or_else(|_| Err(failed(format!("no answer to the hello within {within:?}"))))
+        .map_err(|reason| match reason {
+            // The agent can't tell a ticket from a certificate, and doesn't know its file.
+            NotSentReason::Tls { detail } => {
+                NotSentReason::Tls { detail: security.describe_expiry().unwrap_or(detail) }
+            }
+            reason => reason,
+        })?;
     Ok(Connected { stream, certificate, callee, identity })
 }

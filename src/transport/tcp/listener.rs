@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr};
 
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 
 /// The connections that may wait to be accepted. The system reduces it to its own maximum (`net.core.somaxconn` on Linux).
 ///
@@ -17,7 +17,7 @@ pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 }
 
 fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = super::new_socket(address)?;
     // A restarted agent gets its port back at once. On Windows, this would let other programs take the port.
     #[cfg(not(windows))]
     socket.set_reuseaddr(true)?;

@@ -13,6 +13,7 @@ use std::{
 };
 
 use futures_util::future::join;
+use tokio::sync::oneshot;
 
 use super::{
     super::{
@@ -26,7 +27,7 @@ use super::{
     connector::{Connected, connect},
 };
 use crate::{
-    runtime::{random_between, sleep, watch},
+    runtime::{random_between, sleep, timeout, watch},
     types,
 };
 
@@ -166,8 +167,15 @@ impl PersistentConnection {
                     Ok(connected) => this.run(&context, connected, failures).await,
                     Err(reason) => {
                         tracing::debug!(address = this.address, class = ?this.class, %reason, "not connected");
-                        this.set_last_failure(Some(reason.to_string()));
-                        this.state.send_replace(ConnectionState::Failed(reason));
+                        this.state.send_if_modified(|state| {
+                            // Another attempt may have connected meanwhile.
+                            let has_failed = matches!(state, ConnectionState::Connecting);
+                            if has_failed {
+                                this.set_last_failure(Some(reason.to_string()));
+                                *state = ConnectionState::Failed(reason);
+                            }
+                            has_failed
+                        });
                         this.wait_before_retry(&context.settings, failures).await;
                     }
                 }
@@ -197,6 +205,33 @@ impl PersistentConnection {
                 }
             }
         });
+    }
+
+    /// See [`Transport::reconnect`](super::super::Transport::reconnect).
+    pub(super) async fn replace(
+        self: &Arc<Self>,
+        shared: &Arc<TcpContext>,
+        within: Duration,
+    ) -> Result<bool, NotSentReason> {
+        let old = match &*self.state.borrow() {
+            ConnectionState::Connected(connection) => Some(connection.callee.clone()),
+            // A load balancer also accepts connections for an agent that hangs.
+            ConnectionState::Connecting => None,
+            ConnectionState::Idle { .. } | ConnectionState::Failed(_) => return Ok(false),
+        };
+        let (this, context, (sender, result)) = (Arc::clone(self), Arc::clone(shared), oneshot::channel());
+        shared.spawn_until_shutdown(async move {
+            let connected = timeout(within, connect(&context, &this.address, this.class)).await;
+            match connected.unwrap_or(Err(NotSentReason::ConnectTimedOut { within })) {
+                Ok(connected) => {
+                    let is_other = old.is_some_and(|old| old != connected.callee);
+                    // The first poll of `run` offers the connection to calls.
+                    join(this.run(&context, connected, 0), async { drop(sender.send(Ok(is_other))) }).await;
+                }
+                Err(reason) => drop(sender.send(Err(reason))),
+            }
+        });
+        result.await.unwrap_or(Err(NotSentReason::ShutDown))
     }
 
     /// Offers a new connection to calls, and reads responses until it ends. `failures` attempts have failed before.

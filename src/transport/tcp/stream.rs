@@ -156,8 +156,7 @@ pub(super) async fn connect(
         {
             let unreachable =
                 |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
-            let stream = TcpStream::connect(host.map_err(unreachable)?).await.map_err(unreachable)?;
-            super::set_nodelay(&stream).map_err(unreachable)?;
+            let stream = super::open_stream(host.map_err(unreachable)?).await.map_err(unreachable)?;
             Ok((Box::new(stream), PeerCertificate(None)))
         }
         result => result,

@@ -215,6 +215,11 @@ pub(super) async fn connect(
     role: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     let refused = |detail| NotSentReason::Tls { detail };
+    // The files may have been renewed at the last moment.
+    if tls.credentials().is_some_and(|it| it.has_expired()) && tls.may_reload_after_failure() {
+        let tls = tls.clone();
+        let _ = runtime::spawn_blocking(move || tls.reload_and_log()).await;
+    }
     let credentials = tls.credentials().ok_or_else(|| refused(NOT_READ.to_owned()))?;
     let handshake = TlsConnector::from(credentials.client_config.clone()).connect(tls::member_host(), stream);
     let result = if role == Role::Member { handshake.await } else { runtime::in_turns(handshake).await };

@@ -180,6 +180,11 @@ impl Credentials {
         })
     }
 
+    /// Whether the first of this side's own certificates has expired.
+    pub(in super::super) fn has_expired(&self) -> bool {
+        clock::wall_unix_ms() / 1_000 > certificate::expires_unix(&self.certificate)
+    }
+
     pub(super) fn permits(&self, role: Role, name: &AgentName) -> bool {
         self.role.covers(role) && self.name == *name
     }

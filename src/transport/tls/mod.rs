@@ -10,7 +10,8 @@
 //!
 //! # When certificates change
 //!
-//! The files are read again every [`TLS_RELOAD_EVERY`], and after a failed handshake. If the new files are valid, new
+//! The files of certificates, secrets and tickets are read again every [`TLS_RELOAD_EVERY`], after a failed handshake, and before a
+//! handshake with an expired certificate. If the new files are valid, new
 //! connections use them. Otherwise the old certificates stay in use, and a warning is logged. When the caller's own
 //! files have changed, it makes a new connection. Either side closes a connection within [`TLS_RECHECK_EVERY`] when the
 //! other side's certificate has expired, or its authority is no longer trusted.
@@ -32,6 +33,7 @@ mod secret;
 mod secret_credentials;
 mod text_form;
 mod ticket;
+mod ticket_credentials;
 
 use std::{
     fmt,
@@ -51,6 +53,7 @@ use self::{
     credentials::OwnCertificate,
     pem_source::{PemSource, PemTexts},
     secret_credentials::SecretCredentials,
+    ticket_credentials::TicketCredentials,
 };
 use crate::{
     config::{TlsError, TlsFault},
@@ -92,7 +95,7 @@ struct SharedTls {
 /// Programs get a [`Tls`] only with the first of these.
 enum Source {
     Pem(PemSource),
-    Ticket(Ticket),
+    Ticket(TicketCredentials),
     Secret(SecretCredentials),
 }
 
@@ -104,6 +107,8 @@ struct TlsState {
     refused_digest: Option<Vec<u8>>,
     /// When the files were last read, by the wall clock.
     last_reload_ms: u64,
+    /// The last expiry that was logged.
+    logged_expiry: Option<String>,
 }
 
 impl Tls {
@@ -131,7 +136,7 @@ impl Tls {
     }
 
     pub(crate) fn from_ticket(ticket: Ticket) -> Self {
-        Self::new(Source::Ticket(ticket))
+        Self::new(Source::Ticket(TicketCredentials::new(ticket)))
     }
 
     /// A member's certificates for this name, besides those that the process may have.
@@ -196,12 +201,9 @@ impl Tls {
                 source.certificates.as_ref().map(Self::load).transpose()?;
                 return source.get();
             }
+            Source::Ticket(source) => return source.load(),
             _ if self.credentials().is_some() => {}
             Source::Pem(_) => drop(self.reload()?),
-            Source::Ticket(ticket) => {
-                let credentials = Credentials::new(vec![ticket.own_certificate()?], Vec::new())?;
-                self.state().credentials = Some(Arc::new(credentials));
-            }
         }
         self.credentials().ok_or_else(|| TlsError { faults: Vec::new() })
     }
@@ -209,7 +211,8 @@ impl Tls {
     /// The credentials in use, if they were read.
     pub(super) fn credentials(&self) -> Option<Arc<Credentials>> {
         match &self.shared.source {
-            Source::Pem(_) | Source::Ticket(_) => self.state().credentials.clone(),
+            Source::Pem(_) => self.state().credentials.clone(),
+            Source::Ticket(source) => source.get(),
             Source::Secret(source) => source.get().ok(),
         }
     }
@@ -228,8 +231,8 @@ impl Tls {
         let credentials = self.load()?;
         match (&self.shared.source, name) {
             (Source::Pem(source), Some(name)) => credentials.check_identity(role, name, source),
-            (Source::Ticket(ticket), Some(name)) if !credentials.permits(role, name) => {
-                Err(ticket.wrong_identity(name))
+            (Source::Ticket(source), Some(name)) if !credentials.permits(role, name) => {
+                Err(source.ticket().wrong_identity(name))
             }
             (Source::Secret(SecretCredentials { certificates: Some(certificates), .. }), _) => {
                 certificates.check_identity(role, name)
@@ -241,7 +244,7 @@ impl Tls {
     fn has_files(&self) -> bool {
         match &self.shared.source {
             Source::Pem(source) => matches!(source, PemSource::Files { .. }),
-            Source::Ticket(_) => false,
+            Source::Ticket(source) => source.ticket().file().is_some(),
             Source::Secret(source) => {
                 source.secret.has_file() || source.certificates.as_ref().is_some_and(Self::has_files)
             }
@@ -252,6 +255,9 @@ impl Tls {
     pub(super) fn reload_and_log(&self) {
         if !self.has_files() {
             return;
+        }
+        if let Source::Ticket(source) = &self.shared.source {
+            return source.reload_and_log();
         }
         if let Source::Secret(source) = &self.shared.source {
             source.secret.reload_and_log();
@@ -296,11 +302,27 @@ impl Tls {
         is_due
     }
 
+    /// Says that this side's ticket or certificate has expired, and what to do. `None` while it is valid. Each expiry is logged once.
+    pub(super) fn describe_expiry(&self) -> Option<String> {
+        let credentials = self.credentials().filter(|credentials| credentials.has_expired())?;
+        let text = match &self.shared.source {
+            Source::Ticket(source) => source.ticket().describe_expiry(),
+            Source::Pem(_) | Source::Secret(_) => format!(
+                "this side's certificate has expired at {}; issue a new one with `leasehold certs issue`, and replace the files",
+                Certificate::from_der(&credentials.certificate).expires
+            ),
+        };
+        if self.state().logged_expiry.replace(text.clone()).as_ref() != Some(&text) {
+            tracing::warn!(agent = %credentials.name, "agents refuse this process: {text}");
+        }
+        Some(text)
+    }
+
     /// Logs a warning if this side's certificate expires soon. Returns whether it did.
     pub(super) fn warn_if_expiring(&self) -> bool {
         match &self.shared.source {
             Source::Pem(_) => {}
-            Source::Ticket(ticket) => return ticket.warn_if_expiring(),
+            Source::Ticket(source) => return source.ticket().warn_if_expiring(),
             Source::Secret(source) => {
                 return source.certificates.as_ref().is_some_and(Self::warn_if_expiring);
             }
@@ -334,7 +356,7 @@ impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [ca, certificate, key] = match &self.shared.source {
             Source::Pem(source) => source.names(),
-            Source::Ticket(ticket) => return ticket.fmt(f),
+            Source::Ticket(source) => return source.ticket().fmt(f),
             Source::Secret(source) => {
                 return f.debug_tuple("Tls").field(&source.secret).field(&source.certificates).finish();
             }

@@ -1,6 +1,12 @@
 //! [`Ticket`]: one text with everything that a client needs.
 
-use std::{fmt, str::FromStr, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use rustls::pki_types::PrivateKeyDer;
@@ -9,6 +15,7 @@ use super::{
     Certificate,
     authority::{Authority, Issued},
     credentials::OwnCertificate,
+    pem_source::read_file,
     text_form::{TextForm, TextMistake},
 };
 use crate::{
@@ -45,9 +52,65 @@ pub struct Ticket {
     expires: DateTime<Utc>,
     /// For how many seconds it was issued.
     valid_secs: u64,
+    /// The file that it was read from.
+    file: Option<Arc<Path>>,
 }
 
 impl Ticket {
+    /// Reads the ticket in a file. A client with it reads the file again every 10 s, and when its ticket has expired. So a ticket can be
+    /// renewed without a restart. The new one must have the same name, and no lower role. The client keeps the addresses and the
+    /// cluster name that it has started with, and this value never changes. Blocks while it reads.
+    ///
+    /// # Errors
+    /// [`TlsError`] if the file can't be read, or contains anything but a ticket.
+    pub fn from_file(path: impl Into<PathBuf>) -> Result<Self, TlsError> {
+        let path = path.into();
+        let file = path.display().to_string();
+        let content = read_file(&path).map_err(|detail| {
+            if TextForm::occurs_in(&file) {
+                return invalid("the setting needs the path of a file, and not its content");
+            }
+            TlsError { faults: vec![TlsFault::Unreadable { what: "ticket", file, detail }] }
+        })?;
+        // Without the other bytes, a byte order mark is gone, and UTF-16 is ASCII.
+        let text = content.into_iter().filter(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+        let ticket: Self = text.map(char::from).collect::<String>().parse()?;
+        // The process may change its directory.
+        Ok(Self { file: Some(std::path::absolute(&path).unwrap_or(path).into()), ..ticket })
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Whether both have the same certificate.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.issued.certificate == other.issued.certificate
+    }
+
+    /// Checks that a client can go on with this ticket instead of the old one.
+    pub(super) fn check_successor_of(&self, old: &Self) -> Result<(), TlsError> {
+        if self.name == old.name && self.role.covers(old.role) {
+            return Ok(());
+        }
+        Err(invalid(format!(
+            "it belongs to the {} {}, but this is the {} {}; make a ticket for that one, or start this client again",
+            self.role, self.name, old.role, old.name
+        )))
+    }
+
+    /// Says that it has expired, and what to do.
+    pub(super) fn describe_expiry(&self) -> String {
+        let remedy = match &self.file {
+            Some(file) => format!("write it to {}, which is read again", file.display()),
+            None => "start this client with it; only a ticket in a file can be renewed".to_owned(),
+        };
+        let Self { name, expires, .. } = self;
+        format!(
+            "the ticket of {name} has expired at {expires}; make a new one with `leasehold ticket`, and {remedy}"
+        )
+    }
+
     pub(super) fn issue(
         authority: &Authority,
         name: &str,
@@ -88,6 +151,7 @@ impl Ticket {
             cluster_name: None,
             expires,
             valid_secs,
+            file: None,
         })
     }
 

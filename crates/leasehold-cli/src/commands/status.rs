@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, pin::pin, time::Duration};
 use chrono::{DateTime, Datelike as _, Utc};
 use futures_util::future::{join, join_all};
 use leasehold::{
-    Client, Clock as _, ReadError, StatusReport, SystemClock, http::json, limits::TLS_EXPIRY_WARNING,
-    look_alike::escape, members::Slowdown,
+    Client, Clock as _, MemberStatus, ReadError, StatusReport, SystemClock, http::json,
+    limits::TLS_EXPIRY_WARNING, look_alike::escape, members::Slowdown,
 };
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::{
     connect::Connector,
     error::{CliError, NO_MAJORITY, NO_MAJORITY_IN_MEMORY},
     output::{self, Table},
-    runtime,
+    runtime::{self, Either, select2},
 };
 
 /// `status` takes at most about this long, also if agents are silent. A cluster with long timeouts or slow links gets more time.
@@ -26,6 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
 const ROUND_TRIPS: u32 = 5;
 /// A round trip that is longer by this much belongs to another link, and not to jitter.
 const SLOWER_LINK: Duration = Duration::from_millis(100);
+/// How long the address of a member may be silent until the connected agent asks it as well.
+const DIRECT_WAIT: Duration = Duration::from_millis(100);
 
 /// What an agent has answered.
 struct Answer {
@@ -33,6 +35,8 @@ struct Answer {
     /// The expiry of the certificate that it presented.
     expiry: Option<DateTime<Utc>>,
     slowdowns: Vec<Slowdown>,
+    /// Whether it has answered at its address. Otherwise another agent has passed the answer on.
+    is_direct: bool,
 }
 
 type StatusResult = Result<Answer, ReadError>;
@@ -61,16 +65,53 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
     let mut asked: BTreeSet<String> = client.hosts().into_iter().collect();
     let first = timeout_on_links(&client, remaining(), client.status()).await.ok_or_else(silent)??;
     let addresses: BTreeSet<String> =
-        first.members.into_iter().map(|member| member.address).chain(asked.iter().cloned()).collect();
+        first.members.iter().map(|member| member.address.clone()).chain(asked.iter().cloned()).collect();
     let requests = addresses.into_iter().map(async |address| {
-        let answer = timeout_on_links(&client, remaining(), ask(&client, &address)).await;
-        (address, answer.unwrap_or_else(|| Err(silent())))
+        let answer = {
+            let mut direct = pin!(async {
+                let answer = timeout_on_links(&client, remaining(), ask(&client, &address)).await;
+                answer.unwrap_or_else(|| Err(silent()))
+            });
+            let indirect = ask_through_agent(&client, &first.members, &address);
+            let mut indirect = pin!(timeout_on_links(&client, remaining(), indirect));
+            let (direct, indirect) = match select2(direct.as_mut(), indirect.as_mut()).await {
+                Either::First(direct) if is_final(&direct, &first, asked.contains(&address)) => {
+                    (direct, None)
+                }
+                Either::First(direct) => (direct, indirect.await.flatten()),
+                Either::Second(indirect) => (direct.await, indirect.flatten()),
+            };
+            indirect.filter(|_| !is_final(&direct, &first, asked.contains(&address))).map_or(direct, Ok)
+        };
+        (address, answer)
     });
     let mut results = join_all(requests).await;
     client.close().await;
     remove_aliases(&mut results, &mut asked);
     print_statuses(&results, args.json)?;
     check_health(&asked, &results)
+}
+
+/// Whether this answer from a member's address counts. In the network of this host, the address may belong to something else.
+fn is_final(direct: &StatusResult, first: &StatusReport, is_asked: bool) -> bool {
+    direct.as_ref().is_ok_and(|answer| is_asked || answer.status.cluster == first.cluster)
+}
+
+/// Lets the connected agent ask the member with this address. A load balancer or a NAT may be this host's only way to the cluster.
+async fn ask_through_agent(client: &Client, members: &[MemberStatus], address: &str) -> Option<Answer> {
+    runtime::sleep(DIRECT_WAIT).await;
+    // A member that has lost its data is listed twice for a while.
+    let requests = members.iter().filter(|member| member.address == address).map(async |member| {
+        let (status, slowdowns) =
+            join(client.status_of_member(member.node), client.slowdowns_of_member(member.node)).await;
+        Some(Answer {
+            status: status.ok()?,
+            expiry: None,
+            slowdowns: slowdowns.unwrap_or_default(),
+            is_direct: false,
+        })
+    });
+    join_all(requests).await.into_iter().flatten().next()
 }
 
 /// A timeout that grows with the round trip. The client may measure a slow link only while it connects over it.
@@ -97,6 +138,14 @@ fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), 
     }
     status_table(results).print()?;
     describe_cluster(results).map_or(Ok(()), |line| output::print_line(&line))?;
+    let indirect = results.iter().flat_map(|(_, result)| result).filter(|answer| !answer.is_direct);
+    let indirect: Vec<&str> = indirect.map(|answer| answer.status.agent.as_str()).collect();
+    if !indirect.is_empty() {
+        output::print_line(&format!(
+            "this host doesn't reach the address of {}; the connected agent has passed the status on",
+            escape(&indirect.join(", "))
+        ))?;
+    }
     find_problems(results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))
 }
 
@@ -104,7 +153,7 @@ fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), 
 async fn show_waiting_agents(connector: &Connector, json: bool) -> Result<Option<CliError>, CliError> {
     let Some(builder) = connector.builder() else { return Ok(None) };
     let asked = builder.short_lived().connect_within(STATUS_TIMEOUT - CONNECT_TIMEOUT).statuses().await;
-    let answer = |status| Answer { status, expiry: None, slowdowns: Vec::new() };
+    let answer = |status| Answer { status, expiry: None, slowdowns: Vec::new(), is_direct: true };
     let results: Vec<(String, StatusResult)> =
         asked.into_iter().flatten().map(|(address, result)| (address, result.map(answer))).collect();
     let Some(wait) = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for()) else {
@@ -124,7 +173,7 @@ async fn ask(client: &Client, address: &str) -> StatusResult {
     };
     let expiry = client.certificate_of(address).map(|certificate| certificate.expires);
     // An agent of another cluster tells only its status.
-    Ok(Answer { status: status?, expiry, slowdowns: slowdowns.unwrap_or_default() })
+    Ok(Answer { status: status?, expiry, slowdowns: slowdowns.unwrap_or_default(), is_direct: true })
 }
 
 fn statuses(results: &[(String, StatusResult)]) -> impl Iterator<Item = (&String, &StatusReport)> {
@@ -243,7 +292,7 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
     let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "BEHIND", "STORAGE", "VERSION", "CERT UNTIL"]);
     for (address, result) in results {
         match result {
-            Ok(Answer { status, expiry, .. }) => table.add_row([
+            Ok(Answer { status, expiry, is_direct, .. }) => table.add_row([
                 status.agent.to_string(),
                 address.clone(),
                 describe_role(status),
@@ -251,7 +300,7 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
                 if status.durable { "disk" } else { "memory" }.to_owned(),
                 status.version.clone(),
                 expiry.map_or_else(
-                    || if has_tls { "unknown" } else { "none" }.to_owned(),
+                    || if has_tls || !is_direct { "unknown" } else { "none" }.to_owned(),
                     // A certificate from a secret has the last date that X.509 can express.
                     |time| {
                         if time.year() < 9999 {
@@ -330,11 +379,12 @@ fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
 
 fn status_json(address: &str, result: &StatusResult) -> Value {
     match result {
-        Ok(Answer { status, expiry, slowdowns }) => {
+        Ok(Answer { status, expiry, slowdowns, is_direct }) => {
             let mut json = json::status(status);
             json["slowdowns"] = slowdowns.iter().map(json::slowdown).collect();
             json["address"] = address.into();
             json["reachable"] = true.into();
+            json["direct"] = (*is_direct).into();
             json["certificate_expires"] = expiry.map(json::time).into();
             json
         }

@@ -189,6 +189,9 @@ async fn run_and_release(
     reporter.acquired(client, &lease);
     let Outcome { exit_code, survivors, typed } =
         supervisor::supervise(client, &lease, nesting, args, signals, reporter).await;
+    if let Some(expiry) = client.expired_credentials() {
+        reporter.note(&expiry);
+    }
     if !survivors.is_empty() {
         if let Err(error) = &exit_code {
             reporter.note(error.message());

@@ -264,7 +264,7 @@ impl ReadError {
     }
 }
 
-/// Why a lease was not revoked.
+/// Why a lease was not revoked, or not all leases of a name.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevokeError {
@@ -315,7 +315,7 @@ pub enum RevokeError {
         /// The number of holders.
         holders: u64,
     },
-    /// *No effect*: no leader answered in time. If the name has several holders, some leases may be revoked.
+    /// *No effect*: no leader answered in time.
     #[error("could not revoke {name:?}: {detail}")]
     Unavailable {
         /// The name.
@@ -323,7 +323,7 @@ pub enum RevokeError {
         /// The cause.
         detail: String,
     },
-    /// *No effect*: the request was refused. If the name has several holders, some leases may be revoked.
+    /// *No effect*: the request was refused.
     #[error("{name:?} was not revoked: {detail}")]
     Refused {
         /// The name.
@@ -345,14 +345,53 @@ pub enum RevokeError {
         /// Why it stopped.
         detail: String,
     },
+    /// *Partial effect*: the name has several holders, and only some of their leases are revoked. A retry is harmless.
+    #[error(
+        "{name:?} was revoked only in part. Revoked: {}. {}: {}; {}",
+        list_holders(revoked),
+        if cause.has_unknown_effect() { "Perhaps still valid" } else { "Still valid" },
+        list_holders(remaining),
+        cause.detail()
+    )]
+    #[non_exhaustive]
+    Partial {
+        /// The name.
+        name: Name,
+        /// The holders whose leases are revoked. There is at least one.
+        revoked: Vec<HolderInfo>,
+        /// The other holders. If the cause has an unknown effect, one of their leases may be revoked.
+        remaining: Vec<HolderInfo>,
+        /// Why these remain.
+        cause: Box<RevokeError>,
+    },
+}
+
+/// The first few holders, each with its token.
+fn list_holders(holders: &[HolderInfo]) -> String {
+    const LISTED_MAX: usize = 10;
+    let listed = holders.iter().take(LISTED_MAX).map(|it| format!("{} (token {})", it.agent, it.token));
+    let more = (holders.len() > LISTED_MAX).then(|| format!("and {} more", holders.len() - LISTED_MAX));
+    listed.chain(more).collect::<Vec<_>>().join(", ")
 }
 
 impl RevokeError {
+    /// The cause, without a word about the effect.
+    fn detail(&self) -> String {
+        match self {
+            Self::Refused { detail, .. } => detail.clone(),
+            Self::Unavailable { detail, .. } | Self::Unknown { detail, .. } => {
+                format!("{detail}; revoke it again")
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Read(error) => error.is_retryable(),
+            Self::Partial { cause, .. } => cause.is_retryable(),
             Self::NoSuchWaiter { .. }
             | Self::AlreadyRevoked { .. }
             | Self::Unavailable { .. }
@@ -365,9 +404,9 @@ impl RevokeError {
         }
     }
 
-    /// Whether the call may have had an effect. Otherwise nothing happened.
+    /// Whether the call may have had an effect, also a partial one. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. } | Self::Partial { .. })
     }
 }

@@ -1,5 +1,10 @@
 //! Errors of changing the cluster.
 
+use crate::rpc::RequestError;
+
+/// Only a text reaches a client, so this marks the failure.
+const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";
+
 /// Why the members or the memory budget of the cluster were not changed. A retry is always harmless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -30,18 +35,34 @@ pub enum MemberError {
         /// Why it stopped.
         detail: String,
     },
+    /// *Partial effect*: an agent has given up its leases in order to leave the cluster, and then could not leave.
+    #[error("leaving the cluster has failed halfway: {detail}")]
+    #[non_exhaustive]
+    Partial {
+        /// The cause.
+        detail: String,
+    },
 }
 
 impl MemberError {
+    /// The failure of a leave that has ended leases. It becomes [`Partial`](Self::Partial).
+    pub(crate) fn after_releases(failure: RequestError) -> RequestError {
+        RequestError::Unknown(format!("{failure}; {LEASES_ARE_RELEASED}"))
+    }
+
+    pub(crate) fn says_leases_are_released(failure: &RequestError) -> bool {
+        matches!(failure, RequestError::Unknown(text) if text.ends_with(LEASES_ARE_RELEASED))
+    }
+
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable { .. } | Self::Unknown { .. })
+        matches!(self, Self::Unavailable { .. } | Self::Unknown { .. } | Self::Partial { .. })
     }
 
-    /// Whether the call may have had an effect. Otherwise nothing happened.
+    /// Whether the call may have had an effect, also a partial one. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+        matches!(self, Self::Unknown { .. } | Self::Stopped { .. } | Self::Partial { .. })
     }
 }

@@ -38,7 +38,8 @@ impl ClusterHandle {
     /// Not cancel-safe: after dropping the future, the leases may be revoked or not. Calling it again is harmless.
     ///
     /// # Errors
-    /// [`RevokeError`]: each variant says whether the revocation may have had an effect.
+    /// [`RevokeError`]: each variant says whether the revocation may have had an effect. Each lease is revoked by itself. If that
+    /// succeeds only for some, [`RevokeError::Partial`] lists them.
     ///
     /// [`LossReason::Revoked`]: crate::LossReason::Revoked
     pub async fn revoke(&self, name: &str, reason: &str) -> Result<Vec<HolderInfo>, RevokeError> {
@@ -98,13 +99,32 @@ impl ClusterHandle {
             } else {
                 report.holders
             };
-            let mut revoked = Vec::new();
+            let (mut revoked, mut remaining, mut cause) = (Vec::new(), Vec::new(), None);
             for holder in holders {
-                if self.revoke_one(&report.name, &holder, reason, successor.as_ref()).await? {
-                    revoked.push(holder);
+                // A refusal is about one lease. After another failure, each further request would wait in vain.
+                if !matches!(cause, None | Some(RevokeError::Refused { .. })) {
+                    remaining.push(holder);
+                    continue;
+                }
+                match self.revoke_one(&report.name, &holder, reason, successor.as_ref()).await {
+                    Ok(true) => revoked.push(holder),
+                    Ok(false) => {}
+                    Err(error) => {
+                        remaining.push(holder);
+                        cause = Some(error);
+                    }
                 }
             }
-            Ok(revoked)
+            match cause {
+                None => Ok(revoked),
+                Some(cause) if revoked.is_empty() => Err(cause),
+                Some(cause) => Err(RevokeError::Partial {
+                    name: report.name,
+                    revoked,
+                    remaining,
+                    cause: Box::new(cause),
+                }),
+            }
         })
     }
 
@@ -218,6 +238,9 @@ impl ClusterHandle {
 impl From<RequestError> for MemberError {
     fn from(failure: RequestError) -> Self {
         match failure {
+            failure if Self::says_leases_are_released(&failure) => {
+                Self::Partial { detail: failure.to_string() }
+            }
             RequestError::Refused(detail) => Self::Refused { detail },
             RequestError::Stopped(detail) => Self::Stopped { detail },
             RequestError::Unknown(detail) => Self::Unknown { detail },

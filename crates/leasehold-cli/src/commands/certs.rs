@@ -60,9 +60,7 @@ fn init(args: &CertsInitArgs) -> Result<(), CliError> {
     let mut params = authority_params();
     set_validity(&mut params, args.days);
     let cert = params.self_signed(&key).map_err(|error| signing_error(&error))?;
-    // The key first: a certificate without its key is useless.
-    write_file(&key_path, &key.serialize_pem(), KEY_MODE, false)?;
-    write_file(&cert_path, &cert.pem(), CERT_MODE, false)?;
+    write_pair((&key_path, &key.serialize_pem()), (&cert_path, &cert.pem()), false)?;
     output::print_line(&format!(
         "{}: give this file to every agent and client\n{}: keep this file secret; it can create certificates",
         cert_path.display(),
@@ -109,8 +107,7 @@ fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
                 "a certificate of the authority {ca:?} would not be valid: {cause}; use another authority"
             ))
         })?;
-        write_file(&key_path, &key, KEY_MODE, args.replace)?;
-        write_file(&cert_path, &cert, CERT_MODE, args.replace)?;
+        write_pair((&key_path, &key), (&cert_path, &cert), args.replace)?;
         output::print_line(&format!(
             "{}, {}: {role} {name}, expires {}",
             cert_path.display(),
@@ -166,6 +163,17 @@ fn generate_key() -> Result<KeyPair, CliError> {
 fn file_name(name: &AgentName) -> String {
     let uri = Certificate::uri(Role::Member, name);
     uri.rsplit_once('/').map_or_else(String::new, |(_, name)| name.to_owned())
+}
+
+/// Writes the key first: a certificate without its key is useless.
+fn write_pair(key: (&Path, &str), cert: (&Path, &str), replace: bool) -> Result<(), CliError> {
+    write_file(key.0, key.1, KEY_MODE, replace)?;
+    write_file(cert.0, cert.1, CERT_MODE, replace).map_err(|error| {
+        let (failure, key) = (error.message(), key.0.display());
+        CliError::new(format!(
+            "{failure}; the new key {key} was written, and has no certificate: remove it, and run this command again"
+        ))
+    })
 }
 
 fn write_file(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), CliError> {

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use leasehold::{AgentName, ChangeKind, Client, HolderInfo, Name, Token, Watch, http, look_alike::escape};
+use leasehold::{
+    AgentName, ChangeKind, Client, HolderInfo, Name, RevokeError, Token, Watch, http, look_alike::escape,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -49,35 +51,37 @@ async fn revoke_and_report(
         Some(wait) => Some((client.watch(name.as_str()).await?, wait)),
         None => None,
     };
-    let revoked = match to {
-        Some(to) => client.transfer(name.as_str(), to, reason).await?,
-        None => client.revoke(name.as_str(), reason).await?,
+    let result = match to {
+        Some(to) => client.transfer(name.as_str(), to, reason).await,
+        None => client.revoke(name.as_str(), reason).await,
     };
+    let (json, shown) = (args.query.json, escape(name.as_str()));
+    let list = |holders: &[HolderInfo]| {
+        holders.iter().map(|holder| http::json::lease(name, holder)).collect::<Value>()
+    };
+    match &result {
+        Err(RevokeError::Partial { revoked, remaining, .. }) if json => {
+            let answer =
+                json!({ "name": name.as_str(), "revoked": list(revoked), "remaining": list(remaining) });
+            output::print_line(&answer.to_string())?;
+        }
+        Err(RevokeError::Partial { revoked, .. }) => print_revoked(name, revoked, to)?,
+        _ => {}
+    }
+    let revoked = result?;
     if revoked.is_empty() {
         return Err(CliError::new(format!(
             "{name:?} has no holder, so nothing was revoked; `leasehold leases` lists all leases"
         )));
     }
-    let (json, shown) = (args.query.json, escape(name.as_str()));
     if !json {
-        for holder in &revoked {
-            let next = to.map_or_else(String::new, |to| format!(", will go to {to}"));
-            let set =
-                holder.set.as_ref().map_or_else(String::new, |set| format!(" {set}; the whole lease ends"));
-            output::print_line(&format!(
-                "revoked: {shown}, held by {} with token {}{set}{next}",
-                holder.agent, holder.token
-            ))?;
-        }
+        print_revoked(name, &revoked, to)?;
     }
     let next = match watch {
         Some((mut watch, wait)) => Some(next_holders(client, name, &mut watch, &revoked, wait).await),
         None => None,
     };
     if json {
-        let list = |holders: &[HolderInfo]| {
-            holders.iter().map(|holder| http::json::lease(name, holder)).collect::<Value>()
-        };
         let mut answer = json!({ "name": name.as_str(), "revoked": list(&revoked) });
         if let Some(next) = &next {
             // The lease is revoked even if the next holder is unknown, so print that in any case.
@@ -97,6 +101,15 @@ async fn revoke_and_report(
         }
     }
     Ok(())
+}
+
+fn print_revoked(name: &Name, revoked: &[HolderInfo], to: Option<&AgentName>) -> Result<(), CliError> {
+    let (shown, next) =
+        (escape(name.as_str()), to.map_or_else(String::new, |to| format!(", will go to {to}")));
+    revoked.iter().try_for_each(|HolderInfo { agent, token, set, .. }| {
+        let set = set.as_ref().map_or_else(String::new, |set| format!(" {set}; the whole lease ends"));
+        output::print_line(&format!("revoked: {shown}, held by {agent} with token {token}{set}{next}"))
+    })
 }
 
 /// Waits until the revoked leases have ended, and returns the holders after that.
@@ -129,5 +142,7 @@ async fn next_holders(
         )));
     }
     // The log entry that ends the last revoked lease also grants the next one.
-    Ok(client.inspect(name.as_str()).await?.holders)
+    let unknown =
+        |error| CliError::new(format!("{name:?} is revoked, but its next holder is unknown: {error}"));
+    Ok(client.inspect(name.as_str()).await.map_err(unknown)?.holders)
 }

@@ -1,6 +1,6 @@
 //! Frees the claims that a session or subagent has left behind, because its server may run for much longer.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{cell::RefCell, collections::BTreeSet, path::PathBuf};
 
 use futures_util::future::join_all;
 
@@ -45,6 +45,7 @@ async fn tell_servers(records: &Records, caller: &str) {
 async fn revoke_claims(args: &HookArgs, caller: String) -> Result<(), CliError> {
     let has_ended = |holder: &Holder| is_within(&holder.party.caller, &caller);
     let prefix = args.prefix.as_deref().unwrap_or_default();
+    let revoked = RefCell::new(Vec::new());
     let free = with_client(args, async |client| {
         let mut left = read_holders(client, prefix).await?;
         left.retain(has_ended);
@@ -60,6 +61,8 @@ async fn revoke_claims(args: &HookArgs, caller: String) -> Result<(), CliError> 
             if present.iter().all(has_ended) {
                 if !present.is_empty() {
                     client.revoke(&holder.extent.name, "its session or subagent has ended").await?;
+                    let name = &holder.extent.name;
+                    revoked.borrow_mut().push(quote(name.strip_prefix(prefix).unwrap_or(name)));
                 }
                 tokens.insert(holder.info.token);
                 files.insert(file(holder));
@@ -69,7 +72,15 @@ async fn revoke_claims(args: &HookArgs, caller: String) -> Result<(), CliError> 
         Ok(left)
     });
     // The exit code 2 would make a subagent go on.
-    let failure = |why: &str| CliError::new(format!("can't free the claims of {caller}: {why}"));
+    let failure = |why: &str| {
+        CliError::new(match revoked.take() {
+            freed if freed.is_empty() => format!("can't free the claims of {caller}: {why}"),
+            freed => format!(
+                "has freed {}, but can't free the other claims of {caller}: {why}",
+                shorten(freed, ", ")
+            ),
+        })
+    };
     let left = free.await.map_err(|error| failure(error.message()))?;
     if left.is_empty() {
         return Ok(());

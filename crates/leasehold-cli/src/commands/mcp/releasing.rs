@@ -65,8 +65,9 @@ impl Session {
             if let Err(error) = lease.release_lost().await {
                 // This releases the others in the background.
                 claim.leases.retain(|lease| lease.check().is_err());
+                let ended = format!("{error}. Your claim on {} has ended anyway.", quote_all(&claim.targets));
                 self.state().add_ended(claim);
-                return held.and(Err(error.to_string()));
+                return held.and(Err(ended));
             }
             claim.leases.pop();
         }
@@ -174,7 +175,12 @@ impl Session {
     /// Transfers one lease of the claim, and releases the others. `false` if the waiter has gone: then the claim stays.
     async fn transfer(&self, mut claim: Claim, at: usize, to: &Waiter) -> Result<bool, String> {
         match claim.leases.remove(at).transfer_shared(to.info.agent.clone()).await {
-            Ok(_) => self.end_claim(claim).await.map(|()| true),
+            Ok(_) => {
+                let done = format!("{} is handed over to {}", quote(&to.extent.name), to.info.agent);
+                self.end_claim(claim).await.map(|()| true).map_err(|failure| {
+                    format!("{done}, and you have no claim on it any more. The rest of the claim: {failure}")
+                })
+            }
             Err(TransferError::NoSuchWaiter { lease, .. }) => {
                 claim.leases.insert(at, lease.into());
                 self.state().held.push(claim);

@@ -274,6 +274,7 @@ impl Node {
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, lifecycle, .. } = &self.context;
         lifecycle.transition_to_leaving();
+        let had_leases = settings.renewer.has_entries();
         let releases = settings.renewer.end_all(&LossReason::AgentStopped);
         self.release_all(releases).await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;
@@ -284,7 +285,7 @@ impl Node {
             }
             Err(_) => lifecycle.transition_back_to_running(|| settings.renewer.resume()),
         }
-        result
+        if had_leases { result.map_err(crate::error::MemberError::after_releases) } else { result }
     }
 
     /// Shuts the node down, and waits until the port and the data directory are free. May be called more than once. The

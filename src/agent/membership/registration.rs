@@ -23,7 +23,7 @@ use crate::{
         fleet::meetings::Meetings,
         lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog},
-        settings::AgentSettings,
+        settings::{AgentSettings, StartMode},
     },
     lease::{Requester, try_call_once},
     raft::{Consensus, FLEET_VERSION, Member, Membership},
@@ -276,6 +276,11 @@ impl Registration {
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.reason(),
             };
+            let is_member = membership.members.values().any(|(member, _)| member.addr == address);
+            if !is_member && matches!(self.settings.start_mode, StartMode::Join(_)) {
+                // It may be a load balancer that has chosen an agent without a majority.
+                let _ = self.transport.reconnect(address, REQUEST_TIMEOUT).await;
+            }
             failures.insert(address.to_owned(), failure);
         }
         Ok(false)

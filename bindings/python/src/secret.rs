@@ -28,11 +28,14 @@ impl SecretSource {
 pub(crate) struct TicketSource {
     #[pyo3(attribute("_text"))]
     text: String,
+    /// Replaces the text.
+    #[pyo3(attribute("_path"))]
+    path: Option<PathBuf>,
 }
 
 impl TicketSource {
     pub(crate) fn read(self) -> PyResult<Ticket> {
-        self.text.parse::<Ticket>().map_err(rejected)
+        self.path.map_or_else(|| self.text.parse(), Ticket::from_file).map_err(rejected)
     }
 }
 

@@ -36,6 +36,10 @@ def test_secret_and_tickets_protect_a_cluster(tmp_path: Path) -> None:
         for given in ({"ticket": ticket.reveal()}, {"ticket_file": tmp_path / "ticket"}):
             with connect((), **given) as client, client.lock("x"):
                 assert agent.holder("x").agent == "backup"
+        from_file = leasehold.Ticket.from_file(tmp_path / "ticket")
+        (tmp_path / "ticket").write_text(secret.ticket("renewed", agents=address).reveal())
+        with connect((), ticket=from_file) as client:
+            assert client.name == "renewed"
         with connect(address, ticket=secret.ticket("dashboard", role="reader")) as reader:
             assert reader.holder("x") is None
             with pytest.raises(Rejected, match="reader"):

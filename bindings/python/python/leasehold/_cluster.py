@@ -327,7 +327,10 @@ class Cluster:
         return Watch(self._handle, await result(self._handle.watch(name, prefix, since, current)))
 
     def revoke(self, name: str, reason: str) -> int:
-        """Revokes every lease on the name, and returns how many there were. The holders learn the reason, and stop."""
+        """Revokes every lease on the name, and returns how many there were. The holders learn the reason, and stop.
+
+        If it revokes only some of them, it raises `UnknownEffect`, whose message names those and the others.
+        """
         warn_of_look_alike(name)
         return wait(self._handle.revoke(name, reason))
 

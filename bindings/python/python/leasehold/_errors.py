@@ -51,7 +51,7 @@ class StaleToken(NothingHappened):
 
 
 class UnknownEffect(Error):
-    """The cluster's answer is missing, so the call may have had its effect. The message says what happens next."""
+    """The call may have had its effect, or has had a part of it. The message says which, and what happens next."""
 
 
 class LeaseLost(Error):

@@ -75,7 +75,7 @@ class Ticket:
     `text` is what `reveal` has returned, or what `leasehold ticket` has printed. Raises `Rejected` if it is no ticket.
     """
 
-    __slots__ = ("_text", "agents", "cluster_name", "expires", "name", "role")
+    __slots__ = ("_path", "_text", "agents", "cluster_name", "expires", "name", "role")
 
     name: str
     """The only name under which the client can connect."""
@@ -89,18 +89,23 @@ class Ticket:
 
     def __init__(self, text: str) -> None:
         self._text = _checked_text(text, "ticket").strip()
+        self._path: str | None = None
         self.name, self.role, self.agents, self.cluster_name, expires = _native.read_ticket(self)
         self.expires = datetime.fromtimestamp(expires, timezone.utc)
 
     @classmethod
     def from_file(cls, path: str | os.PathLike[str]) -> Ticket:
-        """The ticket in this file."""
+        """The ticket in this file. A client reads it again every 10 s, so it can be renewed without a restart."""
         path = expanded_path(path)
         try:
             with open(path, "rb") as file:
-                return cls(file.read(_TICKET_BYTES_MAX).decode("utf-8-sig", "replace"))
+                ticket = cls(file.read(_TICKET_BYTES_MAX).decode("utf-8-sig", "replace"))
         except OSError as error:
             raise Rejected(f"can't read the ticket in {path!r}: {error.strerror}; check the path") from None
+        # A pipe can be read only once.
+        if os.path.isfile(path):
+            ticket._path = os.path.abspath(path)
+        return ticket
 
     def reveal(self) -> str:
         """The text. Keep it like a password."""

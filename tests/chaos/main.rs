@@ -18,6 +18,7 @@
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
 //! | `slow_links.rs` | an agent catches up over a slow link |
+//! | `middleboxes.rs` | clients and agents behind a load balancer or a NAT |
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
 //! | `lasting.rs` | leases stay and grants go on while faults last |
@@ -55,6 +56,7 @@ mod linearizability;
 mod loss_before_grant;
 mod many_agents;
 mod membership;
+mod middleboxes;
 mod mixed_releases;
 mod narrow_windows;
 mod overload;

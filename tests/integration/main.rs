@@ -13,12 +13,14 @@
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
 //! | `local` | the cluster of one user on one machine |
 //! | `metrics` | the metrics of the feature `metrics` |
+//! | `partial_effects` | a call that fails halfway says what it has done |
 //! | `power_loss` | acknowledged writes survive a power loss |
 //! | `readme` | the first example of the README, in three processes |
 //! | `released` | the files that released libraries wrote |
 //! | `secret` | clusters with a secret, tickets, and moving to a secret or to another one |
 //! | `stores` | write leases from files and from servers such as Redis |
 //! | `test_cluster` | the cluster for the tests of users: partitions, kills and restarts |
+//! | `ticket_files` | renewed and expired tickets |
 //! | `tls` | clusters over TLS, roles, and renewed certificates |
 //! | `write_lease_provider` | the interface `WriteLeaseProvider`, and the tests that every provider must pass |
 
@@ -44,6 +46,7 @@ mod fence_recipes;
 #[cfg(target_os = "linux")]
 mod local;
 mod metrics;
+mod partial_effects;
 #[cfg(target_os = "linux")]
 mod power_loss;
 mod readme;
@@ -51,5 +54,6 @@ mod released;
 mod secret;
 mod stores;
 mod test_cluster;
+mod ticket_files;
 mod tls;
 mod write_lease_provider;

@@ -5,12 +5,13 @@ use std::{
     net::{Shutdown, TcpListener, TcpStream},
     sync::{Arc, Mutex},
     thread,
+    time::Duration,
 };
 
 use rustix::process::Signal;
 
 use crate::{
-    harness::{Cluster, Process, leasehold},
+    harness::{Cluster, Process, leasehold, pause},
     replicas::{UNTIL_ENDED, first_line, printed},
 };
 
@@ -42,6 +43,8 @@ fn run_finds_another_agent_in_time_when_its_own_hangs_and_the_load_balancer_stil
     let balancer = balance(backends.clone());
     let mut run = Process::spawn(leasehold(&["run", "job", "--connect", &balancer]).args(UNTIL_ENDED));
     first_line(&mut run);
+    // A second after its start, a client looks for a newer cluster. That connection would use up the turn of the hung agent.
+    pause(Duration::from_millis(1_500));
 
     cluster.signal(hung, Signal::STOP);
     backends.lock().unwrap().push(addresses[leader].clone());

@@ -186,6 +186,7 @@ impl Lessor {
             Some(expiry) if expiry.term() == proof.term => expiry,
             _ => return Err(RequestError::NotLeader { leader: None }),
         };
+        self.deadlines.note_quorum(expiry);
         Ok(leases
             .iter()
             .map(|id| match expiry.renew(id, arrived) {

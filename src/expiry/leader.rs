@@ -42,6 +42,10 @@
 //! the leader was stalled or uncertain comes on top, and at most [`STALL_TOLERANCE`] for a late timer. Each
 //! new leader starts again. So the name is free when one leader has stayed for `ttl × (1 + drift)` (rule L6).
 //!
+//! Only the time *after* the renewal comes on top. When an outage ends, grants and renewals reach this code before the timer
+//! has noticed the end. So each of them first extends the existing deadlines by the outage so far, and the timer adds the rest.
+//! The existing deadlines get the whole outage, and the new one gets the part that follows it.
+//!
 //! # Rejected alternatives
 //!
 //! - *Deadlines in the replicated lease table*: each renewal would cost a log entry and an fsync.
@@ -55,7 +59,7 @@
 //!   counts. If the clock really went back, leases expire late, and [`TimerStatus::ClockWentBack`] tells the
 //!   leader to transfer its leadership.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use crate::{
     runtime::injected_bug::injected,
@@ -143,6 +147,8 @@ pub(crate) struct LeaderExpiry {
     /// a stall and a pause at the same time count once.
     last_wake: Moment,
     paused_since: Option<Moment>,
+    /// The part of the present stall or pause that `offset` contains already.
+    counted_delay: Duration,
 }
 
 impl LeaderExpiry {
@@ -169,6 +175,7 @@ impl LeaderExpiry {
             latest: now,
             last_wake: now,
             paused_since: None,
+            counted_delay: Duration::ZERO,
         };
         for (id, token, ttl) in targets {
             new.start(id, token, ttl, now);
@@ -231,7 +238,7 @@ impl LeaderExpiry {
             None => false,
         };
         let span_ms = whole_ms(self.drift.lengthen(ttl));
-        let from = self.latest_reading(now);
+        let from = self.count_delay_until(now);
         let at = self.stored(from, Duration::from_millis(span_ms.into()));
         self.by_time.insert(DeadlineKey { at, id }, ());
         let deadline = Deadline {
@@ -265,7 +272,7 @@ impl LeaderExpiry {
     /// was faster.
     #[must_use]
     pub(crate) fn renew(&mut self, id: &LeaseId, arrived: Moment) -> bool {
-        let from = self.latest_reading(arrived);
+        let from = self.count_delay_until(arrived);
         injected!(RenewalAfterExpiry => self.deadlines.get_mut(id).map(|entry| entry.state = DeadlineState::Renewable));
         let Some(&deadline) = self.deadlines.get(id).filter(|entry| entry.state == DeadlineState::Renewable)
         else {
@@ -288,6 +295,7 @@ impl LeaderExpiry {
     ///
     /// A waiter may get the lease before its expiry is committed. Then that lease expires at once, too.
     pub(crate) fn expire_now(&mut self, id: &LeaseId, now: Moment) {
+        self.count_delay_until(now);
         if let Some(deadline) = self.deadlines.get_mut(id) {
             deadline.is_dead_waiter = !deadline.has_token;
         }
@@ -324,8 +332,9 @@ impl LeaderExpiry {
         let delay = until.since(requested.max(self.last_wake));
         self.last_wake = now;
         injected!(NoStallCompensation => let delay = Duration::ZERO);
+        let counted = if self.is_paused() { Duration::ZERO } else { mem::take(&mut self.counted_delay) };
         if delay > self.stall_tolerance {
-            self.extend_all(delay);
+            self.extend_all(delay.saturating_sub(counted));
             TimerStatus::Stalled(delay)
         } else if behind > self.stall_tolerance {
             TimerStatus::ClockWentBack(behind)
@@ -339,14 +348,21 @@ impl LeaderExpiry {
     /// expires until [`resume`](Self::resume).
     pub(crate) fn pause(&mut self, now: Moment) {
         let now = self.latest_reading(now);
-        self.paused_since.get_or_insert(now);
+        if !self.is_paused() {
+            (self.paused_since, self.counted_delay) = (Some(now), Duration::ZERO);
+        }
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused_since.is_some()
     }
 
     /// The leadership is certain again, in the same term. Extends every deadline by the length of the pause.
     pub(crate) fn resume(&mut self, now: Moment) {
         let until = self.latest_reading(now);
         if let Some(since) = self.paused_since.take() {
-            self.extend_all(until.since(since));
+            let counted = mem::take(&mut self.counted_delay);
+            self.extend_all(until.since(since).saturating_sub(counted));
             self.last_wake = now;
         }
     }
@@ -378,7 +394,7 @@ impl LeaderExpiry {
     ///
     /// Ignores lease ids that have ended in the meantime, and waiters that have become holders.
     pub(crate) fn retry_expiry(&mut self, ids: &[LeaseId], now: Moment) {
-        let from = self.latest_reading(now);
+        let from = self.count_delay_until(now);
         for id in ids {
             let deadline = self.deadlines.get(id);
             let Some(&deadline) = deadline.filter(|deadline| deadline.state == DeadlineState::Expiring)
@@ -401,6 +417,19 @@ impl LeaderExpiry {
     fn latest_reading(&mut self, now: Moment) -> Moment {
         self.latest = self.latest.max(now);
         self.latest
+    }
+
+    /// Extends every deadline by the pause so far, or by the time for which the timer is certainly late. Call this before
+    /// a deadline is set. Returns the latest reading of the clock.
+    fn count_delay_until(&mut self, now: Moment) -> Moment {
+        let latest = self.latest_reading(now);
+        let delay = match self.paused_since {
+            Some(since) => latest.since(since),
+            None => now.since(self.last_wake + self.stall_tick + self.stall_tolerance),
+        };
+        self.extend_all(delay.saturating_sub(self.counted_delay));
+        self.counted_delay = self.counted_delay.max(delay);
+        latest
     }
 
     fn extend_all(&mut self, by: Duration) {

@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct Deadlines {
     clock: Arc<dyn Clock>,
     pub(super) state: Mutex<LeaderState>,
-    /// Wakes the timer, because a deadline is earlier than its planned wake-up, or because the leadership changed.
+    /// Wakes the timer, because a deadline is earlier than its planned wake-up, the leadership changed, or a pause may end.
     pub(super) wake_timer: Notify,
     /// Notified when an entry of the pending term was applied.
     pending_term_applied: Notify,
@@ -91,6 +91,13 @@ impl Deadlines {
         self.pending_term_applied.notified().await;
     }
 
+    /// A quorum has answered. If the deadlines are paused, the timer looks now whether they can run again.
+    pub(super) fn note_quorum(&self, expiry: &LeaderExpiry) {
+        if expiry.is_paused() {
+            self.wake_timer.notify_one();
+        }
+    }
+
     /// Updates the deadlines after an entry was applied. Called under the table's write lock.
     pub(crate) fn on_apply(&self, term: u64, events: &[Event]) {
         if term == self.pending_term.load(Ordering::Acquire) {
@@ -98,6 +105,7 @@ impl Deadlines {
         }
         let mut state = lock(&self.state);
         let Some(expiry) = state.expiry.as_mut() else { return };
+        self.note_quorum(expiry);
         // Half of the entries start no deadline.
         let now = LazyCell::new(|| self.clock.now());
         let mut has_new_deadline = false;

@@ -63,12 +63,10 @@ fn renewal_never_moves_the_deadline_to_an_earlier_time() {
     assert!(d.renew(&id(1), at(2_000)));
     assert!(d.renew(&id(1), Moment::ZERO));
     assert_eq!(d.deadline(&id(1)), Some(at(5_000) + SPAN));
-    // A pause has moved the deadline further than this renewal would.
-    d.pause(at(5_000));
-    assert!(d.renew(&id(1), at(8_000)));
-    d.resume(at(9_000));
-    assert!(d.renew(&id(1), at(9_000)));
-    assert_eq!(d.deadline(&id(1)), Some(at(12_000) + SPAN));
+    // A stall has moved the deadline further than this renewal would.
+    d.handle_wake(at(1_250), at(5_000));
+    assert!(d.renew(&id(1), at(5_000)));
+    assert_eq!(d.deadline(&id(1)), Some(at(5_000) + STALL_TOLERANCE + SPAN));
 }
 
 #[test]
@@ -114,6 +112,7 @@ fn lease_of_an_ended_process_expires_now_but_its_lock_delay_does_not() {
     // A lock delay can't be renewed.
     d.start(id(2), token(8), TTL, at(1_000));
     d.forbid_renewal(&id(2));
+    d.handle_wake(at(2_000), at(2_000));
     for n in [1, 2, 3] {
         d.expire_now(&id(n), at(2_000));
     }
@@ -322,6 +321,50 @@ fn pause_extends_every_deadline_and_nothing_expires_in_it() {
     assert_eq!(d.deadline(&id(1)), Some(deadline));
     assert_eq!(expired(&mut d, deadline - NS), []);
     assert_eq!(expired(&mut d, deadline), [id(1)]);
+}
+
+/// Leases 1 to 4 are from before an outage, and the expiry of the last one is under way.
+fn leader_before_an_outage() -> LeaderExpiry {
+    let targets = (1..=4).map(|n| (id(n), token(7), if n == 4 { Duration::ZERO } else { TTL }));
+    let mut d = LeaderExpiry::new(3, drift(), at(1_000), targets);
+    assert_eq!(expired(&mut d, at(1_000)), [id(4)]);
+    d
+}
+
+/// Sets the deadline of lease 2, 3, 4 or 5, each in another way. Returns the time that it gets.
+fn set_deadline(d: &mut LeaderExpiry, n: u128, now: Moment) -> Duration {
+    match n {
+        2 => assert!(d.renew(&id(n), now)),
+        3 => d.expire_now(&id(n), now),
+        4 => d.retry_expiry(&[id(n)], now),
+        _ => d.start(id(n), token(8), TTL, now),
+    }
+    [SPAN, Duration::ZERO, EXPIRE_RETRY_PAUSE, SPAN][n as usize - 2]
+}
+
+#[test]
+fn deadline_that_is_set_in_a_pause_gets_only_the_rest_of_it() {
+    for n in 2..=5 {
+        let mut d = leader_before_an_outage();
+        d.pause(at(1_000));
+        let span = set_deadline(&mut d, n, at(61_000));
+        assert_eq!(expired(&mut d, at(61_100)), []);
+        d.resume(at(61_200));
+        assert_eq!(d.deadline(&id(n)), Some(at(61_200) + span), "{n}");
+        assert_eq!(d.deadline(&id(1)), Some(at(61_200) + SPAN), "the others get the whole pause");
+    }
+}
+
+#[test]
+fn deadline_that_is_set_before_the_timer_notices_a_stall_does_not_get_the_stall() {
+    for n in 2..=5 {
+        let mut d = leader_before_an_outage();
+        let (requested, stall) = (d.next_wake().unwrap(), Duration::from_secs(60));
+        let span = set_deadline(&mut d, n, requested + stall);
+        assert_eq!(d.handle_wake(requested, requested + stall), TimerStatus::Stalled(stall));
+        assert_eq!(d.deadline(&id(n)), Some(requested + stall + STALL_TOLERANCE + span), "{n}");
+        assert_eq!(d.deadline(&id(1)), Some(at(1_000) + stall + SPAN), "the others get the whole stall");
+    }
 }
 
 #[test]

@@ -31,12 +31,22 @@ struct ReferenceModel {
     latest: u64,
     last_wake: u64,
     paused_since: Option<u64>,
+    counted_delay: u64,
 }
 
 impl ReferenceModel {
     fn latest_reading(&mut self, now: u64) -> u64 {
         self.latest = self.latest.max(now);
         self.latest
+    }
+
+    fn count_delay_until(&mut self, now: u64) -> u64 {
+        let latest = self.latest_reading(now);
+        let late = now.saturating_sub(self.last_wake + 300 * MS);
+        let delay = self.paused_since.map_or(late, |since| latest - since).max(self.counted_delay);
+        self.extend_all(delay - self.counted_delay);
+        self.counted_delay = delay;
+        latest
     }
 
     fn extend_all(&mut self, by: u64) {
@@ -101,8 +111,9 @@ proptest! {
         let mut now = 1_000_000 * MS;
         let moment = Moment::from_nanos;
         let mut expiry = LeaderExpiry::new(1, drift(), moment(now), []);
+        let deadlines = BTreeMap::new();
         let mut model =
-            ReferenceModel { deadlines: BTreeMap::new(), latest: now, last_wake: now, paused_since: None };
+            ReferenceModel { deadlines, latest: now, last_wake: now, paused_since: None, counted_delay: 0 };
         let mut all_expired: Vec<LeaseId> = Vec::new();
         for call in calls {
             match call {
@@ -116,7 +127,7 @@ proptest! {
                     }
                     if model.deadlines.get(&id(n)).is_none_or(|deadline| token > deadline.token) {
                         let span = ttl_ms * MS / 100 * 101;
-                        let at = model.latest_reading(now) + span;
+                        let at = model.count_delay_until(now) + span;
                         let state = DeadlineState::Renewable;
                         model.deadlines.insert(id(n), ModelDeadline { at, span, token, state });
                     }
@@ -128,7 +139,7 @@ proptest! {
                 Call::Renew { id: n, arrived_ms_ago } => {
                     let arrived = now.saturating_sub(arrived_ms_ago * MS);
                     let is_renewed = expiry.renew(&id(n), moment(arrived));
-                    let from = model.latest_reading(arrived);
+                    let from = model.count_delay_until(arrived);
                     let deadline = model.deadlines.get_mut(&id(n));
                     let deadline = deadline.filter(|deadline| deadline.state == DeadlineState::Renewable);
                     prop_assert_eq!(is_renewed, deadline.is_some());
@@ -156,8 +167,9 @@ proptest! {
                     let until = model.paused_since.map_or(now, |since| since.min(now));
                     let delay = until.saturating_sub(expected.max(model.last_wake));
                     model.last_wake = now;
+                    let counted = if model.paused_since.is_some() { 0 } else { mem::take(&mut model.counted_delay) };
                     if delay > 50 * MS {
-                        model.extend_all(delay);
+                        model.extend_all(delay.saturating_sub(counted));
                         prop_assert_eq!(status, TimerStatus::Stalled(Duration::from_nanos(delay)));
                     } else if behind > 50 * MS {
                         prop_assert_eq!(status, TimerStatus::ClockWentBack(Duration::from_nanos(behind)));
@@ -184,20 +196,23 @@ proptest! {
                 Call::Pause => {
                     expiry.pause(moment(now));
                     let since = model.latest_reading(now);
-                    model.paused_since.get_or_insert(since);
+                    if model.paused_since.is_none() {
+                        (model.paused_since, model.counted_delay) = (Some(since), 0);
+                    }
                 }
                 Call::Resume => {
                     expiry.resume(moment(now));
                     let until = model.latest_reading(now);
                     if let Some(since) = model.paused_since.take() {
-                        model.extend_all(until - since);
+                        let counted = mem::take(&mut model.counted_delay);
+                        model.extend_all(until - since - counted);
                         model.last_wake = now;
                     }
                 }
                 Call::RetryExpiry => {
                     let failed = std::mem::take(&mut all_expired);
                     expiry.retry_expiry(&failed, moment(now));
-                    let from = model.latest_reading(now);
+                    let from = model.count_delay_until(now);
                     for id in failed {
                         let deadline = model.deadlines.get_mut(&id);
                         if let Some(deadline) = deadline.filter(|d| d.state == DeadlineState::Expiring) {

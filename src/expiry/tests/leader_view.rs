@@ -19,6 +19,7 @@ pub(crate) struct ReadingsView {
     pub(crate) latest: Moment,
     pub(crate) last_wake: Moment,
     pub(crate) paused_since: Option<Moment>,
+    pub(crate) counted_delay: Duration,
 }
 
 impl LeaderExpiry {
@@ -34,7 +35,8 @@ impl LeaderExpiry {
     }
 
     pub(crate) fn readings_view(&self) -> ReadingsView {
-        ReadingsView { latest: self.latest, last_wake: self.last_wake, paused_since: self.paused_since }
+        let Self { latest, last_wake, paused_since, counted_delay, .. } = *self;
+        ReadingsView { latest, last_wake, paused_since, counted_delay }
     }
 
     /// Whether [`take_expired`](Self::take_expired) would return something.

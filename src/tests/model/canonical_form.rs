@@ -208,7 +208,7 @@ impl<'a> Writer<'a> {
         let readings = expiry.readings_view();
         let paused_since = readings.paused_since.map_or(u8::MAX, |since| relative_to(now, since));
         self.put(1);
-        self.bytes.push(paused_since);
+        self.bytes.extend([paused_since, units(readings.counted_delay)]);
         // Without a deadline these don't matter, because the next deadline resets them.
         if expiry.deadline_views().next().is_some() {
             self.bytes.extend([relative_to(now, readings.latest), relative_to(now, readings.last_wake)]);

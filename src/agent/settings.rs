@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     backends::Backends,
-    fleet::{discovery::Discovery, older_leases::OlderLeaseWait},
+    fleet::{discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
     membership::{departure::Departure, planner::MembershipPolicy},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 /// The time between two copies of a request, in multiples of the longest election timeout.
 const ATTEMPT_ELECTIONS: u32 = 2;
 
-/// With discovery and data directories, stops don't make the voters fewer than this, unless a number of agents is expected.
+/// The value of [`AgentSettings::voters_min`], unless a number of agents is expected.
 const VOTERS_MIN: usize = 3;
 
 /// The valid settings of an agent.
@@ -49,6 +49,8 @@ pub(crate) struct AgentSettings {
     pub(super) renewer: Arc<Renewer>,
     /// The same.
     pub(super) older_leases: OlderLeaseWait,
+    /// The same.
+    pub(super) seen_token: Arc<SeenToken>,
     pub(super) admission: Admission,
     pub(super) backends: Backends,
 }
@@ -106,14 +108,17 @@ impl AgentSettings {
         }
     }
 
+    /// A voter gives up its vote for a stop with a data directory, or for an odd number of voters, only if this many remain.
+    pub(super) fn voters_min(&self) -> usize {
+        self.discovery().and_then(|discovery| discovery.expect).unwrap_or(VOTERS_MIN)
+    }
+
     /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
     pub(super) fn departure_on_stop(&self) -> Option<Departure> {
         match self.discovery() {
             Some(_) if !self.backends.is_durable() => Some(Departure::ForGood),
             _ if self.leaves_on_stop => Some(Departure::Leave),
-            Some(discovery) => {
-                Some(Departure::MayReturn { voters_min: discovery.expect.unwrap_or(VOTERS_MIN) })
-            }
+            Some(_) => Some(Departure::MayReturn { voters_min: self.voters_min() }),
             None => None,
         }
     }

@@ -11,9 +11,9 @@ const GRANT_BITS: u32 = 20;
 /// A fencing token: each grant in a cluster gets a larger one than all grants before it.
 ///
 /// The tokens of a cluster start at its creation time (milliseconds since 1970) `<< 20`. So a new cluster
-/// starts above all tokens of an older one, if the wall clock of its first leader shows a later time, and the
-/// older cluster granted fewer than 2^20 leases (about a million) per millisecond on average. The 44 bits for
-/// the time last until the year 2527.
+/// starts above all tokens of an older one, if the wall clocks of most of its founders show a later time, and
+/// the older cluster granted fewer than 2^20 leases (about a million) per millisecond on average. The 44 bits
+/// for the time last until the year 2527.
 ///
 /// In JSON and other text formats, a token is a string, because many parsers round numbers above 2^53. Numbers are
 /// accepted too.
@@ -37,6 +37,11 @@ impl Token {
     pub(crate) const fn floor_at(unix_ms: u64) -> Self {
         let ms_max = u64::MAX >> GRANT_BITS;
         Self((if unix_ms > ms_max { ms_max } else { unix_ms }) << GRANT_BITS)
+    }
+
+    /// The millisecond among whose tokens this one is.
+    pub(crate) const fn unix_ms(self) -> u64 {
+        self.0 >> GRANT_BITS
     }
 
     /// The token of the next grant. `None` after the largest one.

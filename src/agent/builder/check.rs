@@ -1,6 +1,6 @@
 //! Checks the settings of an agent. The error lists all faults, in the order of the functions here.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::AgentBuilder;
 use crate::{
@@ -66,6 +66,7 @@ impl AgentBuilder {
             ttl_max,
             renewer: Renewer::new(self.clock.clone(), Host::current(self.host)),
             older_leases: OlderLeaseWait::default(),
+            seen_token: Arc::default(),
             admission: Admission::new(self.backends.quotas),
             clock: self.clock,
             backends: self.backends.for_one_agent(),

@@ -23,7 +23,7 @@
 //! A cluster that forms by itself has the promise of every listed agent, and an agent that knows a cluster promises nothing. So no
 //! member of an older cluster runs, or it has forgotten that cluster, which is the same as a crash. The older cluster's last
 //! renewal was before the promises, and none of its leases is longer than `ttl_max` (`ttl_limit.rs`). The new cluster grants nothing
-//! for that long. Its tokens start above the present time.
+//! for that long. Its tokens start above the present time (`first_token.rs`).
 //!
 //! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
 //! (`startup/stored_cluster.rs`). So it is assumed as well that a member of the newer cluster answers them then.

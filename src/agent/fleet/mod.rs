@@ -13,12 +13,15 @@
 //! | `ttl_limit.rs` | no lease is longer than a new cluster waits |
 //! | `other_clusters.rs` | a member looks for other clusters, and tells them of its leases |
 //! | `older_leases.rs` | a cluster waits for the leases of an older one that it was told of |
+//! | `first_token.rs` | where the tokens of a new cluster start |
+//! | `wall_clocks.rs` | reads the wall clocks of other agents, and warns of those that differ |
 //!
-//! The last three also apply to clusters with founders. Discovery only finds agents. Raft alone decides who is a member.
+//! The last five also apply to clusters with founders. Discovery only finds agents. Raft alone decides who is a member.
 
 pub(super) mod answers;
 pub(super) mod belonging;
 pub(super) mod discovery;
+pub(super) mod first_token;
 pub(super) mod forming;
 pub(super) mod init;
 pub(super) mod kinship;
@@ -28,3 +31,4 @@ pub(super) mod older_leases;
 pub(super) mod other_clusters;
 pub(super) mod ttl_limit;
 pub(super) mod voters;
+pub(super) mod wall_clocks;

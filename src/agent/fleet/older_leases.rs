@@ -9,8 +9,9 @@
 //! An agent knows only since when it has its cluster, which is later than the formation. So a report that comes weeks later would
 //! hold back a cluster whose leader has just restarted. The tokens show by the wall clock that such a cluster is old enough.
 //!
-//! That compares the wall clocks of two machines: of this agent, and of the first leader of its cluster. The assumption is that this
-//! one is ahead by at most [`WALL_CLOCK_MARGIN`]. If it is by more, the wait is shorter by the rest.
+//! That compares the wall clock of this agent with those of the founders (`first_token.rs`). The assumption is that this one is ahead
+//! by at most [`WALL_CLOCK_MARGIN`]. If it is by more, the wait is shorter by the rest. A founder that has run since the formation
+//! needs no wall clock.
 //!
 //! This narrows a gap, and doesn't close it: nobody may meet the new cluster, and what it has granted or queued before stays.
 
@@ -43,6 +44,8 @@ pub(crate) struct OlderLeaseWait {
 struct State {
     /// The present cluster, and since when the agent has it.
     joined: Option<(ClusterId, Moment)>,
+    /// Whether that was at the formation of the cluster.
+    has_seen_formation: bool,
     /// The longest ttl of each cluster that the agent was told of while it had none.
     reports: BTreeMap<ClusterId, Duration>,
     /// The report that lasts longest, and its end: at most one of each kind, forwarded or not.
@@ -55,6 +58,7 @@ impl OlderLeaseWait {
         let reports = {
             let mut state = lock(&self.state);
             state.joined = Some((cluster, settings.clock.now()));
+            state.has_seen_formation = false;
             std::mem::take(&mut state.reports)
         };
         for (cluster, ttl) in reports {
@@ -63,6 +67,11 @@ impl OlderLeaseWait {
                 OlderLeases { cluster, ttl, since: LeasesSince::Formation, is_forwarded: false },
             );
         }
+    }
+
+    /// The cluster that the agent has entered is being formed now.
+    pub(crate) fn note_formation(&self) {
+        lock(&self.state).has_seen_formation = true;
     }
 
     /// The agent has no cluster until the next [`enter`](Self::enter).
@@ -99,12 +108,18 @@ impl OlderLeaseWait {
 
     /// The reports that hold the cluster back now, each with the time that it still does.
     fn active(&self, now: Moment, replica: &Replica) -> Vec<(OlderLeases, Duration)> {
-        let waits =
-            lock(&self.state).waits.iter().filter(|(_, until)| *until > now).copied().collect::<Vec<_>>();
+        let (waits, has_seen_formation) = {
+            let state = lock(&self.state);
+            (
+                state.waits.iter().filter(|(_, until)| *until > now).copied().collect::<Vec<_>>(),
+                state.has_seen_formation,
+            )
+        };
         let is_too_late = |leases: &OlderLeases| {
             let began_ms = clock::wall_unix_ms().saturating_sub(ceil_ms(leases.ttl + WALL_CLOCK_MARGIN));
             let is_older = |token| token < Token::floor_at(began_ms);
             leases.since == LeasesSince::Formation
+                && !has_seen_formation
                 && replica.read().table().last_token().is_some_and(is_older)
         };
         waits

@@ -1,21 +1,25 @@
 //! Reports each change of the leader to the lessor. The first leader of a cluster also proposes the bootstrap entry here.
 
+use std::sync::Arc;
+
 use super::Lessor;
 use crate::{
-    agent::settings::AgentSettings,
+    agent::{fleet::first_token, membership::bootstrap::BootstrapPlan, settings::AgentSettings},
     runtime::{self, Either, clock},
     state_machine::{Command, Entry},
-    types::{Moment, Token},
+    transport::Transport,
+    types::{Moment, NodeId},
 };
 
 /// The conditions under which a new cluster begins to grant leases.
 ///
 /// Only a founder has them. A leader must apply the bootstrap entry before it accepts new members, so their logs contain it
 /// before they can lead.
-#[derive(Clone, Copy)]
 pub(crate) struct FirstGrant {
-    /// All tokens are larger than this one.
-    pub(crate) tokens_above: Token,
+    /// Its founders are asked where the tokens start.
+    pub(crate) plan: BootstrapPlan,
+    pub(crate) node_id: NodeId,
+    pub(crate) transport: Arc<dyn Transport>,
     /// The leases of an earlier cluster have ended at this time.
     pub(crate) earliest: Moment,
 }
@@ -40,20 +44,25 @@ pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_gran
         // A second bootstrap entry would have no effect.
         if lessor.deadlines.ready_term() == Some(now.term)
             && !lessor.is_bootstrapped()
-            && let Some(FirstGrant { tokens_above, earliest }) = first_grant
+            && let Some(FirstGrant { plan, node_id, transport, earliest }) = &first_grant
         {
-            let clock_now = settings.clock.now();
-            let wait = earliest.since(clock_now).max(settings.older_leases.left(clock_now, &lessor.replica));
+            let wait_left = || {
+                let clock_now = settings.clock.now();
+                earliest.since(clock_now).max(settings.older_leases.left(clock_now, &lessor.replica))
+            };
+            let wait = wait_left();
             if !wait.is_zero() {
                 // The timer may be faster than the clock, so the clock is read again.
                 runtime::select2(watch.changed(), runtime::sleep(wait)).await;
                 continue;
             }
-            // Founders may have waited for each other for a long time, in which another cluster may have granted
-            // leases. So the tokens also start above the present time.
-            let wall_unix_ms = clock::wall_unix_ms();
-            let tokens_above = tokens_above.max(Token::floor_at(wall_unix_ms));
-            let entry = Entry { wall_unix_ms, command: Command::Bootstrap { tokens_above } };
+            let tokens_above = first_token::tokens_above(&**transport, settings, *node_id, plan).await;
+            // It may have been told of older leases meanwhile.
+            if !wait_left().is_zero() {
+                continue;
+            }
+            let entry =
+                Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Bootstrap { tokens_above } };
             if let Err(error) = lessor.consensus.propose_in(now.term, entry).await {
                 tracing::warn!(%error, "the bootstrap entry was not committed; trying again");
                 runtime::sleep(settings.timing.heartbeat).await;

@@ -98,4 +98,5 @@ async fn give_up_cluster(agent: &CurrentNode, node: Arc<Node>, loss: Loss) {
     // First, so that a request that this node refuses waits for the next one.
     agent.mark_lost(node.clone(), loss);
     node.shut_down(ShutdownCause::ClusterLost).await;
+    agent.settings().seen_token.note(node.replica().read().table().last_token());
 }

@@ -74,7 +74,7 @@
 //!   process, and its former self has ended. Then the old cluster has lost all founders, and its majority with
 //!   them (but see the limits). A founder that is only cut off doesn't answer, so the others wait for it.
 //! - **No name has two holders,** because the new cluster waits until the leases of the old one have expired (see above).
-//! - **Tokens increase,** because they start at the time of the bootstrap.
+//! - **Tokens increase,** because they start at the time of the bootstrap (`fleet/first_token.rs`).
 //! - **A restarted founder joins a cluster that lives.** Each member says whether it hears a leader. If it does, the
 //!   founder joins. If not, the founder waits until the member hears one again, or has forgotten the cluster.
 //!
@@ -98,6 +98,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    agent::fleet::first_token::SeenToken,
     codec::{self, Since},
     error::StartError,
     raft::{FLEET_VERSION, Member},
@@ -120,7 +121,8 @@ pub(crate) const RESPONSE_GRACE: Duration = Duration::from_millis(300);
 pub(crate) struct BootstrapPlan {
     /// The id of the new cluster.
     pub(crate) cluster: ClusterId,
-    /// When the plan was created, in milliseconds since 1970. The cluster's tokens start above this time.
+    /// The cluster's tokens start above this time, in milliseconds since 1970: usually when the plan was created
+    /// (`fleet/first_token.rs`).
     pub(crate) created_unix_ms: u64,
     /// The founder that created the plan, and forms the cluster.
     pub(crate) coordinator: NodeId,
@@ -237,6 +239,7 @@ pub(crate) struct Bootstrapper {
     missing: Vec<String>,
     save_cluster: SaveCluster,
     in_memory: bool,
+    seen_token: Arc<SeenToken>,
     /// See [`BootstrapResponse::Hello`].
     may_forget: AtomicBool,
     /// The existing cluster that this agent joins or has joined. Locked while this, or a promise, is being stored.
@@ -268,9 +271,9 @@ impl Bootstrapper {
         agent: String,
         address: String,
         (founders, missing): (Vec<String>, Vec<String>),
-        plan: Option<BootstrapPlan>,
-        joined: Option<ClusterId>,
+        (plan, joined): (Option<BootstrapPlan>, Option<ClusterId>),
         (save_cluster, in_memory): (SaveCluster, bool),
+        seen_token: Arc<SeenToken>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -280,6 +283,7 @@ impl Bootstrapper {
             missing,
             save_cluster,
             in_memory,
+            seen_token,
             may_forget: AtomicBool::new(in_memory),
             joined: Mutex::new(joined),
             plan: watch::channel(plan).0,

@@ -10,7 +10,7 @@ use crate::{
             belonging::{self, Decision, Evidence, Loss, Wait},
             discovery::Discovery,
             forming::{Founders, Newcomer},
-            kinship::View,
+            kinship::{Verdict, View},
             meetings::Round,
         },
         membership::{
@@ -39,7 +39,7 @@ pub(super) async fn run(startup: &Startup, discovery: &Discovery) -> Result<Admi
 }
 
 async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admission, StartFailure> {
-    let Startup { settings, bootstrapper, meetings, init_requests, progress, .. } = startup;
+    let Startup { settings, transport, bootstrapper, meetings, init_requests, progress, .. } = startup;
     #[cfg(feature = "chaos")]
     let began = settings.clock.now();
     let (mut hosts, mut grown_at) = (BTreeSet::new(), settings.clock.now());
@@ -60,8 +60,14 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
         let now = settings.clock.now();
         grown_at = if round.hosts.is_subset(&hosts) { grown_at.min(now) } else { now };
         hosts.clone_from(&round.hosts);
+        let view = View { own: &own, round: &round };
+        // A cluster without a leader may end before this agent has joined it.
+        for ending in view.clusters().iter().filter(|it| !it.known.has_leader && it.verdict == Verdict::Ours)
+        {
+            settings.seen_token.note(ending.known.tokens_above);
+        }
         let decision = belonging::decide(&Evidence::Newcomer(Newcomer {
-            view: View { own: &own, round: &round },
+            view,
             voters_max,
             is_commanded: forms_now,
             steady_for: now.since(grown_at),
@@ -82,9 +88,16 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
                 };
             }
             Decision::Form(founders) => {
-                let plan = form(startup, founders, is_commanded).await?;
-                commands.answer(&Ok(InitReply::Formed(plan.cluster)));
-                return Ok(Admission::Founder(plan));
+                let time = bootstrapper
+                    .time_for_plan(&**transport, &*settings.clock, progress, &founders.members)
+                    .await;
+                // It may have given its promise to another agent meanwhile.
+                if let Some(time) = time.filter(|_| bootstrapper.plan().is_none()) {
+                    let plan = form(startup, founders, time, is_commanded).await?;
+                    commands.answer(&Ok(InitReply::Formed(plan.cluster)));
+                    return Ok(Admission::Founder(plan));
+                }
+                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
             }
             Decision::Wait(Wait { what, remedy, failures }) => {
                 progress.report(settings.clock.as_ref(), &what, remedy, &failures);
@@ -100,6 +113,7 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
 async fn form(
     startup: &Startup,
     founders: Founders,
+    created_unix_ms: u64,
     is_commanded: bool,
 ) -> Result<BootstrapPlan, StartFailure> {
     let Startup { settings, transport, bootstrapper, progress, .. } = startup;
@@ -112,8 +126,10 @@ async fn form(
     let fleet =
         FleetPlan { voters: founders.voters, grants_in: settings.timing.clock_drift_max.lengthen(awaited) };
     let creator = bootstrapper.clone();
-    let created =
-        runtime::spawn_blocking(move || creator.create_plan(founders.members, Vec::new(), Some(fleet))).await;
+    let created = runtime::spawn_blocking(move || {
+        creator.create_plan(created_unix_ms, founders.members, Vec::new(), Some(fleet))
+    })
+    .await;
     let plan = match created.map_err(|_| StartError::Stopped)? {
         Ok(plan) => plan,
         Err(StartError::AlreadyBootstrapped { .. }) => {

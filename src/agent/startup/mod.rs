@@ -181,6 +181,9 @@ impl Startup {
             Either::Second(Ok(node)) => return Ok(node),
             Either::Second(Err(failure)) => failure,
         };
+        if let Some(node) = &self.node {
+            self.settings.seen_token.note(node.replica().read().table().last_token());
+        }
         // The node may have got a vote already.
         if let (Some(node), StartFailure::Error(_)) = (self.node.take(), &failure) {
             node.lifecycle().transition_to_leaving();

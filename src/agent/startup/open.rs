@@ -54,9 +54,9 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
             StartMode::Bootstrap(founders) => (founders.clone(), settings.missing_founders.clone()),
             _ => Default::default(),
         },
-        plan,
-        joined,
+        (plan, joined),
         (save_cluster, !is_durable),
+        settings.seen_token.clone(),
     );
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
     let meetings = Meetings::new(settings.clone(), node_id, bootstrapper.clone());

@@ -4,11 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use super::{check_directory::CheckedStart, find_cluster::FoundCluster};
 use crate::{
-    agent::{context::NodeContext, lessor::leadership::FirstGrant, node::Node, settings::AgentSettings},
+    agent::{
+        context::NodeContext, fleet::wall_clocks, lessor::leadership::FirstGrant, node::Node,
+        settings::AgentSettings,
+    },
     error::StartError,
     raft::PersistedState,
     runtime,
-    types::{Moment, Token},
+    types::Moment,
 };
 
 pub(super) async fn run(
@@ -21,6 +24,9 @@ pub(super) async fn run(
     let consensus = &context.consensus;
     if persisted.has_voted {
         wait_for_old_leader_lease(&context.settings, checked.began).await;
+    }
+    if cluster.plan.is_some() && !persisted.has_log {
+        context.settings.older_leases.note_formation();
     }
     consensus.run();
     checked.server.set_node(context, node.clone());
@@ -35,10 +41,15 @@ pub(super) async fn run(
         );
         consensus.initialize(plan.voters()).await.map_err(|_| StartError::Stopped)?;
     }
-    node.spawn_tasks(cluster.plan.as_ref().map(|plan| FirstGrant {
-        tokens_above: Token::floor_at(plan.created_unix_ms),
+    node.spawn_tasks(cluster.plan.clone().map(|plan| FirstGrant {
+        plan,
+        node_id: context.node_id,
+        transport: context.transport.clone(),
         earliest: cluster.older_leases_end,
     }));
+    if !context.settings.backends.is_in_process() {
+        context.tasks.spawn(wall_clocks::compare_with_leader(context.clone()));
+    }
     Ok(())
 }
 

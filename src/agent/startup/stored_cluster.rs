@@ -43,6 +43,7 @@ impl StoredCluster {
         let table =
             StoppedMember::read(&startup.recovered).map_err(|error| startup.unreadable_log(&error))?.table;
         let (last_token, longest_ttl) = (table.last_token(), Duration::from_millis(table.longest_ttl_ms()));
+        settings.seen_token.note(last_token);
         if let Some(token) = last_token {
             meetings.set_stored_token(token);
         }

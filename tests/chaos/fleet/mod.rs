@@ -8,8 +8,9 @@
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
 //! | `name_services.rs` | short answers, and addresses that have gone to another fleet |
-//! | `returning.rs` | agents with data directories that stop and return at once |
+//! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
+//! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
 //! | `any_pace.rs` | random scaling with random faults |
 
 use leasehold::chaos::InjectedBug;
@@ -25,6 +26,7 @@ mod older_clusters;
 mod returning;
 mod scaling;
 mod small_sizes;
+mod wrong_clocks;
 
 /// The bugs that have a story here.
 pub(crate) const BUGS: [InjectedBug; 10] = [

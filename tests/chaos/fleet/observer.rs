@@ -10,7 +10,7 @@ use leasehold::{Lease, Token};
 /// A cluster's tokens start at the millisecond of its bootstrap, shifted by this many bits. So a token names its cluster.
 const GRANT_BITS: u32 = 20;
 
-fn cluster_of(token: Token) -> u64 {
+pub(super) fn cluster_of(token: Token) -> u64 {
     token.get() >> GRANT_BITS
 }
 

@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use leasehold::{
-    ClusterHandle, Lease, LossReason,
+    ClusterHandle, Lease, LossReason, MemberRole,
     chaos::{DnsConditions, NemesisOp},
 };
 
@@ -73,6 +73,24 @@ pub(super) async fn meet_an_old_client(fleet: &Fleet) {
 #[test]
 fn new_cluster_waits_for_the_long_leases_of_a_client_of_the_older_one() {
     tell(Storage::Disks, meet_an_old_client);
+}
+
+#[test]
+fn founder_whose_clock_is_ahead_does_not_take_its_new_cluster_for_an_old_one() {
+    tell(Storage::Disks, async |fleet| {
+        found(fleet).await;
+        let client = fleet.connect(CLIENT).await;
+        let _old = long_lease(fleet, &client, "witness").await;
+        fleet.apply(NemesisOp::Isolate(CLIENT));
+        fleet.wipe(0..3);
+        fleet.apply(NemesisOp::WallClock { agent: 0, wrong_ms: 7_200_000 });
+        (0..3).for_each(|agent| fleet.apply(NemesisOp::Restart(agent)));
+        let leader = fleet.ready(0).await;
+        assert_eq!(leader.status().role, MemberRole::Leader);
+        fleet.apply(NemesisOp::Rejoin(CLIENT));
+        fleet.sleep(10 * S).await;
+        assert!(leader.lease("orders.db").wait_at_most(S).acquire().await.is_err(), "it grants too early");
+    });
 }
 
 #[test]

@@ -7,14 +7,14 @@ use super::{
     REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, send_request, sleep_between,
 };
 use crate::{
-    agent::progress_log::{Failures, ProgressLog},
+    agent::{
+        fleet::first_token,
+        progress_log::{Failures, ProgressLog},
+    },
     codec,
     error::StartError,
     raft::Member,
-    runtime::{
-        self,
-        clock::{self, Clock},
-    },
+    runtime::{self, clock::Clock},
     transport::Transport,
     types::{ClusterId, NodeId},
 };
@@ -127,11 +127,19 @@ impl Bootstrapper {
             Some(plan) => plan,
             None => {
                 let found = async {
-                    let quorum = self.contact_founders(transport, clock, progress).await?;
-                    if quorum.coordinator == self.address {
-                        return self.create_plan(quorum.members, quorum.missing, None);
+                    loop {
+                        let Quorum { members, missing, coordinator } =
+                            self.contact_founders(transport, clock, progress).await?;
+                        if coordinator != self.address {
+                            return Err(self
+                                .wait_for_coordinator(transport, clock, progress, &coordinator)
+                                .await);
+                        }
+                        if let Some(time) = self.time_for_plan(transport, clock, progress, &members).await {
+                            return self.create_plan(time, members, missing, None);
+                        }
+                        sleep_between(RETRY_PAUSE).await;
                     }
-                    Err(self.wait_for_coordinator(transport, clock, progress, &quorum.coordinator).await)
                 };
                 match runtime::select2(self.wait_for_promise(), found).await {
                     runtime::Either::First(plan) => plan.ok_or(StartError::Stopped)?,
@@ -263,16 +271,34 @@ impl Bootstrapper {
         Ok(Quorum { members, missing, coordinator: coordinator.clone() })
     }
 
+    /// Step 2, on the coordinator: finds the time at which the tokens start. `None` if a founder doesn't answer. Cancel-safe.
+    pub(crate) async fn time_for_plan(
+        &self,
+        transport: &dyn Transport,
+        clock: &dyn Clock,
+        progress: &ProgressLog,
+        founders: &BTreeMap<NodeId, Member>,
+    ) -> Option<u64> {
+        let time =
+            first_token::time_for_plan(transport, clock, (self.node, &self.seen_token), founders).await;
+        let remedy = "check that they run, and that this agent can reach their addresses";
+        time.map_err(|silent| {
+            progress.report(clock, "waiting for founders to tell their time", remedy, &silent)
+        })
+        .ok()
+    }
+
     /// Step 2, on the coordinator: creates the plan, and stores it before the other founders are asked.
     pub(crate) fn create_plan(
         &self,
+        created_unix_ms: u64,
         members: BTreeMap<NodeId, Member>,
         missing: Vec<String>,
         fleet: Option<FleetPlan>,
     ) -> Result<BootstrapPlan, StartError> {
         let plan = BootstrapPlan {
             cluster: ClusterId::from_random(runtime::random_u128()),
-            created_unix_ms: clock::wall_unix_ms(),
+            created_unix_ms,
             coordinator: self.node,
             members,
             missing,
@@ -377,7 +403,15 @@ mod tests {
     fn founder(missing: &str) -> std::sync::Arc<Bootstrapper> {
         let (node, save) = (NodeId::from_bits(0), Box::new(|_: ClusterId, _: Option<&BootstrapPlan>| Ok(())));
         let lists = (list("abcde"), list(missing));
-        Bootstrapper::new(node, "b".to_owned(), "b".to_owned(), lists, None, None, (save, false))
+        Bootstrapper::new(
+            node,
+            "b".to_owned(),
+            "b".to_owned(),
+            lists,
+            (None, None),
+            (save, false),
+            Default::default(),
+        )
     }
 
     /// The own list, the lists of those that answer, the silent ones, and other failures. Then the missing ones and the

@@ -13,7 +13,10 @@ use crate::{
     admission::{Overloaded, Party},
     agent::{
         context::NodeContext,
-        fleet::meetings::Meetings,
+        fleet::{
+            meetings::Meetings,
+            wall_clocks::{ClockReport, READ_CLOCK},
+        },
         membership::{
             address_check::check_new_address,
             bootstrap::{BootstrapRequest, Bootstrapper},
@@ -322,6 +325,10 @@ impl Handler for AgentServer {
             QUERY => Box::pin(self.handle_query(caller, payload)),
             MEMBER_REQUEST => Box::pin(self.handle_member_request(caller, payload)),
             MEMBER_SLOWDOWNS => Box::pin(self.handle_member_slowdowns(caller, payload)),
+            READ_CLOCK => Box::pin(async move {
+                require_member(caller)?;
+                respond(caller, &ClockReport::of(&self.start.settings))
+            }),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
             DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),

@@ -162,7 +162,7 @@ impl MembershipManager {
         }
     }
 
-    /// Asks discovery about the unreachable members. In memory, one that is no longer listed has ended.
+    /// Asks discovery about the unreachable members. One that is no longer listed has ended, if it was in memory or has a namesake.
     async fn find_unlisted(&self) {
         let Some(discovery) = self.settings.discovery() else { return };
         let members = self.consensus.membership().members;
@@ -363,7 +363,7 @@ impl MembershipManager {
         if !view.membership.members.contains_key(&node) {
             return Ok(());
         }
-        match view.cluster_view(self).removal_of(node) {
+        match view.cluster_view(self).removal_of(node, self.settings.voters_min()) {
             Some(change) => self.execute(view, change).await,
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \

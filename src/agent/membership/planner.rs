@@ -11,7 +11,8 @@
 //! - **Elections don't make members look dead.** Only the leader plans, and it counts each member's silence from the start
 //!   of its own leadership at the earliest.
 //! - **Odd numbers.** Four voters tolerate no more failures than three. So an odd number grows by two or not at all, and
-//!   dead voters without a replacement are removed in pairs.
+//!   dead voters without a replacement are removed in pairs. A voter that stops or leaves takes a second vote with it, as far as
+//!   enough voters remain.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
@@ -52,8 +53,8 @@ pub(crate) struct MemberView {
     /// under a new id; the old id never returns. The address alone proves nothing, because members can swap theirs. Also
     /// if it is in memory and unreachable, and discovery no longer lists it.
     pub(crate) is_replaced: bool,
-    /// If it has no data directory: the newer member with its name, if that one answers. Then its process has certainly
-    /// ended, and the newer member takes its place at once.
+    /// The newer member with its name, if that one answers. Then its process has ended, and the newer member takes its place
+    /// at once. With a data directory, only if it is unreachable, and discovery no longer lists its address, or another member has that.
     pub(crate) successor: Option<NodeId>,
 }
 
@@ -131,40 +132,42 @@ impl ClusterView<'_> {
 
     /// The change that removes a member on request. A learner takes its vote if one is available. `None` if the removal
     /// could cost the quorum, or if the member leads: it must transfer leadership first.
-    pub(crate) fn removal_of(&self, node: NodeId) -> Option<MembershipChange> {
-        self.removal(node, 0)
+    ///
+    /// If an even number of voters would remain, one more becomes a learner, unless fewer than `voters_min` would remain then.
+    pub(crate) fn removal_of(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
+        if !self.members.get(&node)?.is_voter {
+            return Some(remove_learner(node, ChangeReason::Requested));
+        }
+        let change = self.without_voter(node, self.votes_to_odd(voters_min))?;
+        Some(MembershipChange { remove: [node].into(), ..change })
     }
 
-    /// The same for a member in memory that stops. If an even number of voters would remain, one more becomes a learner: they
-    /// tolerate no fewer failures then, and its crash costs nothing.
+    /// The same for a member in memory that stops. An odd number of voters always remains: they tolerate no fewer failures
+    /// than one more, and the crash of the new learner costs nothing.
     pub(crate) fn stop_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        self.removal(node, self.votes_to_odd())
+        self.removal_of(node, 0)
     }
 
     /// The same for a voter in memory that goes on as a learner.
     pub(crate) fn standby_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        self.without_voter(*self.voters().get(&node)?, self.votes_to_odd())
+        self.without_voter(*self.voters().get(&node)?, self.votes_to_odd(0))
     }
 
-    /// How many more voters must go with one, so that an odd number remains.
-    fn votes_to_odd(&self) -> usize {
-        usize::from(self.candidates().next().is_none() && !self.voters().len().is_multiple_of(2))
+    /// How many more voters must go with one, so that an odd number remains. Zero if that number is below `voters_min`.
+    fn votes_to_odd(&self, voters_min: usize) -> usize {
+        let voters = self.voters().len();
+        let becomes_even = self.candidates().next().is_none() && !voters.is_multiple_of(2);
+        usize::from(becomes_even && voters.saturating_sub(2) >= voters_min)
     }
 
-    /// The change for a voter with a data directory that stops, and may return: it becomes a learner. `None` if it keeps its
-    /// vote, because no learner can take it, and fewer than `voters_min` would remain.
+    /// The change for a voter with a data directory that stops, and may return: it becomes a learner, and another voter may as
+    /// well, as in a [removal](Self::removal_of). `None` if it keeps its vote, because no learner can take it, and fewer
+    /// than `voters_min` would remain.
     pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
         let voters = self.voters();
-        let change = self.without_voter(*voters.get(&node)?, 0)?;
+        let change = self.without_voter(*voters.get(&node)?, self.votes_to_odd(voters_min))?;
         let remaining = voters.len() + change.promote.len() - change.demote.len();
         (remaining >= voters_min.min(voters.len())).then_some(change)
-    }
-
-    fn removal(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
-        if !self.members.get(&node)?.is_voter {
-            return Some(remove_learner(node, ChangeReason::Requested));
-        }
-        Some(MembershipChange { remove: [node].into(), ..self.without_voter(node, more)? })
     }
 
     /// The change that takes the votes of this member and of `more` others. Unreachable voters lose theirs in the same change, as

@@ -176,7 +176,7 @@ fn votes(change: Option<MembershipChange>) -> Option<(BTreeSet<NodeId>, BTreeSet
 }
 
 #[test]
-fn member_that_goes_takes_dead_voters_with_it_only_if_the_quorum_needs_that() {
+fn member_that_goes_takes_dead_voters_with_it_for_the_quorum_or_an_odd_number() {
     // The members; then who is promoted, and who is demoted when member 2 leaves, and when it stops in memory.
     type Ids = &'static [u64];
     let cases: [(&str, Ids, Ids, Ids); 6] = [
@@ -184,19 +184,23 @@ fn member_that_goes_takes_dead_voters_with_it_only_if_the_quorum_needs_that() {
         ("vvv", &[], &[2], &[2, 3]),
         ("vvq", &[], &[2, 3], &[2, 3]),
         ("vvqo", &[4], &[2], &[2]),
-        ("vvvvq", &[], &[2], &[2, 5]),
+        ("vvvvq", &[], &[2, 5], &[2, 5]),
         ("vvvqV", &[], &[2, 5], &[2, 5]),
     ];
     for (drawn, promoted, at_leave, at_stop) in cases {
         let members = members(drawn);
         let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
-        assert_eq!(votes(cluster.removal_of(node(2))), Some((nodes(promoted), nodes(at_leave))), "{drawn}");
+        assert_eq!(
+            votes(cluster.removal_of(node(2), 3)),
+            Some((nodes(promoted), nodes(at_leave))),
+            "{drawn}"
+        );
         assert_eq!(
             votes(cluster.stop_in_memory(node(2))),
             Some((nodes(promoted), nodes(at_stop))),
             "{drawn}"
         );
-        assert_eq!(cluster.removal_of(node(1)), None, "the leader of {drawn}");
+        assert_eq!(cluster.removal_of(node(1), 3), None, "the leader of {drawn}");
     }
 }
 
@@ -212,6 +216,21 @@ fn voters_with_data_do_not_shrink_below_the_floor() {
         let members = members(drawn);
         let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
         assert_eq!(votes(cluster.stop_with_data(node(2), 3)), expected, "{drawn}");
+    }
+}
+
+#[test]
+fn voter_with_data_that_goes_leaves_an_odd_number_unless_that_is_below_the_floor() {
+    for (drawn, voters_min, remaining) in
+        [("vvvvv", 3, 3), ("vvvvv", 4, 4), ("vvvvvo", 3, 5), ("vvvvvvv", 5, 5), ("vvv", 2, 2), ("vvv", 1, 1)]
+    {
+        let before = members(drawn);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &before };
+        for change in [cluster.stop_with_data(node(2), voters_min), cluster.removal_of(node(2), voters_min)] {
+            let mut after = before.clone();
+            apply(&mut after, &change.unwrap());
+            assert_eq!(voters(&after).len(), remaining, "{drawn}, at least {voters_min}");
+        }
     }
 }
 

@@ -1,8 +1,9 @@
-//! Agents with data directories that stop and return at once. What the leader knows of a stop must not outlast it.
+//! Agents with data directories that stop and return at once. What the leader knows of a stop must not outlast it. Also
+//! agents that return under their names without their data.
 
 use leasehold::{
     MemberRole, Timing,
-    chaos::{LinkConditions, NemesisOp},
+    chaos::{DnsConditions, LinkConditions, NemesisOp},
 };
 
 use super::harness::{Fleet, Storage, TTL_MAX, tell};
@@ -98,5 +99,50 @@ fn late_request_to_step_down_leaves_the_next_start_its_vote() {
             assert_eq!(fleet.voters(leader), [0, 1, 2, 3, 4]);
             fleet.sleep(20 * MS).await;
         }
+    });
+}
+
+/// A voter holds a lease, loses its machine, and starts again without its data at the address of machine 9.
+async fn return_without_data(fleet: &Fleet, size: usize, is_address_reused: bool) {
+    fleet.start(0..size);
+    fleet.settled().await;
+    fleet.sleep(2 * S).await;
+    let voters = fleet.voters(0);
+    // The leader or another one.
+    let lost = voters[fleet.seed() as usize % voters.len()];
+    let old = fleet.observe(fleet.ready(lost).await.acquire("orders.db").await.unwrap());
+    let (old_node, lost_at) = (fleet.ready(lost).await.status().node, fleet.now());
+    fleet.wipe([lost]);
+    fleet.apply(NemesisOp::SwapAddresses(lost, 9));
+    fleet.start([lost].into_iter().chain(is_address_reused.then_some(9)));
+    let agent = fleet.within(10 * S, "the replica is ready", fleet.ready(lost)).await;
+    assert_eq!(fleet.voters(lost), voters);
+    assert!(agent.status().members.iter().all(|member| member.node != old_node || !member.voter));
+    assert!(agent.acquire("orders.db").await.unwrap().token() > old.token());
+    assert!(fleet.now() >= lost_at + TTL_MAX - 100 * MS, "the old lease has ended early");
+}
+
+#[test]
+fn replica_that_returns_at_another_address_without_its_data_gets_its_vote() {
+    // With four, there is another learner that could take the vote.
+    for (size, is_address_reused) in [(3, false), (4, false), (3, true)] {
+        tell(Storage::Disks, async |fleet| return_without_data(fleet, size, is_address_reused).await);
+    }
+}
+
+#[test]
+fn silent_voter_keeps_its_vote_from_a_namesake_while_discovery_lists_it() {
+    tell(Storage::Disks, async |fleet| {
+        fleet.start(0..3);
+        fleet.settled().await;
+        let silent = (leader(fleet) + 1) % 3;
+        fleet.apply(NemesisOp::Isolate(silent));
+        fleet.copy_name(3, silent);
+        fleet.start([3]);
+        fleet.sleep(10 * S).await;
+        let wait = fleet.handle(3).unwrap().waiting_for().unwrap();
+        assert!(wait.contains("former self"), "{wait}");
+        fleet.apply(NemesisOp::Dns(DnsConditions { hidden: vec![silent], ..DnsConditions::default() }));
+        fleet.within(3 * S, "the namesake is ready", fleet.ready(3)).await;
     });
 }

@@ -179,6 +179,32 @@ fn voters_with_data_directories_shrink_to_expect_and_return_after_a_full_stop() 
 }
 
 #[test]
+fn five_replicas_with_data_directories_become_three_voters_and_survive_an_even_split() {
+    for leaves in [false, true] {
+        tell(Storage::Disks, async |fleet| {
+            (0..5).for_each(|agent| {
+                fleet.configure(agent, move |builder| builder.ttl_max(TTL_MAX).leave_on_stop(leaves))
+            });
+            fleet.start(0..5);
+            fleet.settled().await;
+            fleet.until(5 * S, "five agents vote", || fleet.voters(4).len() == 5).await;
+            // The leader or another one.
+            fleet.stop([(fleet.seed() as usize + usize::from(leaves)) % 5]);
+            fleet.stopped().await;
+            fleet.assert_nothing_lost().await;
+            let running = fleet.running();
+            let voters = fleet.voters(running[0]);
+            assert!(voters.len() == 3 && voters.iter().all(|voter| running.contains(voter)), "{voters:?}");
+
+            let (one, other) = running.split_at(2);
+            fleet.partition(one, other);
+            let majority = if one.iter().all(|agent| voters.contains(agent)) { one } else { other };
+            fleet.ready(majority[0]).await.lease("orders.db").wait_at_most(5 * S).acquire().await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn leave_on_stop_goes_below_expect() {
     tell(Storage::Disks, async |fleet| {
         (0..3)

@@ -157,9 +157,8 @@ pub(crate) async fn leave(VoterArgs { member: args, yes }: VoterArgs) -> Result<
     if !yes && is_voter(&member) && !has_successor && survived_then < survived_now {
         client.close().await;
         return Err(CliError::new(format!(
-            "without {}, the cluster has {} voters and survives {survived_then} failures instead of {survived_now}; add another agent first, or give --yes",
+            "without {}, the cluster survives {survived_then} failures instead of {survived_now}; add another agent first, or give --yes",
             member.agent,
-            live - 1,
         )));
     }
     let result = client.leave(member.node).await;

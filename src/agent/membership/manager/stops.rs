@@ -4,8 +4,9 @@
 //! first serves all others that have asked: otherwise leadership could pass from one stopping member to the next, and none would
 //! get its answer.
 //!
-//! A stop in memory keeps the number of voters odd. Two voters survive no crash, and one voter with a learner survives the
-//! crash of the learner. A member in memory is removed, unless it is on standby, which it says with a `voters_min` above zero.
+//! A stop keeps the number of voters odd; with a data directory, only down to `voters_min`. Two voters survive no crash, and one
+//! voter with a learner survives the crash of the learner. A member in memory is removed, unless it is on standby, which it says
+//! with a `voters_min` above zero.
 //!
 //! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
 //! leader gives the vote to the next learner. When the member starts again, it registers as before.

@@ -148,9 +148,14 @@ impl MembershipManager {
             };
             let mut last_heard = last_ack_age.map_or(first_seen, |age| (now - age).max(first_seen));
             let missed_heartbeats = now.since(last_heard) >= self.timing.heartbeat * GONE_HEARTBEATS;
-            let successor = (member.in_memory && missed_heartbeats)
-                .then(|| find_newer(&|other| other.agent == member.agent))
-                .flatten();
+            let is_silent = now.since(last_heard) >= self.policy.reachable_within;
+            let is_unlisted = is_silent && unlisted.contains(&member.addr);
+            // A member with a data directory may only be cut off, unless it has lost its address, too.
+            let has_ended = match member.in_memory {
+                true => missed_heartbeats,
+                false => is_unlisted || is_silent && find_newer(&|other| other.addr == member.addr).is_some(),
+            };
+            let successor = has_ended.then(|| find_newer(&|other| other.agent == member.agent)).flatten();
             let matched_index = replication.get(node).map_or(0, |replication| replication.matched_index);
             // Such a member answers, but can't be repaired: it has lost entries that it had acknowledged. It counts as
             // silent. A new member that is still receiving its first snapshot has no index yet.
@@ -182,9 +187,7 @@ impl MembershipManager {
                         other.addr == member.addr && other.agent == member.agent
                     })
                     .is_some()
-                        || member.in_memory
-                            && now.since(last_heard) >= self.policy.reachable_within
-                            && unlisted.contains(&member.addr),
+                        || member.in_memory && is_unlisted,
                     successor,
                 },
             );

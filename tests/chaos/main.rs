@@ -17,6 +17,7 @@
 //! | `shards.rs` | each shard has one owner, and the workers get equal shares |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
+//! | `outages.rs` | the length of an outage is not added to a lease that is granted or renewed at its end |
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `middleboxes.rs` | clients and agents behind a load balancer or a NAT |
 //! | `many_agents.rs` | a cluster of 200 agents |
@@ -59,6 +60,7 @@ mod membership;
 mod middleboxes;
 mod mixed_releases;
 mod narrow_windows;
+mod outages;
 mod overload;
 mod random_script;
 mod redeployment;

@@ -12,7 +12,7 @@ use crate::{MS, S, cluster::find_leader, seeds::seeds};
 /// The default ttl, with the drift.
 const SPAN: Duration = Duration::from_millis(10_100);
 
-/// The time until this agent gets the name that a dead holder has just got.
+/// The time until this agent gets the name that a dead holder has.
 async fn time_to_next_grant(sim: &Sim, agent: &Agent) -> Duration {
     let began = sim.now();
     let request = agent.lease("orders.db").wait_at_most(3 * SPAN);
@@ -20,7 +20,8 @@ async fn time_to_next_grant(sim: &Sim, agent: &Agent) -> Duration {
     sim.now() - began
 }
 
-/// The request reaches two of five voters. Its entry is committed in the moment in which the majority is back.
+/// The request reaches two of five voters, and one of them crashes. A third one returns and stores the entry, so it is committed while
+/// the leader still hears no majority.
 async fn acquire_before_an_outage(sim: Sim, outage: Duration) {
     let (leader, machine) = (find_leader(&sim).await, 5);
     let [stores, cut_off, crashed @ ..] = [1, 2, 3, 4].map(|n| (leader + n) % 5);
@@ -39,17 +40,19 @@ async fn acquire_before_an_outage(sim: Sim, outage: Duration) {
     sim.nemesis(NemesisOp::Isolate(machine));
     sim.nemesis(NemesisOp::Crash(stores));
     sim.sleep(outage).await;
+    let applied = agent.status().applied;
     sim.nemesis(NemesisOp::Rejoin(cut_off));
     sim.sleep(6 * S).await;
-    let applied = agent.status().applied;
+    assert!(agent.status().applied > applied, "the entry is committed during the outage");
     sim.nemesis(NemesisOp::Restart(stores));
-    while agent.status().applied == applied {
-        sim.sleep(MS).await;
-    }
+    let restarted = sim.now();
+    sim.ready(stores).await;
+    let recovery = sim.now() - restarted;
 
     let took = time_to_next_grant(&sim, &agent).await;
     assert_eq!(agent.status().term, term, "a new leader would start every deadline again");
-    assert!(took > SPAN - 100 * MS && took < SPAN + 150 * MS, "{took:?} after an outage of {outage:?}");
+    // The majority was back at some moment of that agent's start.
+    assert!(recovery + took > SPAN && took < SPAN, "{recovery:?} and {took:?} after an outage of {outage:?}");
 }
 
 #[test]

@@ -101,6 +101,7 @@ fn revoked_lease_expires_at_its_present_deadline() {
     assert!(d.renew(&id(1), at(2_000)));
     d.forbid_renewal(&id(1));
     d.forbid_renewal(&id(9));
+    d.handle_wake(at(3_000), at(3_000));
     assert!(!d.renew(&id(1), at(3_000)));
     assert_eq!(expired(&mut d, at(2_000) + SPAN - NS), []);
     assert_eq!(expired(&mut d, at(2_000) + SPAN), [id(1)]);

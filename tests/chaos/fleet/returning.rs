@@ -102,8 +102,16 @@ fn late_request_to_step_down_leaves_the_next_start_its_vote() {
     });
 }
 
+/// In the simulation, a silent voter is dead after a few seconds anyway.
+fn use_default_dead_after(fleet: &Fleet) {
+    for agent in 0..10 {
+        fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).dead_after(30 * S).forget_after(300 * S));
+    }
+}
+
 /// A voter holds a lease, loses its machine, and starts again without its data at the address of machine 9.
 async fn return_without_data(fleet: &Fleet, size: usize, is_address_reused: bool) {
+    use_default_dead_after(fleet);
     fleet.start(0..size);
     fleet.settled().await;
     fleet.sleep(2 * S).await;
@@ -133,6 +141,7 @@ fn replica_that_returns_at_another_address_without_its_data_gets_its_vote() {
 #[test]
 fn silent_voter_keeps_its_vote_from_a_namesake_while_discovery_lists_it() {
     tell(Storage::Disks, async |fleet| {
+        use_default_dead_after(fleet);
         fleet.start(0..3);
         fleet.settled().await;
         let silent = (leader(fleet) + 1) % 3;

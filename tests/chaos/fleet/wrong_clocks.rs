@@ -5,7 +5,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use leasehold::{Token, chaos::NemesisOp};
+use leasehold::{
+    Token,
+    chaos::{NemesisOp, TraceEvent},
+};
 use tracing::{Dispatch, Level, subscriber::DefaultGuard};
 
 use super::{
@@ -64,10 +67,14 @@ async fn assert_tokens_start_now(fleet: &Fleet, wrong_ms: i64) {
     assert!((now - 3_000..now + ERROR_MS).contains(&start), "the tokens start at {start}, and it is {now}");
 }
 
-/// Waits until agent 0 is in a new cluster that grants nothing yet.
+/// Waits until a new cluster has its first log entry. It grants nothing yet.
 async fn until_formed(fleet: &Fleet) {
-    let waits = || fleet.handle(0)?.waiting_for().filter(|wait| wait.contains("a new cluster waits"));
-    fleet.until(30 * S, "a cluster is formed", || waits().is_some()).await;
+    let began = fleet.now();
+    let is_formed = || {
+        let mut events = fleet.trace().events.into_iter();
+        events.any(|(at, event)| at > began && matches!(event, TraceEvent::Reconfigured { index: 0, .. }))
+    };
+    fleet.until(30 * S, "a cluster is formed", is_formed).await;
 }
 
 #[test]

@@ -283,7 +283,7 @@ impl Bootstrapper {
             first_token::time_for_plan(transport, clock, (self.node, &self.seen_token), founders).await;
         let remedy = "check that they run, and that this agent can reach their addresses";
         time.map_err(|silent| {
-            progress.report(clock, "waiting for founders to tell their time", remedy, &silent)
+            progress.report(clock, "waiting for founders to tell their time", remedy, &silent);
         })
         .ok()
     }

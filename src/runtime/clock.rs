@@ -44,6 +44,10 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> Moment {
+        #[cfg(all(feature = "chaos", feature = "test-support"))]
+        if let Some(now) = runtime::paused_clock::now() {
+            return now;
+        }
         system_now()
     }
 }

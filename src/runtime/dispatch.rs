@@ -14,6 +14,8 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
+#[cfg(feature = "test-support")]
+use super::paused_clock;
 use super::{
     host::{self, HostSettings},
     simulation::{self, Panicked, ProcessId, SimulatedTask, Sleep, catch_panic},
@@ -132,23 +134,32 @@ impl Spawner {
     }
 }
 
-/// Runs the start of an agent or client. A simulation always runs its tasks.
+/// Whether the time of this thread is simulated. Then it passes without waiting for other threads.
+fn has_simulated_time() -> bool {
+    #[cfg(feature = "test-support")]
+    if paused_clock::is_followed() {
+        return true;
+    }
+    simulation::current().is_some()
+}
+
+/// Runs the start of an agent or client. In simulated time, its tasks stay on this thread.
 pub(crate) async fn run_start<F>(settings: HostSettings, start: F) -> F::Output
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    if simulation::current().is_some() { start.await } else { host::run_start(settings, start).await }
+    if has_simulated_time() { start.await } else { host::run_start(settings, start).await }
 }
 
-/// Runs blocking work on a thread of its own. A simulation runs it at once, because it takes no simulated
-/// time.
+/// Runs blocking work on a thread of its own. In simulated time it runs at once, because it takes
+/// none.
 pub(crate) fn spawn_blocking<F, T>(work: F) -> Task<T>
 where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
-    if simulation::current().is_none() {
+    if !has_simulated_time() {
         return Task(TaskKind::Tokio(tokio_runtime::spawn_blocking(work)));
     }
     let (sender, receiver) = oneshot::channel();
@@ -168,6 +179,10 @@ pub(crate) async fn sleep(span: Duration) {
 
 /// The time of the wall clock since 1970.
 pub(crate) fn unix_time() -> Duration {
+    #[cfg(feature = "test-support")]
+    if let Some(time) = paused_clock::unix_time() {
+        return time;
+    }
     match simulation::current() {
         None => tokio_runtime::unix_time(),
         Some(simulation) => Duration::from_millis(simulation.wall_unix_ms()),
@@ -175,13 +190,18 @@ pub(crate) fn unix_time() -> Duration {
 }
 
 pub(crate) fn random_u128() -> u128 {
-    match simulation::current() {
-        None => tokio_runtime::random_u128(),
-        Some(simulation) => u128::from(simulation.random()) << 64 | u128::from(simulation.random()),
+    if has_simulated_time() {
+        u128::from(random_u64()) << 64 | u128::from(random_u64())
+    } else {
+        tokio_runtime::random_u128()
     }
 }
 
 pub(crate) fn random_u64() -> u64 {
+    #[cfg(feature = "test-support")]
+    if let Some(number) = paused_clock::random_u64() {
+        return number;
+    }
     simulation::current().map_or_else(tokio_runtime::random_u64, |simulation| simulation.random())
 }
 

@@ -36,6 +36,9 @@ pub(crate) mod file_system;
 mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
+#[cfg(all(feature = "chaos", feature = "test-support"))]
+#[path = "tests/paused_clock.rs"]
+pub(crate) mod paused_clock;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;

@@ -4,6 +4,7 @@
 //!   synced;
 //! - the lease table, for `benches/table.rs`;
 //! - the artificial format version, for tests with agents of two releases;
+//! - tokio's paused clock, for integration tests in simulated time;
 //! - the fuzz targets, for the fuzzer and `tests/fuzz_corpora.rs`.
 
 use std::{io, path::Path};
@@ -35,6 +36,13 @@ pub fn set_newest_version(version: u8) {
 /// The agent doesn't lead, or the cluster doesn't use the artificial version yet.
 pub async fn skip_tokens(agent: &Agent, count: u64) -> Result<(), String> {
     agent.skip_tokens(count).await
+}
+
+/// Makes the agents and clients that this thread starts follow the paused clock of its tokio runtime.
+/// `src/runtime/tests/paused_clock.rs` has the conditions.
+#[cfg(feature = "chaos")]
+pub fn follow_paused_clock(seed: u64) {
+    crate::runtime::paused_clock::follow(seed);
 }
 
 /// A function that must return for all bytes.

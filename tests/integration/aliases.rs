@@ -11,10 +11,11 @@ use leasehold::{
     limits,
 };
 
-use crate::cluster::fixture::{Cluster, with_timeout};
+use crate::cluster::fixture::{Cluster, simulate_time, with_timeout};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn observer_joins_and_never_votes() {
+    simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let builder: Builder = Agent::builder("observer").listen("observer:7101").timing(cluster.timing);
     let builder = builder.network(cluster.network.as_ref().unwrap()).join(cluster.addresses.clone());
@@ -32,8 +33,9 @@ async fn faults_match_their_old_names() {
     assert!(error.faults.iter().any(|fault| matches!(*fault, ConfigFault::ObserverFounds)), "{error:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn watch_begins_with_the_present_and_a_request_waits_behind_its_own_agent() {
+    simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let first = agent.lease("orders").acquire().await.unwrap();

@@ -7,8 +7,12 @@ use leasehold::{
     ManualClock, Moment, Released, RenewError, RevokeError, Timing, TransferError, TransferTo,
 };
 
+use crate::cluster::fixture::{ask_until, first_cluster_timing, simulate_time};
+
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TTL: Duration = Duration::from_millis(900);
+/// In real time, the machine may stall.
+const TCP_TTL: Duration = Duration::from_secs(4);
 const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
 /// Three agents: inside this process and in memory, or over TCP on free ports and with data directories.
@@ -30,11 +34,15 @@ impl Cluster {
 
     async fn start(network: Option<InProcessNetwork>, addresses: Vec<String>) -> Self {
         let dir = tempfile::tempdir().unwrap();
+        let timing = match network {
+            Some(_) => Timing { ttl: TTL, memory_ttl_max: Duration::ZERO, ..Timing::fast_lan() },
+            None => Timing { ttl: TCP_TTL, ..first_cluster_timing() },
+        };
         let starts = addresses.iter().enumerate().map(|(at, address)| {
             let builder = Agent::builder(format!("agent-{at}"))
                 .listen(address)
                 .founders(addresses.clone())
-                .timing(Timing { ttl: TTL, memory_ttl_max: Duration::ZERO, ..Timing::fast_lan() })
+                .timing(timing)
                 .start_within(TIMEOUT);
             match &network {
                 Some(network) => builder.network(network),
@@ -59,12 +67,8 @@ impl Cluster {
 
     /// Waits until one waiter is in the queue of this name.
     async fn wait_for_waiter(&self, name: &str) {
-        let polling = async {
-            while self.agents[2].holder(name).await.unwrap().is_none_or(|holder| holder.waiters != 1) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, polling).await.expect("no waiter is in the queue");
+        let holder = async || self.agents[2].holder(name).await.unwrap();
+        ask_until("a waiter", async || holder().await.is_some_and(|holder| holder.waiters == 1)).await;
     }
 
     async fn stop(self) {
@@ -78,6 +82,8 @@ async fn refusal_of_a_full_agent_is_reported_although_the_last_address_is_dead()
     let mut quotas = leasehold::Quotas::default();
     quotas.connections = 1;
     let agent = Agent::builder("full").listen(&addresses[0]).founders(addresses[..1].to_vec()).quotas(quotas);
+    let dir = tempfile::tempdir().unwrap();
+    let agent = agent.timing(first_cluster_timing()).data_dir(dir.path());
     let agent = agent.start_within(TIMEOUT).start().await.unwrap();
     let connect = |name, within| Client::builder(name).agents(&addresses).connect_within(within).connect();
     let _first = connect("first", TIMEOUT).await.unwrap();
@@ -98,6 +104,7 @@ async fn refusal_of_a_full_agent_is_reported_although_the_last_address_is_dead()
 #[tokio::test]
 async fn lost_lease_can_be_released_before_the_cluster_lets_it_expire() {
     const LONG: Duration = Duration::from_secs(3_600);
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let clock = Arc::new(ManualClock::at(Moment::ZERO));
     let builder = Client::builder("sleeper").agents(ADDRESSES).connect_within(TIMEOUT).clock(clock.clone());
@@ -122,10 +129,11 @@ async fn lost_lease_can_be_released_before_the_cluster_lets_it_expire() {
 
 async fn check_acquire_renew_and_release(cluster: Cluster) {
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
-    assert_eq!(one.timing().ttl, TTL, "a client has the cluster's timing");
+    let ttl = cluster.agents[0].timing().ttl;
+    assert_eq!(one.timing().ttl, ttl, "a client has the cluster's timing");
 
     let lease = one.acquire("x").await.unwrap();
-    assert_eq!(lease.ttl(), TTL);
+    assert_eq!(lease.ttl(), ttl);
     let held = other.try_acquire("x").await.unwrap_err();
     let AcquireError::Held { holder, .. } = held else { panic!("{held}") };
     assert_eq!((holder.agent.as_str(), holder.token), ("one", lease.token()));
@@ -134,7 +142,7 @@ async fn check_acquire_renew_and_release(cluster: Cluster) {
     assert_eq!((leases.len(), leases[0].0.as_str(), more), (1, "x", false));
 
     // Background renewals keep the lease for longer than its ttl.
-    tokio::time::sleep(TTL * 5 / 2).await;
+    tokio::time::sleep(ttl + 2 * TTL).await;
     lease.check().unwrap();
     lease.renew().await.unwrap();
 
@@ -160,8 +168,9 @@ async fn check_acquire_renew_and_release(cluster: Cluster) {
 }
 
 /// A second call of `close` waits for the same end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn close_continues_when_its_future_is_dropped() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let client = cluster.client("c").await;
     let lease = client.lease("x").ttl(Duration::from_secs(60)).acquire().await.unwrap();
@@ -186,7 +195,7 @@ fn client_can_be_closed_after_its_runtime_has_shut_down() {
         || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (first, second) = (runtime(), runtime());
     let (cluster, client) = first.block_on(async {
-        let cluster = Cluster::in_process().await;
+        let cluster = Cluster::over_tcp().await;
         let client = cluster.client("c").await;
         (cluster, client)
     });
@@ -198,8 +207,9 @@ fn client_can_be_closed_after_its_runtime_has_shut_down() {
 }
 
 /// A client learns of a revocation only from a renewal. So it must also release the lease after a manual renewal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn revoked_lease_is_released_when_a_manual_renewal_is_rejected() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
     let request = one.lease("x").ttl(Duration::from_secs(60)).without_renewal();
@@ -223,14 +233,15 @@ async fn revoked_lease_is_released_when_a_manual_renewal_is_rejected() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn revoked_lease_with_manual_release_is_held_until_it_is_released() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
     let ttl = Duration::from_secs(60);
     let lease = one.lease("x").ttl(ttl).manual_release().acquire().await.unwrap();
     let next = tokio::spawn(other.lease("x").ttl(ttl).acquire());
-    while other.inspect("x").await.unwrap().waiter_count == 0 {}
+    cluster.wait_for_waiter("x").await;
     other.revoke("x", "maintenance").await.unwrap();
     lease.renew().await.unwrap_err();
     assert!(matches!(lease.lost().await.reason, LossReason::Revoked { .. }));
@@ -245,8 +256,9 @@ async fn revoked_lease_with_manual_release_is_held_until_it_is_released() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn client_acquires_renews_and_releases_in_process() {
+    simulate_time();
     check_acquire_renew_and_release(Cluster::in_process().await).await;
 }
 
@@ -258,7 +270,8 @@ async fn client_acquires_renews_and_releases_over_tcp() {
 /// Makes the client's agent unavailable. The client must keep its lease and connect to another agent.
 async fn check_failover(cluster: Cluster, disable: impl AsyncFnOnce(&Cluster, &Agent, &str)) {
     let client = cluster.client("c").await;
-    let lease = client.lease("x").ttl(Duration::from_secs(2)).acquire().await.unwrap();
+    let ttl = client.timing().ttl.max(Duration::from_secs(2));
+    let lease = client.lease("x").ttl(ttl).acquire().await.unwrap();
     let connected_to = client.status().await.unwrap().address;
     let at = cluster.addresses.iter().position(|address| *address == connected_to).unwrap();
     disable(&cluster, &cluster.agents[at], &connected_to).await;
@@ -276,14 +289,16 @@ async fn client_keeps_its_lease_when_its_agent_shuts_down_over_tcp() {
     check_failover(Cluster::over_tcp().await, async |_, agent, _| agent.shutdown().await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_shuts_down_in_process() {
+    simulate_time();
     check_failover(Cluster::in_process().await, async |_, agent, _| agent.shutdown().await).await;
 }
 
 /// The connection stays open, but no response arrives.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_is_isolated() {
+    simulate_time();
     check_failover(Cluster::in_process().await, async |cluster, _, address| {
         cluster.network.as_ref().unwrap().isolate(address);
     })
@@ -291,8 +306,9 @@ async fn client_keeps_its_lease_when_its_agent_is_isolated() {
 }
 
 /// The agent responds to the client, but has no quorum.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_loses_the_quorum() {
+    simulate_time();
     check_failover(Cluster::in_process().await, async |cluster, _, address| {
         for other in cluster.addresses.iter().filter(|other| *other != address) {
             cluster.network.as_ref().unwrap().cut_both(address, other);
@@ -301,8 +317,9 @@ async fn client_keeps_its_lease_when_its_agent_loses_the_quorum() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let lease = cluster.agents[2].lease("x").acquire().await.unwrap();
     let client = cluster.client("c").await;
@@ -317,7 +334,7 @@ async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     let first = lease.token();
     lease.release().await.unwrap();
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     let second = waiting.await.unwrap().unwrap();
     assert!(second.token() > first);
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
@@ -326,8 +343,9 @@ async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn isolated_client_loses_its_lease_before_the_next_grant() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
     let lease = one.lease("x").ttl(Duration::from_secs(2)).acquire().await.unwrap();
@@ -352,6 +370,7 @@ async fn isolated_client_loses_its_lease_before_the_next_grant() {
 
 #[tokio::test]
 async fn connect_error_names_the_addresses_and_every_invalid_setting() {
+    simulate_time();
     let network = InProcessNetwork::new(1);
     let builder = Client::builder("c").network(&network).connect_within(Duration::from_millis(300));
     let error = builder.agents(["a:1", "b:1"]).connect().await.unwrap_err();
@@ -367,8 +386,9 @@ async fn connect_error_names_the_addresses_and_every_invalid_setting() {
 }
 
 /// Agents without data directories form a new cluster when all of them are started again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn clients_follow_their_agents_to_a_new_cluster() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (one, other) = (cluster.client("one").await, cluster.client("other").await);
     let held = one.lease("x").ttl(Duration::from_secs(300)).acquire().await.unwrap();
@@ -395,8 +415,9 @@ async fn clients_follow_their_agents_to_a_new_cluster() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiter_without_an_agent_learns_which_addresses_were_tried() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (holder, waiter) = (cluster.client("holder").await, cluster.client("waiter").await);
     let _held = holder.acquire("x").await.unwrap();
@@ -416,8 +437,9 @@ async fn waiter_without_an_agent_learns_which_addresses_were_tried() {
 }
 
 /// The client's list of addresses names agents of two clusters.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn client_never_switches_to_another_cluster() {
+    simulate_time();
     let network = InProcessNetwork::new(1);
     let start_single = async |address: &str| {
         Agent::builder("single").listen(address).founders([address]).network(&network).start().await.unwrap()
@@ -436,8 +458,9 @@ async fn client_never_switches_to_another_cluster() {
     second.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn watch_reports_each_change_once_when_its_agent_shuts_down() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let (watcher, writer) = (cluster.client("watcher").await, cluster.client("writer").await);
     let mut watch = watcher.watch_prefix("x/").await.unwrap();
@@ -477,8 +500,9 @@ async fn watch_reports_each_change_once_when_its_agent_shuts_down() {
 }
 
 /// A client learns of a revocation only from a renewal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn concurrent_renewals_get_their_own_results() {
+    simulate_time();
     let cluster = Cluster::in_process().await;
     let client = cluster.client("worker").await;
     let acquires = ["a", "b", "c"].map(|name| client.lease(name).without_renewal().acquire());

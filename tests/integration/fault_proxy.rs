@@ -6,18 +6,22 @@ use leasehold::{
     Agent, LossReason, MemberRole, Timing,
     chaos::{FaultProxy, ProxyRule},
 };
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::fixture::{first_cluster_timing, wait_for_renewal, with_timeout};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TIMEOUT: Duration = Duration::from_secs(40);
-const TTL: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(2);
 
-fn fast_timing() -> Timing {
-    Timing { ttl: TTL, memory_ttl_max: TTL, ..Timing::fast_lan() }
+fn short_leases() -> Timing {
+    Timing { ttl: TTL, ..first_cluster_timing() }
 }
 
-/// Starts the agents `a`, `b` and `c`, each behind the proxy.
-async fn start_cluster(proxy: &FaultProxy, timing: Timing) -> Vec<Agent> {
+/// Starts the agents `a`, `b` and `c`, each behind the proxy. The directory has their data.
+async fn start_cluster(proxy: &FaultProxy, timing: Timing) -> (Vec<Agent>, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
     let addresses = crate::addresses::free_addresses(NAMES.len());
     let mut proxy_addresses = Vec::new();
     for (name, address) in NAMES.iter().zip(&addresses) {
@@ -25,9 +29,10 @@ async fn start_cluster(proxy: &FaultProxy, timing: Timing) -> Vec<Agent> {
     }
     let start = |at: usize| {
         let agent = Agent::builder(NAMES[at]).listen(&addresses[at]).advertise(&proxy_addresses[at]);
+        let agent = agent.data_dir(dir.path().join(NAMES[at]));
         agent.founders(proxy_addresses.clone()).timing(timing).start_within(TIMEOUT).start()
     };
-    futures_util::future::try_join_all((0..3).map(start)).await.unwrap()
+    (futures_util::future::try_join_all((0..3).map(start)).await.unwrap(), dir)
 }
 
 async fn stop(agents: Vec<Agent>) {
@@ -39,7 +44,7 @@ async fn stop(agents: Vec<Agent>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_agent_loses_its_lease_and_the_next_waiter_gets_it() {
     let proxy = FaultProxy::new(1);
-    let agents = start_cluster(&proxy, fast_timing()).await;
+    let (agents, _dir) = start_cluster(&proxy, short_leases()).await;
     let lease = agents[0].lease("x").ttl(TTL).acquire().await.unwrap();
     let waiter = agents[1].lease("x").ttl(TTL).wait_at_most(TIMEOUT);
     let waiter = tokio::spawn(async move { waiter.acquire().await });
@@ -58,7 +63,7 @@ async fn isolated_agent_loses_its_lease_and_the_next_waiter_gets_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_granted_in_order_despite_delays_and_resets() {
     let proxy = FaultProxy::new(2);
-    let agents = start_cluster(&proxy, fast_timing()).await;
+    let (agents, _dir) = start_cluster(&proxy, short_leases()).await;
     let ms = Duration::from_millis;
     proxy.set_all(ProxyRule { delay: (ms(1), ms(8)), resets: 0.02, ..ProxyRule::default() });
     let mut last = 0;
@@ -78,20 +83,12 @@ async fn leases_are_granted_in_order_despite_delays_and_resets() {
 
 /// Its next heartbeat may come too late, so a follower has to ask it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes long; .ci/run runs it"]
 async fn idle_leader_stays_the_leader_when_all_connections_are_reset() {
     let (proxy, ms) = (FaultProxy::new(5), Duration::from_millis);
     let (election_timeout_min, election_timeout_max) = (ms(2_000), ms(2_100));
-    let ttl = 2 * election_timeout_max;
-    let timing = Timing {
-        heartbeat: ms(1_000),
-        election_timeout_min,
-        election_timeout_max,
-        ttl,
-        memory_ttl_max: ttl,
-        ..Timing::default()
-    };
-    let agents = start_cluster(&proxy, timing).await;
+    let timing =
+        Timing { heartbeat: ms(1_000), election_timeout_min, election_timeout_max, ..first_cluster_timing() };
+    let (agents, _dir) = start_cluster(&proxy, timing).await;
     let term = agents[0].status().term;
     // At different times between two heartbeats.
     for _ in 0..6 {
@@ -104,31 +101,41 @@ async fn idle_leader_stays_the_leader_when_all_connections_are_reset() {
 
 /// Its link carries 10 Mbit/s, so it needs 7 s for the metadata alone.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes long; .ci/run runs it"]
 async fn agent_catches_up_over_a_slow_link_and_keeps_its_lease() {
     const LEASES: usize = 2_000;
     let proxy = FaultProxy::new(4);
     // A busy machine must not cause elections.
-    let (ms, ttl) = (Duration::from_millis, 3 * TTL);
+    let (ms, ttl) = (Duration::from_millis, 2 * TTL);
     let (election_timeout_min, election_timeout_max) = (ms(1_000), ms(1_200));
-    let timing =
-        Timing { election_timeout_min, election_timeout_max, ttl, memory_ttl_max: ttl, ..Timing::default() };
-    let agents = start_cluster(&proxy, timing).await;
+    let timing = Timing { election_timeout_min, election_timeout_max, ttl, ..first_cluster_timing() };
+    let (agents, _dir) = start_cluster(&proxy, timing).await;
     let is_leader = |agent: &&Agent| agent.status().role == MemberRole::Leader;
     let leader = agents.iter().find(is_leader).unwrap();
     let behind = agents.iter().find(|agent| !is_leader(agent)).unwrap();
     let term = leader.status().term;
-    let slow = ProxyRule { bytes_per_second: Some(1_250_000), ..ProxyRule::default() };
-    for other in NAMES {
-        proxy.set(other, behind.name().as_str(), slow);
-        proxy.set(behind.name().as_str(), other, slow);
-    }
-    let lease = behind.acquire("x").await.unwrap();
-    let acquire =
-        async |number: usize| leader.lease(&number.to_string()).metadata(vec![0; 4 * 1024]).acquire().await;
-    let leases = futures_util::future::try_join_all((0..LEASES).map(acquire)).await.unwrap();
+    let set_link = |rule| {
+        for other in NAMES {
+            proxy.set(other, behind.name().as_str(), rule);
+            proxy.set(behind.name().as_str(), other, rule);
+        }
+    };
+    // So it falls behind, however slow the others are.
+    set_link(ProxyRule::block());
+    let acquire = |number: usize| {
+        leader
+            .lease(&number.to_string())
+            .ttl(Duration::from_secs(3_600))
+            .metadata(vec![0; 4 * 1024])
+            .acquire()
+    };
+    let leases = with_timeout("the grants", futures_util::future::try_join_all((0..LEASES).map(acquire)))
+        .await
+        .unwrap();
     let last = leader.status().applied;
-    assert!(behind.status().applied + 1_000 < last, "it is not behind");
+    set_link(ProxyRule { bytes_per_second: Some(1_250_000), ..ProxyRule::default() });
+    let lease = timeout(TIMEOUT, behind.acquire("x")).await.unwrap().unwrap();
+    wait_for_renewal(&lease).await;
+    assert!(behind.status().applied < last, "the grant or its renewal has waited until the agent caught up");
     let began = Instant::now();
     while behind.status().applied < last {
         lease.check().unwrap();

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use leasehold::{Agent, InProcessNetwork, Timing};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
+use crate::cluster::fixture::simulate_time;
+
 /// The values that were recorded since the last call, by name and labels. The value of a histogram is its number of
 /// samples.
 fn take_values(snapshotter: &Snapshotter) -> BTreeMap<String, f64> {
@@ -22,28 +24,18 @@ fn take_values(snapshotter: &Snapshotter) -> BTreeMap<String, f64> {
     all
 }
 
-#[test]
-fn metrics_count_grants_renewals_and_ends() {
-    let recorder: &'static DebuggingRecorder = Box::leak(Box::default());
-    // The recorder is for the threads of this runtime only, and the whole agent runs on them. So other tests of this
-    // binary don't count.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .on_thread_start(|| std::mem::forget(metrics::set_default_local_recorder(recorder)))
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(runtime.spawn(use_leases(recorder.snapshotter()))).unwrap();
-}
-
-async fn use_leases(snapshotter: Snapshotter) {
+#[tokio::test]
+async fn metrics_count_grants_renewals_and_ends() {
+    simulate_time();
+    // The recorder is for this thread only, and the whole agent runs on it. So other tests of this binary don't count.
+    let recorder = DebuggingRecorder::new();
+    let (snapshotter, _recording) = (recorder.snapshotter(), metrics::set_default_local_recorder(&recorder));
     let network = InProcessNetwork::new(1);
     let agent = Agent::builder("agent-a")
         .listen("127.0.0.1:7101")
         .founders(["127.0.0.1:7101"])
         .timing(Timing::fast_lan())
         .network(&network)
-        .share_runtime(true)
         .start()
         .await
         .unwrap();

@@ -5,11 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::{Either, select};
 use leasehold::{
     Client, LossReason,
     test_cluster::{TestCluster, TestClusterError},
 };
 use tokio::time::timeout;
+
+use crate::cluster::fixture::wait_for_renewal;
 
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(3_600);
@@ -242,15 +245,19 @@ async fn restart_and_shutdown_do_not_wait_for_a_stalled_disk() {
 async fn client_keeps_its_lease_while_its_changes_wait_for_stalled_disks() {
     let cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client("busy").await.unwrap();
-    let held = client.lease("held").ttl(2 * SHORT).acquire().await.unwrap();
+    let held = client.acquire("held").await.unwrap();
     let names: Vec<String> = (0..600).map(|number| format!("dropped/{number}")).collect();
     let acquire = |name: &String| client.lease(name).ttl(LONG).acquire();
     let dropped = futures_util::future::try_join_all(names.iter().map(acquire)).await.unwrap();
     (0..3).for_each(|index| cluster.stall_disk(index).unwrap());
     drop(dropped);
     let mut again = pin!(futures_util::future::try_join_all(names.iter().map(acquire)));
-    assert!(timeout(3 * SHORT, again.as_mut()).await.is_err());
-    assert_eq!(held.check(), Ok(()));
+    // The first renewal may have been sent before the changes.
+    let renewals = pin!(async {
+        wait_for_renewal(&held).await;
+        wait_for_renewal(&held).await;
+    });
+    assert!(matches!(select(again.as_mut(), renewals).await, Either::Right(_)));
     cluster.heal();
     assert_eq!(timeout(PATIENCE, again).await.unwrap().unwrap().len(), names.len());
     client.close().await;

@@ -13,7 +13,7 @@ use leasehold::{
 };
 use tempfile::TempDir;
 
-use crate::addresses::free_addresses;
+use crate::cluster::fixture::{first_cluster_timing, free_addresses, wait_for_renewal};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,10 +32,8 @@ fn write_certificate(dir: &Path, authority: &Authority, ca: &str, role: &str, na
     Tls::from_files(ca, cert, key)
 }
 
-/// Not `fast_lan`: on a busy machine and without optimisation, a handshake takes longer than its election timeout.
 fn timing() -> Timing {
-    let ttl = Duration::from_secs(4);
-    Timing { ttl, memory_ttl_max: ttl, ..Timing::default() }
+    Timing { ttl: Duration::from_secs(4), ..first_cluster_timing() }
 }
 
 impl Cluster {
@@ -49,6 +47,7 @@ impl Cluster {
             let tls = write_certificate(dir.path(), &authority, &authority.pem, "member", name);
             member_tls.push(tls.clone());
             let builder = Agent::builder(*name).listen(address).founders(addresses.clone()).tls(tls);
+            let builder = builder.data_dir(dir.path().join(name));
             starts.push(configure(builder.timing(timing).start_within(TIMEOUT)).start());
         }
         let agents = futures_util::future::try_join_all(starts).await.unwrap();
@@ -129,12 +128,9 @@ async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
             write_certificate(cluster.dir.path(), authority, ca, role, name);
             assert!(tls.reload().unwrap());
         }
-        // Wait for more than a ttl, so that the lease is renewed over the new connections.
-        let began = std::time::Instant::now();
-        while began.elapsed() < timing().ttl + Duration::from_millis(500) {
-            held.check().unwrap();
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        // The first renewal may have been sent before the change.
+        wait_for_renewal(&held).await;
+        wait_for_renewal(&held).await;
     }
     assert_eq!(client.holder("x").await.unwrap().unwrap().token, token);
     let old = write_certificate(cluster.dir.path(), &cluster.authority, &both, "client", "late");
@@ -172,8 +168,12 @@ async fn only_allowed_names_may_connect() {
     let [listen] = <[String; 1]>::try_from(free_addresses(1)).unwrap();
     let tls = cluster.issue("member", "d");
     let joining = Agent::builder("d").listen(&listen).join(cluster.addresses.clone()).tls(tls);
-    let timing = timing();
-    let joined = joining.timing(timing).start_within(Duration::from_secs(1)).start().await;
+    let joined = joining
+        .data_dir(cluster.dir.path().join("d"))
+        .timing(timing())
+        .start_within(Duration::from_secs(1))
+        .start()
+        .await;
     assert!(matches!(joined.err().unwrap(), StartError::NotReady { .. }));
     cluster.stop().await;
 }

@@ -83,7 +83,8 @@ async fn voter_keeps_its_vote_when_another_member_takes_its_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
     let mut cluster = Cluster::new_durable(3);
-    let starts = (0..3).map(|n| cluster.builder(n).dead_after(Duration::from_secs(2)).start());
+    let starts =
+        (0..3).map(|n| cluster.builder(n).dead_after(cluster.timing.election_timeout_max * 10).start());
     let starts = futures_util::future::try_join_all(starts);
     cluster.agents = with_timeout("the bootstrap", starts).await.unwrap();
     let own = free_addresses(1).remove(0);

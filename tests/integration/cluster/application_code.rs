@@ -8,10 +8,10 @@ use std::{
 use futures_util::future::join_all;
 use leasehold::{
     AcquireError, Agent, AgentName, Client, ClusterHandle, HolderInfo, InProcessNetwork, ReadError,
-    StartError, Timing, Token, limits,
+    StartError, Token, limits,
 };
 
-use super::fixture::{Cluster, free_addresses, wait_until, with_timeout};
+use super::fixture::{Cluster, free_addresses, simulate_time, wait_until, with_timeout};
 
 /// Ten tasks acquire the name at the same time. Each must hold it alone.
 async fn take_turns(cluster: &ClusterHandle) {
@@ -33,10 +33,10 @@ async fn take_turns(cluster: &ClusterHandle) {
 /// The ttl is a day, so the name is free only if each dropped lease is released before the next request.
 async fn acquire_again_after_each_drop(cluster: &ClusterHandle, name: &str) {
     let request = || cluster.lease(name).ttl(limits::TTL_MAX);
-    for _ in 0..100 {
+    for round in 0..16 {
         drop(request().try_acquire().await.unwrap());
-        // The same applies to a lease whose `acquire` was dropped.
-        let _ = tokio::time::timeout(Duration::from_micros(300), request().acquire()).await;
+        // The same applies to a lease whose `acquire` was dropped, with its messages anywhere on their way.
+        let _ = tokio::time::timeout(Duration::from_millis(round), request().acquire()).await;
     }
 }
 
@@ -48,8 +48,9 @@ async fn start_with_client() -> (Cluster, Client) {
     (cluster, client)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn tasks_of_one_process_take_turns() {
+    simulate_time();
     let (mut cluster, client) = start_with_client().await;
     take_turns(&cluster.agents[0]).await;
     take_turns(&client).await;
@@ -57,17 +58,20 @@ async fn tasks_of_one_process_take_turns() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn dropped_lease_can_be_acquired_again_at_once() {
+    simulate_time();
     let (mut cluster, client) = start_with_client().await;
+    cluster.delay_all(&["client"], Duration::from_millis(1));
     acquire_again_after_each_drop(&cluster.agents[cluster.followers().await[0]], "agent").await;
     acquire_again_after_each_drop(&client, "client").await;
     client.close().await;
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn agent_started_in_the_background_works_when_there_is_a_quorum() {
+    simulate_time();
     let mut cluster = Cluster::new_in_process(3);
     let first = cluster.builder(0).start_in_background().await.unwrap();
     let taken = cluster.builder(0).start_in_background().await.unwrap_err();
@@ -129,7 +133,7 @@ async fn start_in_the_background_reports_its_failure_and_frees_the_address() {
 /// The program drives its runtime only for the calls that it makes.
 #[test]
 fn lease_is_renewed_while_a_synchronous_program_does_something_else() {
-    const TTL: Duration = Duration::from_millis(600);
+    const TTL: Duration = Duration::from_secs(3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let address = free_addresses(1).remove(0);
     let dir = tempfile::tempdir().unwrap();
@@ -137,13 +141,12 @@ fn lease_is_renewed_while_a_synchronous_program_does_something_else() {
         .listen(&address)
         .founders([&address])
         .data_dir(dir.path().join("agent"))
-        .memory_ttl_max(Duration::ZERO)
-        .timing(Timing::fast_lan());
+        .memory_ttl_max(Duration::ZERO);
     let agent = runtime.block_on(agent.start()).unwrap();
     let client = runtime.block_on(Client::builder("client").agents([&address]).connect()).unwrap();
     let of_agent = runtime.block_on(agent.lease("a").ttl(TTL).acquire()).unwrap();
     let of_client = runtime.block_on(client.lease("c").ttl(TTL).acquire()).unwrap();
-    std::thread::sleep(TTL * 3);
+    std::thread::sleep(TTL * 4 / 3);
     of_agent.check().unwrap();
     of_client.check().unwrap();
     // A drop needs no runtime either.
@@ -166,8 +169,9 @@ fn tokens_are_strings_in_json() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn errors_tell_whether_to_try_again_and_whether_something_happened() {
+    simulate_time();
     let network = InProcessNetwork::new(1);
     let agent = Agent::builder("a").listen("a:1").founders(["a:1"]).network(&network);
     let agent = agent.start().await.unwrap();

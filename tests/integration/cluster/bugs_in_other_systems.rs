@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold::{AcquireError, Clock as _, LossReason, Moment, Released, SystemClock};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
 const TTL: Duration = Duration::from_millis(800);
 
@@ -16,8 +16,9 @@ fn now() -> Moment {
 }
 
 /// etcd 9921, 11456: a waiting call returned a lock whose lease had already expired.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiter_never_gets_an_expired_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let followers = cluster.followers().await;
     let (holder, waiter) = (followers[0], followers[1]);
@@ -44,8 +45,9 @@ async fn waiter_never_gets_an_expired_lease() {
 }
 
 /// dynamolock 280: after a lost response to a renewal, the holder could not renew any more.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn lease_can_be_renewed_after_a_lost_response() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let holder = cluster.followers().await[0];
     let others = [1, 2].map(|step| cluster.addresses[(holder + step) % 3].clone());
@@ -68,8 +70,9 @@ async fn lease_can_be_renewed_after_a_lost_response() {
 }
 
 /// dynamodb-lock-client 116: a heartbeat during the release acquired the lock again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn renewal_in_flight_does_not_restore_a_released_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     for round in 0..10 {
@@ -93,8 +96,9 @@ async fn renewal_in_flight_does_not_restore_a_released_lease() {
 }
 
 /// redisson 775, consul 912: the renewal loop stopped at the first error.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn renewals_continue_after_errors() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let holder = cluster.followers().await[0];
     let lease = cluster.agents[holder].lease("x").ttl(2 * TTL).acquire().await.unwrap();
@@ -111,8 +115,9 @@ async fn renewals_continue_after_errors() {
 }
 
 /// kubernetes 114872: a candidate measured the holder's lease with its own ttl.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn short_ttl_of_a_waiter_does_not_shorten_the_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let long = 3 * TTL;
     let start = now();
@@ -125,8 +130,9 @@ async fn short_ttl_of_a_waiter_does_not_shorten_the_lease() {
 }
 
 /// kubernetes 23731: the callback for a lost lease was never called.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn every_loss_is_reported_to_all_callers_of_lost() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let holder = cluster.followers().await[0];
     let agent = cluster.agents[holder].clone();
@@ -163,8 +169,9 @@ async fn every_loss_is_reported_to_all_callers_of_lost() {
 }
 
 /// hazelcast 17697: a failed `lock()` leaked its session.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn failed_acquires_leave_no_lease_and_no_waiter() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let held = cluster.agents[0].acquire("x").await.unwrap();
     let agent = &cluster.agents[1];
@@ -175,11 +182,7 @@ async fn failed_acquires_leave_no_lease_and_no_waiter() {
     let request = || agent.lease("x").wait_at_most(Duration::from_millis(50));
     let acquires = (0..20).map(|_| request().acquire());
     for result in futures_util::future::join_all(acquires).await {
-        // On a busy machine, there may be no answer in time.
-        assert!(
-            matches!(result, Err(AcquireError::TimedOut { .. } | AcquireError::Unknown { .. })),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(AcquireError::TimedOut { .. })), "{result:?}");
     }
     // This waits for the cancellations in the background.
     assert!(matches!(agent.try_acquire("x").await, Err(AcquireError::Held { .. })));
@@ -191,8 +194,9 @@ async fn failed_acquires_leave_no_lease_and_no_waiter() {
 }
 
 /// dlock 0.2: after a release, tokens started again from the first one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn tokens_increase_over_releases_names_and_agents() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let mut last = None;
     for round in 0..30 {
@@ -205,8 +209,9 @@ async fn tokens_increase_over_releases_names_and_agents() {
 }
 
 /// consul 1172: an expiry took twice the ttl.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn expiry_takes_less_than_twice_the_ttl() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     for round in 0..3 {
         let name = format!("x{round}");

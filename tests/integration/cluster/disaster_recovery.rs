@@ -27,8 +27,9 @@ async fn stop_survivor_first() -> StoppedCluster {
     let survivor = cluster.followers().await[0];
     let others: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
     let client = Client::builder("client").agents(&cluster.addresses).connect().await.unwrap();
-    let held = client.lease("held").ttl(Duration::from_secs(3)).acquire().await.unwrap();
-    let mut waiter = Box::pin(client.lease("held").acquire());
+    let request = || client.lease("held").ttl(Duration::from_secs(4));
+    let held = request().acquire().await.unwrap();
+    let mut waiter = Box::pin(request().acquire());
     with_timeout("the waiter in the queue", async {
         while cluster.agents[survivor].holder_local("held").unwrap().is_none_or(|held| held.waiters == 0) {
             assert!(tokio::time::timeout(Duration::from_millis(5), &mut waiter).await.is_err());
@@ -191,9 +192,11 @@ async fn recovered_cluster_and_old_majority_stay_separate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes long; .ci/run runs it"]
 async fn each_recovery_starts_a_generation_that_refuses_older_members() {
-    let cluster = Cluster::start_durable(1).await;
+    let mut cluster = Cluster::new_durable(1);
+    // A client with longer leases than this looks for a new cluster. Otherwise only its next renewal would meet one.
+    cluster.timing.memory_ttl_max = Duration::from_millis(1);
+    cluster.start_all().await;
     let dir = cluster.data_dir(0).unwrap();
     let joining_agent = |dir: &Path, address: &str| {
         Agent::builder("joiner")

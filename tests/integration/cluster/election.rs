@@ -7,14 +7,15 @@ use std::sync::{
 
 use leasehold::{Client, Leader, Observer};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, ask_until, simulate_time, wait_until, with_timeout};
 
 async fn next(observer: &mut Observer) -> Option<Leader> {
     with_timeout("a change of leader", observer.next()).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn candidates_are_elected_in_turn_and_all_observers_see_them() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let network = cluster.network.clone().unwrap();
     let client = Client::builder("client").agents(cluster.addresses.clone()).network(&network);
@@ -39,10 +40,8 @@ async fn candidates_are_elected_in_turn_and_all_observers_see_them() {
     }
     let mut late = elections[2].observe();
     assert_eq!(next(&mut late).await.map(|leader| leader.token), Some(first.token()));
-    // Wait until the client is in the queue.
-    while elections[0].leader().await.unwrap().unwrap().waiters == 0 {
-        tokio::task::yield_now().await;
-    }
+    ask_until("the client in the queue", async || elections[0].leader().await.unwrap().unwrap().waiters == 1)
+        .await;
     first.resign().await.unwrap();
     let second = with_timeout("the next election", waiting).await.unwrap();
     observers.push(late);
@@ -61,8 +60,9 @@ async fn candidates_are_elected_in_turn_and_all_observers_see_them() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn isolated_leader_stops_leading_before_the_next_is_elected() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let old = cluster.agents[0].election("office").unwrap().campaign("").await.unwrap();
     let next = tokio::spawn({
@@ -81,8 +81,9 @@ async fn isolated_leader_stops_leading_before_the_next_is_elected() {
 
 /// `lead_while` drops the work when the leadership is lost, and starts it again after the next election. When the
 /// work is done, it resigns.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn lead_while_restarts_the_work_after_a_lost_leadership() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let starts = Arc::new(AtomicU32::new(0));
     let (election, counter) = (cluster.agents[0].election("office").unwrap(), starts.clone());

@@ -8,13 +8,14 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Fence, FenceError, Lease, LossReason, MemberRole, Timing};
+use leasehold::{AcquireError, Fence, FenceError, Lease, LossReason, MemberRole};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
 /// The holder measures the ttl with its own clock (L5).
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn isolated_holder_loses_its_lease_before_the_next_grant() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     for holder in [cluster.leader().await, cluster.followers().await[0]] {
         let others: Vec<usize> = (0..3).filter(|n| *n != holder).collect();
@@ -45,8 +46,9 @@ async fn isolated_holder_loses_its_lease_before_the_next_grant() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn leases_and_waiters_survive_a_leader_change() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
@@ -71,12 +73,10 @@ async fn leases_and_waiters_survive_a_leader_change() {
 }
 
 /// This needs pre-vote.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn returning_member_does_not_depose_the_leader() {
-    let mut cluster = Cluster::new_in_process(3);
-    // With shorter timeouts, a busy machine could cause an election.
-    cluster.timing = Timing::default();
-    cluster.start_all().await;
+    simulate_time();
+    let mut cluster = Cluster::start_in_process(3).await;
     let leader = cluster.leader().await;
     let isolated = cluster.followers().await[0];
     let term = cluster.agents[leader].status().term;
@@ -96,8 +96,9 @@ async fn returning_member_does_not_depose_the_leader() {
 }
 
 /// Each waiter also gets a valid lease, unlike in etcd issue 9921.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn queue_keeps_its_order_after_a_leader_change() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(5).await;
     let leader = cluster.leader().await;
     let others = cluster.followers().await;
@@ -120,8 +121,9 @@ async fn queue_keeps_its_order_after_a_leader_change() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unreachable_waiter_leaves_the_queue_until_it_returns() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     let held = cluster.agents[leader].acquire("x").await.unwrap();
@@ -141,8 +143,9 @@ async fn unreachable_waiter_leaves_the_queue_until_it_returns() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn agent_without_a_quorum_gets_no_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let isolated = cluster.followers().await[0];
     cluster.isolate(isolated);
@@ -164,8 +167,9 @@ async fn agent_without_a_quorum_gets_no_lease() {
 
 /// With lost and late messages and leader changes, at most one lease of a name is valid at any time (L1), and tokens
 /// increase (L2).
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn network_faults_never_cause_two_holders() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let names = cluster.addresses.clone();
     for from in &names {
@@ -206,17 +210,13 @@ async fn network_faults_never_cause_two_holders() {
                     held_leases.push(lease.clone());
                 }
                 grants.fetch_add(1, Ordering::Relaxed);
-                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(5)).await;
                 held_leases.lock().unwrap().retain(|other| other.id() != lease.id());
                 drop(lease);
             }
         }));
     }
-    // On a busy machine, the first rounds may bring few grants.
-    for round in 0..60 {
-        if round >= 6 && grants.load(Ordering::Relaxed) > 20 {
-            break;
-        }
+    for round in 0..6 {
         let victim = if round % 2 == 0 { cluster.leader().await } else { round % 3 };
         cluster.isolate(victim);
         tokio::time::sleep(Duration::from_millis(700)).await;
@@ -232,8 +232,9 @@ async fn network_faults_never_cause_two_holders() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn shutdown_releases_leases_and_transfers_leadership() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
@@ -259,8 +260,9 @@ async fn shutdown_releases_leases_and_transfers_leadership() {
 
 /// Without a leader, the waiter can't renew its place for more than twice its ttl. Later requests still queue behind
 /// it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiter_keeps_its_position_when_the_quorum_is_lost_for_a_while() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let held = cluster.agents[0].lease("x").ttl(Duration::from_secs(20)).acquire().await.unwrap();
     let first = tokio::spawn({

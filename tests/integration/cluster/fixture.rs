@@ -1,13 +1,26 @@
 //! Clusters for tests: in memory, with an in-process network that injects faults, or over TCP with data directories.
+//!
+//! A test that needs no socket, disk or second thread begins with [`simulate_time`]. The others must bear a busy machine: they
+//! have the default timing, and wait for events.
 
 use std::{future::Future, path::PathBuf, time::Duration};
 
-use leasehold::{Agent, AgentBuilder, InProcessNetwork, MemberRole, Timing};
+use leasehold::{Agent, AgentBuilder, InProcessNetwork, Lease, MemberRole, Timing};
 
 pub(crate) use crate::addresses::free_addresses;
 
 /// Long enough for each step of a test, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// From here on, the time of this test passes only while all its tasks wait, and then at once. `SystemClock` and tokio's `Instant`
+/// show it. The test must be a plain `#[tokio::test]`, with agents in memory and an in-process network.
+///
+/// `LEASEHOLD_TEST_SEED` chooses other node ids and election timeouts.
+pub fn simulate_time() {
+    let seed = std::env::var("LEASEHOLD_TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    tokio::time::pause();
+    leasehold::testing::follow_paused_clock(seed);
+}
 
 /// Awaits the future. Fails the test if this takes too long.
 pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -20,10 +33,35 @@ pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     with_timeout(what, async {
         while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
+}
+
+/// Like [`wait_until`], for a condition that sends requests.
+pub async fn ask_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    with_timeout(what, async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
+/// Waits until a renewal has extended the lease. Fails the test if the lease is lost.
+pub async fn wait_for_renewal(lease: &Lease) {
+    let mut remaining = lease.remaining();
+    wait_until("a renewal", || {
+        lease.check().unwrap();
+        std::mem::replace(&mut remaining, lease.remaining()) < remaining
+    })
+    .await;
+}
+
+/// The default timing, for a first cluster: its leases needn't wait for the end of older ones.
+pub fn first_cluster_timing() -> Timing {
+    Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() }
 }
 
 /// Agents that bootstrap a cluster together. They are identified by their position in `agents`.
@@ -36,7 +74,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster in memory, with an in-process network.
+    /// Starts a cluster in memory, with an in-process network. Its timeouts are short, so call [`simulate_time`] first.
     pub async fn start_in_process(count: usize) -> Self {
         let mut cluster = Self::new_in_process(count);
         cluster.start_all().await;
@@ -54,6 +92,13 @@ impl Cluster {
         }
     }
 
+    /// Like [`start_in_process`](Self::start_in_process), with the default timing: for tests that have sockets or threads.
+    pub async fn start_in_real_time(count: usize) -> Self {
+        let mut cluster = Self { timing: Timing::default(), ..Self::new_in_process(count) };
+        cluster.start_all().await;
+        cluster
+    }
+
     /// Starts a cluster over TCP, with data directories.
     pub async fn start_durable(count: usize) -> Self {
         let mut cluster = Self::new_durable(count);
@@ -67,12 +112,7 @@ impl Cluster {
             network: None,
             addresses: free_addresses(count),
             agents: Vec::new(),
-            // There was no cluster before, so the first leases needn't wait for the end of older ones.
-            timing: Timing {
-                ttl: Duration::from_secs(2),
-                memory_ttl_max: Duration::ZERO,
-                ..Timing::fast_lan()
-            },
+            timing: first_cluster_timing(),
             folder: Some(tempfile::tempdir().unwrap()),
         }
     }
@@ -136,6 +176,14 @@ impl Cluster {
 
     pub fn network(&self) -> &InProcessNetwork {
         self.network.as_ref().unwrap()
+    }
+
+    /// Delays all messages among the agents and these clients.
+    pub fn delay_all(&self, clients: &[&str], delay: Duration) {
+        let ends = self.addresses.iter().map(String::as_str).chain(clients.iter().copied());
+        for from in ends.clone() {
+            ends.clone().filter(|to| *to != from).for_each(|to| self.network().delay(from, to, delay));
+        }
     }
 
     /// Cuts all connections of an agent.

@@ -17,6 +17,8 @@ use super::fixture::{Cluster, wait_until, with_timeout};
 
 const THREADS: usize = 2;
 const HUNG_AFTER: Duration = Duration::from_millis(500);
+/// Tests wait for this time, and a stall of the machine for two thirds of it would end a lease.
+const TTL: Duration = Duration::from_secs(4);
 const LONG: Duration = Duration::from_secs(3_600);
 
 fn runtime() -> Runtime {
@@ -45,6 +47,7 @@ impl Drop for Blocked {
 
 fn start(host: &Runtime, size: usize, configure: impl Fn(AgentBuilder) -> AgentBuilder) -> Cluster {
     let mut cluster = Cluster::new_durable(size);
+    cluster.timing.ttl = TTL;
     let starts = (0..size).map(|n| configure(cluster.builder(n)).start());
     cluster.agents = host.block_on(try_join_all(starts)).unwrap();
     cluster
@@ -73,7 +76,7 @@ fn blocked_runtime_stops_neither_renewals_nor_votes() {
     let _blocked = Blocked::new(&host);
     let other = elsewhere.block_on(client(&cluster, "other").connect()).unwrap();
     leases.push(elsewhere.block_on(other.acquire("other")).unwrap());
-    thread::sleep(2 * cluster.timing.ttl);
+    thread::sleep(TTL * 5 / 4);
     leases.iter().for_each(|lease| lease.check().unwrap());
     guard.check().unwrap();
 }
@@ -87,7 +90,7 @@ fn agents_and_clients_that_share_a_blocked_runtime_lose_their_leases() {
     let leases = host.block_on(try_join_all([embedded.agents[0].acquire("a"), own.acquire("a")])).unwrap();
     let _blocked = Blocked::new(&host);
     for lease in &leases {
-        assert_eq!(loss(lease), LossReason::RenewalTimeout { ttl: remote.timing.ttl });
+        assert_eq!(loss(lease), LossReason::RenewalTimeout { ttl: TTL });
     }
 }
 
@@ -114,7 +117,7 @@ fn hung_program_gives_its_leases_up_and_goes_on_voting() {
 
     drop(blocked);
     let again = host.block_on(try_join_all([agent.acquire("agent"), own.acquire("client")])).unwrap();
-    thread::sleep(cluster.timing.ttl);
+    thread::sleep(TTL);
     again.iter().for_each(|lease| lease.check().unwrap());
 }
 
@@ -124,7 +127,7 @@ fn runtime_that_is_only_busy_is_not_hung() {
     let cluster = start(&host, 1, |agent| agent.hung_after(HUNG_AFTER));
     let lease = host.block_on(cluster.agents[0].acquire("a")).unwrap();
     // One round of these tasks takes longer than the ttl.
-    for _ in 0..300 {
+    for _ in 0..500 {
         host.spawn(async {
             loop {
                 thread::sleep(Duration::from_millis(20));
@@ -132,7 +135,7 @@ fn runtime_that_is_only_busy_is_not_hung() {
             }
         });
     }
-    thread::sleep(2 * cluster.timing.ttl);
+    thread::sleep(TTL * 5 / 4);
     lease.check().unwrap();
 }
 
@@ -150,7 +153,7 @@ fn hung_worker_stays_out_of_its_group_until_it_runs_again() {
     assert_eq!(shard.lease().check().unwrap_err().reason, LossReason::RuntimeHung);
     elsewhere.block_on(wait_until("the end of its presence", || spare.workers().len() == 1));
     let applied = cluster.agents[0].status().applied;
-    thread::sleep(cluster.timing.ttl);
+    thread::sleep(TTL);
     assert_eq!((cluster.agents[0].status().applied, moved.is_recalled()), (applied, false));
 
     drop(blocked);
@@ -161,10 +164,9 @@ fn hung_worker_stays_out_of_its_group_until_it_runs_again() {
 #[test]
 fn local_cluster_has_the_same_settings() {
     let (host, dir) = (runtime(), tempfile::tempdir().unwrap());
-    let ttl = Duration::from_secs(2);
     let acquire = |name: &str, local: Local| {
         let client = host.block_on(local.directory(dir.path().join(name)).connect(name)).unwrap();
-        (host.block_on(client.lease(name).ttl(ttl).acquire()).unwrap(), client)
+        (host.block_on(client.lease(name).ttl(TTL).acquire()).unwrap(), client)
     };
     let kept = acquire("kept", Local::new());
     let shared = acquire("shared", Local::new().share_runtime(true));
@@ -172,7 +174,7 @@ fn local_cluster_has_the_same_settings() {
     let _blocked = Blocked::new(&host);
     assert_eq!(
         [loss(&shared.0), loss(&hung.0)],
-        [LossReason::RenewalTimeout { ttl }, LossReason::RuntimeHung]
+        [LossReason::RenewalTimeout { ttl: TTL }, LossReason::RuntimeHung]
     );
     kept.0.check().unwrap();
 }
@@ -184,5 +186,5 @@ fn dropped_runtime_ends_its_agent_and_frees_the_port() {
     let lease = host.block_on(cluster.agents[0].acquire("a")).unwrap();
     drop(host);
     TcpListener::bind(&cluster.addresses[0]).unwrap();
-    assert_eq!(loss(&lease), LossReason::RenewalTimeout { ttl: cluster.timing.ttl });
+    assert_eq!(loss(&lease), LossReason::RenewalTimeout { ttl: TTL });
 }

@@ -1,7 +1,13 @@
 //! Leases, queries and health checks over HTTP, with real sockets (feature `http`).
 
-use std::{net::SocketAddr, time::Instant};
+use std::net::SocketAddr;
 
+use axum::{
+    body::{self, Body},
+    http::Request,
+};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
 use leasehold::{
     Token,
     http::{HttpApi, HttpError},
@@ -11,9 +17,10 @@ use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
     task::JoinHandle,
+    time::Instant,
 };
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, ask_until, simulate_time, wait_until, with_timeout};
 
 pub(super) const TOKEN: &str = "0123456789abcdef0123";
 pub(super) const LEASE_IDS: [&str; 3] = [
@@ -100,7 +107,7 @@ pub(super) fn acquire_body(lease_id: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_over_http_is_the_same_at_every_agent_until_it_is_released() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::start_in_real_time(3).await;
     let http = Listeners::open(&cluster).await;
     let acquire = acquire_body(LEASE_IDS[0]);
     let (status, lease) = http.post(0, "/v1/acquire", &acquire).await;
@@ -135,7 +142,7 @@ async fn lease_over_http_is_the_same_at_every_agent_until_it_is_released() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_over_http_runs_once_per_period() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::start_in_real_time(3).await;
     let http = Listeners::open(&cluster).await;
     let mut acquire = acquire_body(LEASE_IDS[0]);
     acquire["once_per_ms"] = 3_600_000.into();
@@ -153,17 +160,18 @@ async fn job_over_http_runs_once_per_period() {
     cluster.stop_all().await;
 }
 
-/// Rule L1 for a caller that counts from before its request.
-#[tokio::test(flavor = "multi_thread")]
+/// Rule L1 for a caller that counts from before its request. It calls the routes without a socket.
+#[tokio::test]
 async fn lease_over_http_expires_only_after_its_caller_has_stopped() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
-    let http = Listeners::open(&cluster).await;
+    let routes = TowerToHyperService::new(HttpApi::new(&cluster.agents[1]).token(TOKEN).router());
     let first = cluster.agents[0].acquire("orders").await.unwrap();
     let mut body = acquire_body(LEASE_IDS[0]);
     body["wait_ms"] = 30_000.into();
     let waiter = async {
-        let sent = Instant::now();
-        (sent, http.post(1, "/v1/acquire", &body).await)
+        let request = Request::post("/v1/acquire").header("authorization", format!("Bearer {TOKEN}"));
+        (Instant::now(), routes.call(request.body(Body::from(body.to_string())).unwrap()).await.unwrap())
     };
     let release = async {
         cluster.wait_for_waiters(0, "orders", 1).await;
@@ -171,7 +179,9 @@ async fn lease_over_http_expires_only_after_its_caller_has_stopped() {
         tokio::time::sleep(cluster.timing.ttl * 3 / 2).await;
         first.release().await.unwrap();
     };
-    let ((sent, (status, lease)), ()) = tokio::join!(waiter, release);
+    let ((sent, answer), ()) = tokio::join!(waiter, release);
+    let (status, bytes) = (answer.status(), body::to_bytes(answer.into_body(), usize::MAX).await.unwrap());
+    let lease: Value = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(status, 200, "{lease}");
     let ms = |field: &str| u128::from(lease[field].as_u64().unwrap());
     assert!(ms("waited_ms") > cluster.timing.ttl.as_millis(), "{lease}");
@@ -179,13 +189,13 @@ async fn lease_over_http_expires_only_after_its_caller_has_stopped() {
     let valid_for = ms("waited_ms") + ms("valid_for_ms");
     assert!(sent.elapsed().as_millis() >= valid_for, "granted again before {valid_for} ms had passed");
     assert!(next.token() > serde_json::from_value::<Token>(lease["token"].clone()).unwrap());
-    drop((http, next));
+    drop(next);
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_over_http_keeps_its_place_when_its_connection_is_lost() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::start_in_real_time(3).await;
     let http = Listeners::open(&cluster).await;
     let first = cluster.agents[0].acquire("orders").await.unwrap();
     let mut body = acquire_body(LEASE_IDS[0]);
@@ -225,10 +235,10 @@ async fn lease_over_http_survives_a_restart_of_its_agent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_is_ready_only_with_a_majority() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::start_in_real_time(3).await;
     let http = Listeners::open(&cluster).await;
     for path in ["/livez", "/readyz"] {
-        assert_eq!(http.get(0, path).await, (200, "ok\n".to_owned()), "{path}");
+        ask_until(path, async || http.get(0, path).await == (200, "ok\n".to_owned())).await;
     }
     cluster.isolate(0);
     wait_until("the loss of the majority", || !cluster.agents[0].has_quorum()).await;
@@ -245,7 +255,7 @@ async fn agent_is_ready_only_with_a_majority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_over_http_continues_after_the_last_event() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let http = Listeners::open(&cluster).await;
     let watch = async |last_event: &str| {
         let mut stream = TcpStream::connect(http.0[0].0).await.unwrap();
@@ -288,7 +298,7 @@ async fn watch_over_http_continues_after_the_last_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_have_pages_and_mistakes_are_explained() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let http = Listeners::open(&cluster).await;
     let held = [
         cluster.agents[0].acquire("orders/eu").await.unwrap(),
@@ -349,7 +359,7 @@ async fn lists_have_pages_and_mistakes_are_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_machines_need_a_token_even_for_queries() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let api = || HttpApi::new(&cluster.agents[0]);
     let refused = api().token(TOKEN).listen("0.0.0.0:0").await.unwrap_err();
     assert!(matches!(refused, HttpError::Plaintext { .. }), "{refused}");

@@ -76,7 +76,7 @@ async fn json_of(answer: Response<Incoming>) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authority_takes_the_place_of_the_host() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let mut connection = Connection::open(&cluster.agents[0]).await;
     for (authority, origin, status) in [
         ("127.0.0.1:7180", None, 200),
@@ -100,7 +100,7 @@ async fn authority_takes_the_place_of_the_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_begins_with_the_id_after_which_it_continues() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let mut connection = Connection::open(&cluster.agents[0]).await;
     let watch = |query: &str| Request::get(format!("http://localhost/leasehold/v1/watch?name=orders{query}"));
     let empty = |request: axum::http::request::Builder| request.body(Body::empty()).unwrap();
@@ -118,7 +118,7 @@ async fn watch_begins_with_the_id_after_which_it_continues() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn integers_are_those_of_json_schema() {
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let mut connection = Connection::open(&cluster.agents[0]).await;
     let id = r#""lease_id": "8c9e6679-7425-40de-944b-e07fc1f90ae7""#;
     let acquire = |fields: &str| format!(r#"{{"name": "orders", "agent": "a", {id}, {fields}}}"#);
@@ -126,8 +126,8 @@ async fn integers_are_those_of_json_schema() {
         assert_eq!(connection.post("/v1/acquire", &acquire(wrong)).await.status(), 400, "{wrong}");
     }
     let fields =
-        r#""ttl_ms": 2000.0, "wait_ms": 1e30, "lock_delay_ms": -0, "once_per_ms": 3.6e6, "seen": null"#;
-    assert_eq!(json_of(connection.post("/v1/acquire", &acquire(fields)).await).await["ttl_ms"], 2_000);
+        r#""ttl_ms": 200000.0, "wait_ms": 1e30, "lock_delay_ms": -0, "once_per_ms": 3.6e6, "seen": null"#;
+    assert_eq!(json_of(connection.post("/v1/acquire", &acquire(fields)).await).await["ttl_ms"], 200_000);
     for (exit_code, status) in [("2147483648", 400), ("-3.0", 204)] {
         let answer = connection.post("/v1/release", &format!(r#"{{{id}, "exit_code": {exit_code}}}"#)).await;
         assert_eq!(answer.status(), status, "{exit_code}");
@@ -147,7 +147,7 @@ async fn integers_are_those_of_json_schema() {
 #[tokio::test(flavor = "multi_thread")]
 async fn openapi_document_has_the_limits_of_the_library_and_of_the_cluster() {
     use leasehold::limits::*;
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_in_real_time(1).await;
     let document = json_of(Connection::open(&cluster.agents[0]).await.get("/v1/openapi.json").await).await;
     let fields = &document["paths"]["/v1/acquire"]["post"]["requestBody"]["content"]["application/json"]["schema"]
         ["properties"];

@@ -1,6 +1,7 @@
 //! Sets, any one of several names, the list of waiters and the check of a token, over HTTP (feature `http`).
 
 use leasehold::{
+    Timing,
     limits::leases::{METADATA_BYTES_MAX, SET_BYTES_MAX, SET_NAMES_MAX},
     security::{LeasePermissions, Permissions},
     testing::set_newest_version,
@@ -389,6 +390,7 @@ fn cluster_with_an_older_format_refuses_sets_and_says_why() {
     runtime.build().unwrap().block_on(async {
         // Only the threads of this runtime have the older version.
         let mut cluster = Cluster::new_in_process(3);
+        cluster.timing = Timing::default();
         let starts = (0..3).map(|n| cluster.builder(n).share_runtime(true).start());
         cluster.agents = futures_util::future::try_join_all(starts).await.unwrap();
         let http = Listeners::open(&cluster).await;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use leasehold::{AcquireError, ChangeKind, Client, Clock as _, ClusterHandle, Mode, SystemClock};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn writer_waits_for_all_readers_and_later_readers_wait_for_the_writer() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let shared_lease = |n: usize| cluster.agents[n].lease("db").mode(Mode::Shared);
     let first = shared_lease(0).acquire().await.unwrap();
@@ -35,8 +36,9 @@ async fn writer_waits_for_all_readers_and_later_readers_wait_for_the_writer() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn permit_of_a_dead_holder_is_granted_again() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let permit = |n: usize| cluster.agents[n].lease("pool").mode(Mode::Permits { of: 2 });
     let other = permit(0).acquire().await.unwrap();
@@ -51,10 +53,11 @@ async fn permit_of_a_dead_holder_is_granted_again() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
     const TTL: Duration = Duration::from_millis(500);
     const DELAY: Duration = Duration::from_secs(1);
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let lease = |n: usize| cluster.agents[n].lease("x").ttl(TTL).lock_delay(DELAY);
     // A release starts no lock delay.
@@ -79,8 +82,7 @@ async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
     assert!(report.holders.is_empty() && report.lock_delay.is_some());
     let next = with_timeout("the end of the lock delay", lease(1).acquire()).await.unwrap();
     let waited = SystemClock.now().since(started_at);
-    // The watch may report the start of the delay late, so the measured time may be shorter than the delay.
-    assert!(waited > DELAY / 2, "{waited:?}");
+    assert!(waited >= DELAY, "{waited:?}");
     next.release().await.unwrap();
     // The last holder can acquire the name during the delay.
     std::mem::forget(lease(2).without_renewal().acquire().await.unwrap());
@@ -88,7 +90,7 @@ async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
         loop {
             match cluster.agents[0].try_acquire("x").await {
                 Err(AcquireError::InLockDelay { .. }) => return cluster.agents[2].try_acquire("x").await,
-                Err(AcquireError::Held { .. }) => tokio::task::yield_now().await,
+                Err(AcquireError::Held { .. }) => tokio::time::sleep(TTL / 10).await,
                 other => panic!("{other:?}"),
             }
         }

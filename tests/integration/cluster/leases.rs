@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use leasehold::{AcquireError, ChangeKind, LossReason, Released, RenewError, Token, Watch, limits};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_agents_see_the_holder_of_each_grant() {
@@ -31,8 +31,9 @@ async fn all_agents_see_the_holder_of_each_grant() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiters_are_granted_the_lease_in_order_of_arrival() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let held = cluster.agents[0].acquire("x").await.unwrap();
     let mut waiting = Vec::new();
@@ -51,8 +52,9 @@ async fn waiters_are_granted_the_lease_in_order_of_arrival() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn on_wait_reports_each_position_in_the_queue_once() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let held = cluster.agents[0].acquire("x").await.unwrap();
     let first = tokio::spawn(cluster.agents[1].lease("x").acquire());
@@ -80,8 +82,9 @@ async fn on_wait_reports_each_position_in_the_queue_once() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn renewals_keep_a_lease_and_write_no_log_entry() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let follower = cluster.followers().await[0];
     let lease = cluster.agents[follower].lease("x").ttl(Duration::from_secs(1)).acquire().await.unwrap();
@@ -102,8 +105,9 @@ async fn renewals_keep_a_lease_and_write_no_log_entry() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn lease_without_renewal_expires_and_goes_to_the_next_waiter() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let ttl = Duration::from_secs(1);
     let lease = cluster.agents[0].lease("x").ttl(ttl).without_renewal().acquire().await.unwrap();
@@ -123,8 +127,9 @@ async fn lease_without_renewal_expires_and_goes_to_the_next_waiter() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn guarded_future_is_dropped_when_the_lease_is_lost() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let lease = cluster.agents[0]
         .lease("x")
@@ -148,7 +153,7 @@ async fn guarded_future_is_dropped_when_the_lease_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_dropped_on_a_thread_without_a_runtime_is_released() {
-    let mut cluster = Cluster::start_in_process(3).await;
+    let mut cluster = Cluster::start_in_real_time(3).await;
     let lease = cluster.agents[1].lease("x").ttl(limits::TTL_MAX).acquire().await.unwrap();
 
     std::thread::spawn(move || drop(lease)).join().unwrap();
@@ -157,8 +162,9 @@ async fn lease_dropped_on_a_thread_without_a_runtime_is_released() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn waiter_leaves_the_queue_when_it_is_dropped_or_times_out() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let held = cluster.agents[0].acquire("x").await.unwrap();
     let waiting = tokio::spawn({
@@ -170,8 +176,7 @@ async fn waiter_leaves_the_queue_when_it_is_dropped_or_times_out() {
     cluster.wait_for_waiters(0, "x", 0).await;
 
     let late = cluster.agents[2].lease("x").wait_at_most(Duration::from_millis(100)).acquire().await;
-    // Unknown if a busy machine didn't confirm in time that the call has left the queue.
-    assert!(matches!(late, Err(AcquireError::TimedOut { .. } | AcquireError::Unknown { .. })), "{late:?}");
+    assert!(matches!(late, Err(AcquireError::TimedOut { .. })), "{late:?}");
     cluster.wait_for_waiters(0, "x", 0).await;
 
     // Without time to wait, the call fails at once only if the name is held.
@@ -186,9 +191,13 @@ async fn waiter_leaves_the_queue_when_it_is_dropped_or_times_out() {
 }
 
 /// `acquire` is cancel-safe.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn acquire_dropped_after_any_poll_leaves_no_lease_and_no_waiter() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
+    // Each message gets one step further between two polls.
+    let step = Duration::from_millis(1);
+    cluster.delay_all(&[], step);
     for polls in 1..24 {
         for held in [false, true] {
             let name = format!("x-{polls}-{held}");
@@ -200,7 +209,7 @@ async fn acquire_dropped_after_any_poll_leaves_no_lease_and_no_waiter() {
                 if poll.await.is_ready() {
                     break;
                 }
-                tokio::task::yield_now().await;
+                tokio::time::sleep(step).await;
             }
             drop(acquiring);
             drop(holder);
@@ -212,8 +221,9 @@ async fn acquire_dropped_after_any_poll_leaves_no_lease_and_no_waiter() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn watch_reports_every_change_in_order() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let mut watch = cluster.agents[2].watch("x").await.unwrap();
     let mut tokens = Vec::new();
@@ -249,8 +259,9 @@ async fn next_grants_and_ends(watch: &mut Watch, count: usize) -> Vec<(u64, &'st
     changes
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn watch_continues_from_any_index_at_any_agent() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let (mut whole, mut names) = (cluster.agents[0].watch_prefix("w/").await.unwrap(), Vec::new());
     for round in 0..6 {
@@ -277,8 +288,9 @@ async fn watch_continues_from_any_index_at_any_agent() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn watch_that_lags_gets_the_current_leases() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let held = agent.lease("b").metadata("mine").acquire().await.unwrap();
@@ -314,8 +326,9 @@ async fn watch_that_lags_gets_the_current_leases() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn invalid_requests_are_refused_without_a_log_entry() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let before = agent.status().applied;
@@ -334,8 +347,9 @@ async fn invalid_requests_are_refused_without_a_log_entry() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn leases_are_listed_in_pages() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let mut held = Vec::new();
     for n in 0..7 {
@@ -358,8 +372,9 @@ async fn leases_are_listed_in_pages() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cluster_of_one_agent_expires_leases() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let lease = agent.lease("x").ttl(Duration::from_millis(500)).without_renewal().acquire().await.unwrap();

@@ -17,11 +17,14 @@ use super::fixture::{Cluster, wait_until, with_timeout};
 /// More clients than this hold and acquire leases.
 const WORKERS: usize = 6;
 const HELD: usize = 8;
+/// How long a worker holds each lease. Without it, the workers would take all of the processor.
+const WORK: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct Progress {
     done: AtomicBool,
-    rounds: AtomicU64,
+    /// Of each worker.
+    rounds: [AtomicU64; WORKERS],
     last_token: AtomicU64,
 }
 
@@ -83,12 +86,13 @@ impl Load {
         self.progress.last_token.load(Ordering::SeqCst)
     }
 
-    /// Waits until the clients have acquired more leases, and checks that none was lost.
+    /// Waits until each worker has begun and finished another round, and checks that no lease was lost.
     pub async fn check(&self) {
-        let before = self.progress.rounds.load(Ordering::Relaxed);
+        let rounds = || self.progress.rounds.each_ref().map(|rounds| rounds.load(Ordering::Relaxed));
+        let before = rounds();
         let failed = || self.workers.iter().any(JoinHandle::is_finished);
         wait_until("more requests", || {
-            failed() || self.progress.rounds.load(Ordering::Relaxed) >= before + 20
+            failed() || rounds().into_iter().zip(before).all(|(now, before)| now >= before + 2)
         })
         .await;
         assert!(!failed(), "a worker has failed");
@@ -127,9 +131,10 @@ async fn work(n: usize, connecting: impl Future<Output = Client>, progress: Arc<
             let before = progress.last_token.swap(lease.token().get(), Ordering::SeqCst);
             assert!(before < lease.token().get(), "tokens must increase (L2)");
         }
+        tokio::time::sleep(WORK).await;
         lease.check().unwrap_or_else(|lost| panic!("{name}: {lost}"));
         lease.release().await.unwrap_or_else(|error| panic!("{name}: {error}"));
-        progress.rounds.fetch_add(1, Ordering::Relaxed);
+        progress.rounds[n].fetch_add(1, Ordering::Relaxed);
     }
     client.close().await;
 }

@@ -5,11 +5,10 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, future::join_all};
 use leasehold::{AcquireError, Timing, limits::ACQUIRES_IN_FLIGHT_MAX};
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
 const REQUESTS: usize = 3 * ACQUIRES_IN_FLIGHT_MAX;
 
-/// With [`Timing::fast_lan`], an attempt has less time than a busy machine needs for so many requests without optimisation.
 async fn start_cluster() -> Cluster {
     let mut cluster = Cluster::new_in_process(3);
     cluster.timing = Timing::default();
@@ -17,13 +16,20 @@ async fn start_cluster() -> Cluster {
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The time is simulated, so a lost lease is a fault, and never a stall of the machine. The follower's requests take longer than
+/// an attempt, so they are also repeated.
+#[tokio::test]
 async fn every_request_gets_its_response_beyond_the_limit_in_flight() {
+    simulate_time();
     let mut cluster = start_cluster().await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    // Long, because the machine may be busy.
-    const TTL: Duration = Duration::from_secs(60);
+    const TTL: Duration = Duration::from_secs(10);
     const WAIT: Duration = Duration::from_secs(100);
+    cluster.network().delay(
+        &cluster.addresses[follower],
+        &cluster.addresses[leader],
+        Duration::from_millis(1_200),
+    );
     for n in [leader, follower] {
         let agent = &cluster.agents[n];
         let names: Vec<_> = (0..REQUESTS).map(|at| format!("{n}/{at}")).collect();
@@ -38,6 +44,7 @@ async fn every_request_gets_its_response_beyond_the_limit_in_flight() {
         let refused = names.iter().map(|name| agent.lease(name).wait_at_most(WAIT).try_acquire());
         let refused = with_timeout("all responses", join_all(refused)).await;
         assert!(refused.iter().all(|refused| matches!(refused, Err(AcquireError::Held { .. }))));
+        leases.iter().for_each(|lease| lease.check().unwrap());
         with_timeout("all releases", join_all(leases.into_iter().map(leasehold::Lease::release))).await;
     }
     wait_until("all leases to be released", || cluster.agents[leader].status().leases == 0).await;
@@ -45,11 +52,11 @@ async fn every_request_gets_its_response_beyond_the_limit_in_flight() {
 }
 
 /// The futures are polled once and then kept.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn acquires_that_are_no_longer_polled_block_no_other_requests() {
+    simulate_time();
     let mut cluster = start_cluster().await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    // Long, so that no lease expires on a busy machine.
     const TTL: Duration = Duration::from_secs(60);
     let held = cluster.agents[leader].lease("held").ttl(TTL).acquire().await.unwrap();
     for n in [leader, follower] {

@@ -1,15 +1,13 @@
 //! Membership changes: agents join, become voters, fail, return and leave.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use leasehold::{
     Agent, AgentBuilder, LossReason, MemberError, MemberReport, MemberRole, NodeId, StartError, Timing,
 };
+use tokio::time::Instant;
 
-use super::fixture::{Cluster, free_addresses, wait_until, with_timeout};
+use super::fixture::{Cluster, free_addresses, simulate_time, wait_until, with_timeout};
 
 /// Sets the shortest times after which silent members are replaced and removed.
 fn with_short_timeouts(builder: AgentBuilder) -> AgentBuilder {
@@ -69,8 +67,9 @@ fn nodes(members: &[MemberReport]) -> BTreeSet<NodeId> {
     members.iter().map(|member| member.node).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn joining_agents_become_voters_in_twos() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(1).await;
     let one = cluster.add_agent("one").await;
     assert_eq!(one.status().role, MemberRole::Learner);
@@ -95,8 +94,9 @@ async fn joining_agents_become_voters_in_twos() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn learner_only_agent_becomes_a_voter_only_by_promote() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(1).await;
     let learner =
         with_timeout("the learner to join", cluster.joining_agent("one").learner_only(true).start())
@@ -109,14 +109,7 @@ async fn learner_only_agent_becomes_a_voter_only_by_promote() {
     let mut watch = learner.watch("x").await.unwrap();
     let lease = with_timeout("a grant", voter.acquire("x")).await.unwrap();
     assert!(with_timeout("the grant in the learner's replica", watch.next()).await.is_some());
-    with_timeout("the promotion", async {
-        // The leader refuses while the learner has missed its last heartbeats, as on a busy machine.
-        while let Err(error) = learner.promote(learner.status().node).await {
-            assert!(error.to_string().contains("can't become a voter yet"), "{error}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    with_timeout("the promotion", learner.promote(learner.status().node)).await.unwrap();
     let members = wait_for_members(&voter, "four voters", |members| voters(members).len() == 4).await;
     assert!(voters(&members).contains("one"), "{members:?}");
     drop(lease);
@@ -126,8 +119,9 @@ async fn learner_only_agent_becomes_a_voter_only_by_promote() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn dead_voter_is_replaced_and_then_removed() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let spare = cluster.add_agent("spare").await;
     let dead = cluster.followers().await[0];
@@ -146,8 +140,9 @@ async fn dead_voter_is_replaced_and_then_removed() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn agent_that_lost_its_data_returns_as_a_new_member() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let lost = cluster.followers().await[0];
     let agent = cluster.agents.remove(lost);
@@ -170,8 +165,9 @@ async fn agent_that_lost_its_data_returns_as_a_new_member() {
 }
 
 /// Both the learner and the leader hold a lease that a follower waits for.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn leaving_members_release_their_leases_and_transfer_leadership() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let learner = cluster.add_agent("learner").await;
     let leader = cluster.leader().await;
@@ -209,8 +205,9 @@ async fn leaving_members_release_their_leases_and_transfer_leadership() {
     last.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn agent_continues_after_a_failed_leave() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let isolated = cluster.followers().await[0];
     let held = with_timeout("a grant", cluster.agents[isolated].acquire("x")).await.unwrap();
@@ -224,8 +221,9 @@ async fn agent_continues_after_a_failed_leave() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn dead_voter_does_not_prevent_a_leave_and_a_reachable_member_is_not_removed() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let followers = cluster.followers().await;
     let (isolated, leaving) = (followers[0], followers[1]);
@@ -238,26 +236,19 @@ async fn dead_voter_does_not_prevent_a_leave_and_a_reachable_member_is_not_remov
     cluster.rejoin(isolated);
     with_timeout("a grant to the returning agent", cluster.agents[isolated].acquire("y")).await.unwrap();
     // A reachable member can't be removed. It must leave by itself.
-    let refused = with_timeout("the refusal", async {
-        loop {
-            wait_for_members(&cluster.agents[other], "a recent response of the member", |members| {
-                let is_recent = |ago| ago < Duration::from_millis(100);
-                members.iter().any(|m| m.node == node && m.last_contact.is_some_and(is_recent))
-            })
-            .await;
-            // On a busy machine, it may have missed its heartbeats since. Then it is removed, and joins again.
-            if let Err(error) = cluster.agents[other].remove(node).await {
-                return error;
-            }
-        }
+    wait_for_members(&cluster.agents[other], "a recent response of the member", |members| {
+        let is_recent = |ago| ago < Duration::from_millis(100);
+        members.iter().any(|m| m.node == node && m.last_contact.is_some_and(is_recent))
     })
     .await;
+    let refused = cluster.agents[other].remove(node).await.unwrap_err();
     assert!(refused.to_string().contains("tell it to leave"), "{refused}");
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn removed_learner_becomes_a_member_again_when_it_returns() {
+    simulate_time();
     let mut cluster = Cluster::start_with_short_timeouts(1).await;
     let learner = cluster.add_agent("learner").await;
     let node = learner.status().node;
@@ -351,8 +342,9 @@ async fn agent_that_joined_keeps_its_node_id_after_a_restart_and_after_leaving()
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn dead_member_can_be_removed() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let learner = cluster.add_agent("learner").await;
     let node = learner.status().node;
@@ -367,8 +359,9 @@ async fn dead_member_can_be_removed() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn join_error_names_different_timing_missing_agents_and_fixed_membership() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let other = cluster.joining_agent("joiner").timing(Timing::default());
     let other = other.dead_after(Duration::from_secs(30)).forget_after(Duration::from_secs(30));

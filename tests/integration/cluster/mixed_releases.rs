@@ -1,10 +1,10 @@
 //! Two releases in one cluster. The newer one is artificial: it has the format version that only tests know, which
 //! changes messages, the log and a rule (`src/codec/tests/artificial_version.rs`).
 
-use std::{future::Future, time::Duration};
+use std::future::Future;
 
 use leasehold::{
-    Agent, Client, StartError, Timing,
+    Agent, Client, StartError,
     testing::{ARTIFICIAL_VERSION, set_newest_version, skip_tokens},
 };
 use tokio::runtime::{self, Handle, Runtime};
@@ -79,13 +79,10 @@ fn assert_refused(error: &StartError) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes long; .ci/run runs it"]
 async fn members_are_upgraded_and_go_back_under_load_until_all_know_the_new_version() {
     let newer_release = NewerRelease::new();
     let (old, new) = (Handle::current(), newer_release.handle().clone());
-    let mut cluster = Cluster::new_durable(3);
-    cluster.timing = Timing { ttl: Duration::from_secs(8), ..Timing::default() };
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_durable(3).await;
     let client = Client::builder("client").agents(&cluster.addresses).connect().await.unwrap();
     assert_eq!(token_distance(&client).await, 1);
 
@@ -125,6 +122,7 @@ async fn members_are_upgraded_and_go_back_under_load_until_all_know_the_new_vers
 
     // Nor can it join.
     let joining = Agent::builder("late").listen(free_addresses(1).remove(0)).join(&cluster.addresses);
+    let joining = joining.data_dir(directory.with_file_name("late"));
     let refused = with_timeout("the refusal", joining.timing(cluster.timing).start()).await.unwrap_err();
     assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
     assert_refused(&refused);

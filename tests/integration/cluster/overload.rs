@@ -40,14 +40,15 @@ async fn full_agent_refuses_limited_acquires_lets_others_wait_and_renews() {
         async || other.lease("limited").wait_at_most(Duration::from_millis(500)).acquire().await.unwrap_err();
     let refusal = with_timeout("a refusal", async {
         loop {
-            // The first ones may have got a turn.
-            if let refusal @ AcquireError::Unavailable { .. } = limited().await {
+            // The first ones may have got a turn, and on a busy machine an answer may come too late.
+            let refusal = limited().await;
+            if refusal.to_string().contains("is overloaded") {
                 return refusal;
             }
         }
     })
     .await;
-    assert!(refusal.is_retryable() && refusal.to_string().contains("is overloaded"), "{refusal}");
+    assert!(matches!(refusal, AcquireError::Unavailable { .. }) && refusal.is_retryable(), "{refusal}");
     let unlimited = tokio::spawn(async move { other.acquire("unlimited").await.map(drop) });
 
     let (mut stream, mut answer) = (TcpStream::connect(http).await.unwrap(), String::new());

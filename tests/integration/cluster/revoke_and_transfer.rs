@@ -7,10 +7,11 @@ use leasehold::{
     WriteLeaseProvider as _, limits,
 };
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn revoked_holder_learns_the_reason_and_the_next_waiter_gets_the_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let lease = cluster.agents[0].acquire("x").await.unwrap();
     let next = tokio::spawn(cluster.agents[1].lease("x").acquire());
@@ -44,8 +45,9 @@ async fn revoked_holder_learns_the_reason_and_the_next_waiter_gets_the_lease() {
 
 /// The holder of a [`LeaseGuard`](leasehold::LeaseGuard) relies on its expiry date and doesn't learn of the
 /// revocation. So the next grant must wait until this date.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let provider = RaftLease::new(&cluster.agents[0], "x").unwrap().ttl(Duration::from_secs(2));
     let guard = provider.acquire().await.unwrap();
@@ -53,7 +55,8 @@ async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
     cluster.wait_for_waiters(0, "x", 1).await;
     cluster.agents[2].revoke("x", "maintenance").await.unwrap();
     let next = with_timeout("the next waiter's grant", next).await.unwrap().unwrap();
-    assert!(chrono::Utc::now() >= guard.expires_at);
+    let wall_clock = next.expires_at() - next.remaining();
+    assert!(wall_clock >= guard.expires_at);
     assert!(provider.heartbeat(&guard).await.is_err());
     next.release().await.unwrap();
 
@@ -67,8 +70,9 @@ async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn isolated_holder_of_a_revoked_lease_loses_it_before_the_next_grant() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let lease = cluster.agents[0].acquire("x").await.unwrap();
     let next = tokio::spawn(cluster.agents[1].lease("x").acquire());
@@ -89,8 +93,9 @@ async fn isolated_holder_of_a_revoked_lease_loses_it_before_the_next_grant() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn any_agent_can_transfer_a_lease_to_a_waiter() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let lease = cluster.agents[0].acquire("x").await.unwrap();
     let (one, two) = (AgentName::new("agent-1").unwrap(), AgentName::new("agent-2").unwrap());
@@ -123,8 +128,9 @@ async fn any_agent_can_transfer_a_lease_to_a_waiter() {
 
 /// One log entry ends the holder's lease and grants the waiter's, so no other agent can get the name in between.
 /// Without such a waiter, the holder keeps its lease.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn holder_can_transfer_its_lease_to_a_waiter_without_a_gap() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let two = AgentName::new("agent-2").unwrap();
     let lease = cluster.agents[0].acquire("x").await.unwrap();
@@ -164,8 +170,9 @@ async fn holder_can_transfer_its_lease_to_a_waiter_without_a_gap() {
 }
 
 /// If the future of a transfer is dropped and there is no waiter, the lease is released.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn failed_or_dropped_transfer_leaves_no_lease() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let lease = cluster.agents[0].acquire("x").await.unwrap();
     cluster.agents[1].revoke("x", "now").await.unwrap();

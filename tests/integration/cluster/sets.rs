@@ -7,19 +7,15 @@ use leasehold::{
     limits::leases::{SET_BYTES_MAX, SET_NAMES_MAX},
 };
 
-use super::fixture::{Cluster, with_timeout};
+use super::fixture::{Cluster, ask_until, simulate_time, with_timeout};
 
 async fn wait_for_waiters(agent: &Agent, name: &str, count: u64) {
-    with_timeout("the waiters", async {
-        while agent.inspect(name).await.unwrap().waiter_count != count {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    ask_until("the waiters", async || agent.inspect(name).await.unwrap().waiter_count == count).await;
 }
 
 #[tokio::test]
 async fn sets_in_opposite_orders_take_turns() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let inside = std::sync::atomic::AtomicU64::new(0);
     let work = async |n: usize, names: [&str; 2]| {
@@ -39,6 +35,7 @@ async fn sets_in_opposite_orders_take_turns() {
 
 #[tokio::test]
 async fn reports_show_a_subtree_under_the_names_that_it_covers() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let agent = cluster.agents[0].clone();
     let mut watch = agent.watch("src/a.py").await.unwrap();
@@ -83,6 +80,7 @@ async fn reports_show_a_subtree_under_the_names_that_it_covers() {
 
 #[tokio::test]
 async fn waiter_for_any_name_gets_the_one_that_becomes_free() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(2).await;
     let [first, second] = [0, 1].map(|n| cluster.agents[n].clone());
     let gpus = ["gpu/1", "gpu/0"];
@@ -124,6 +122,7 @@ async fn largest_set_is_granted_at_a_follower_and_survives_a_restart() {
 
 #[tokio::test]
 async fn options_that_make_no_sense_on_a_set_are_refused_with_the_reason() {
+    simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;
     let agent = cluster.agents[0].clone();
     let (set, second) = (|| agent.lease_all(["a", "b"]), std::time::Duration::from_secs(1));
@@ -149,6 +148,7 @@ async fn options_that_make_no_sense_on_a_set_are_refused_with_the_reason() {
 
 #[tokio::test]
 async fn each_name_of_a_set_counts_for_the_quotas() {
+    simulate_time();
     let cluster = Cluster::new_in_process(1);
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = 3;

@@ -1,4 +1,4 @@
-//! Shards over real sockets. `tests/chaos/shards.rs` has the moves, the faults and the times.
+//! The interface of shards, and shards over real sockets. `tests/chaos/shards.rs` has the moves, the faults and the times.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +13,7 @@ use leasehold::{
     shards::{Shard, ShardRequest, ShardWorker},
 };
 
-use super::fixture::{Cluster, wait_until, with_timeout};
+use super::fixture::{Cluster, ask_until, simulate_time, wait_until, with_timeout};
 
 #[path = "../../../examples/partitioned_table.rs"]
 mod partitioned_table;
@@ -21,8 +21,15 @@ mod partitioned_table;
 /// No lease ends by itself, even on a busy machine.
 const LONG: Duration = Duration::from_secs(600);
 
-async fn start(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Agent) {
-    let mut cluster = Cluster::new_durable(1);
+async fn start_over_tcp(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Agent) {
+    start(Cluster::new_durable(1), configure).await
+}
+
+async fn start_in_process(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Agent) {
+    start(Cluster::new_in_process(1), configure).await
+}
+
+async fn start(mut cluster: Cluster, configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Agent) {
     cluster.timing = Timing { ttl: LONG, ..cluster.timing };
     let agent = configure(cluster.builder(0)).start().await.unwrap();
     cluster.agents.push(agent.clone());
@@ -71,7 +78,7 @@ impl Worker {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_worker_gets_half_of_more_shards_than_a_watch_reports_at_once() {
     const HALF: usize = WATCH_LEASES_MAX / 2 + 20;
-    let (mut cluster, agent) = start(|builder| builder).await;
+    let (mut cluster, agent) = start_over_tcp(|builder| builder).await;
     let count = 2 * HALF as u32;
     let first = agent.shards("orders", count).address("first:80").grace_period(LONG).join().await.unwrap();
     let mut taken = Vec::new();
@@ -102,7 +109,8 @@ async fn second_worker_gets_half_of_more_shards_than_a_watch_reports_at_once() {
 
 #[tokio::test]
 async fn invalid_options_are_errors() {
-    let (mut cluster, agent) = start(|builder| builder).await;
+    simulate_time();
+    let (mut cluster, agent) = start_in_process(|builder| builder).await;
     let valid = || agent.shards("orders", 4);
     for (request, message) in [
         (agent.shards("", 4), "is empty"),
@@ -121,9 +129,10 @@ async fn invalid_options_are_errors() {
 
 #[tokio::test]
 async fn worker_beyond_a_quota_fails_and_leaves_nothing_behind() {
+    simulate_time();
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = 3;
-    let (mut cluster, agent) = start(|builder| builder.quotas(quotas)).await;
+    let (mut cluster, agent) = start_in_process(|builder| builder.quotas(quotas)).await;
     let work = async || -> Result<(), ShardError> {
         let worker = agent.shards("orders", 8).grace_period(Duration::ZERO).join().await?;
         let mut shards = Vec::new();
@@ -135,37 +144,43 @@ async fn worker_beyond_a_quota_fails_and_leaves_nothing_behind() {
     };
     let error = with_timeout("the refusal", work()).await.unwrap_err();
     assert!(matches!(&error, ShardError::Refused { detail, .. } if detail.contains("quota")), "{error}");
-    let all_end = async { while !agent.leases("", None, 10).await.unwrap().0.is_empty() {} };
-    with_timeout("the end of its leases", all_end).await;
+    ask_until("the end of its leases", async || agent.leases("", None, 10).await.unwrap().0.is_empty()).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test]
 async fn worker_at_its_quota_joins_again_after_it_has_lost_its_presence() {
+    simulate_time();
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = 2;
-    let (mut cluster, agent) = start(|builder| builder.quotas(quotas)).await;
+    let (mut cluster, agent) = start_in_process(|builder| builder.quotas(quotas)).await;
     let clock = Arc::new(leasehold::time::ManualClock::default());
     let client = Client::builder("worker").agents(cluster.addresses.clone()).clock(clock.clone());
-    let client = client.connect().await.unwrap();
+    let client = client.network(cluster.network()).connect().await.unwrap();
     let worker = client.shards("orders", 1).join().await.unwrap();
     let _shard = worker.next().await.unwrap().unwrap();
     let presence = async || agent.holder("orders/shards/workers").await.unwrap().map(|holder| holder.token);
     let first = presence().await;
     // Its leases are lost, but the cluster keeps them.
     clock.advance(LONG);
-    with_timeout("a new presence", async { while presence().await <= first {} }).await;
+    ask_until("a new presence", async || presence().await > first).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test]
 async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
+    simulate_time();
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = 3;
-    let (mut cluster, agent) = start(|builder| builder.quotas(quotas)).await;
+    let (mut cluster, agent) = start_in_process(|builder| builder.quotas(quotas)).await;
     let first = agent.shards("orders", 2).grace_period(Duration::ZERO).join().await.unwrap();
     let shards = [first.next().await.unwrap().unwrap(), first.next().await.unwrap().unwrap()];
-    let client = Client::builder("client").agents(&cluster.addresses).connect().await.unwrap();
+    let client = Client::builder("client")
+        .agents(&cluster.addresses)
+        .network(cluster.network())
+        .connect()
+        .await
+        .unwrap();
     let second = client.shards("orders", 2).join().await.unwrap();
     let moved = with_timeout("a shard", second.next()).await.unwrap().unwrap();
     assert!(shards.iter().all(|shard| shard.is_recalled() == (shard.index() == moved.index())));
@@ -175,7 +190,8 @@ async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
 
 #[tokio::test]
 async fn shard_whose_task_keeps_panicking_is_reported_also_by_a_single_worker() {
-    let (mut cluster, agent) = start(|builder| builder).await;
+    simulate_time();
+    let (mut cluster, agent) = start_in_process(|builder| builder).await;
     let worker = agent.shards("orders", 1).join().await.unwrap();
     for _ in 0..3 {
         let shard = with_timeout("the shard", worker.next()).await.unwrap().unwrap();
@@ -191,11 +207,11 @@ async fn shard_whose_task_keeps_panicking_is_reported_also_by_a_single_worker() 
 
 #[tokio::test]
 async fn request_of_a_workers_program_passes_a_subtree_that_waits_for_the_worker() {
-    let (mut cluster, agent) = start(|builder| builder).await;
+    simulate_time();
+    let (mut cluster, agent) = start_in_process(|builder| builder).await;
     let _worker = agent.shards("orders", 1).program("job").join().await.unwrap();
     let subtree = tokio::spawn(agent.lease_subtree("orders").acquire());
-    with_timeout("the waiter", async { while agent.inspect("orders").await.unwrap().waiter_count == 0 {} })
-        .await;
+    ask_until("the waiter", async || agent.inspect("orders").await.unwrap().waiter_count > 0).await;
     agent.lease("orders/row/7").program("job").try_acquire().await.unwrap();
     subtree.abort();
     cluster.stop_all().await;
@@ -208,7 +224,7 @@ async fn worker_needs_the_permission_for_all_names_of_its_group() {
     let permissions = Permissions::default().certificate(Role::Client, "worker".parse().unwrap(), leases);
     let secret = Secret::generate();
     let (mut cluster, _) =
-        start(|builder| builder.secret(secret.clone()).permissions(permissions.clone())).await;
+        start_over_tcp(|builder| builder.secret(secret.clone()).permissions(permissions.clone())).await;
     let ticket = secret.ticket("worker", Role::Client, &cluster.addresses, LONG).unwrap();
     let client = Client::from_ticket(ticket).connect_within(LONG).connect().await.unwrap();
 

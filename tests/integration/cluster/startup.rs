@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use leasehold::{Agent, ConfigFault, InProcessNetwork, StartError, Timing};
 
-use super::fixture::{Cluster, free_addresses, wait_until, with_timeout};
+use super::fixture::{Cluster, free_addresses, simulate_time, wait_until, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_tokens_and_node_ids_survive_a_restart_of_all_agents() {
@@ -57,8 +58,9 @@ async fn restarted_voter_waits_for_the_longest_election_timeout() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn founders_can_start_one_after_the_other() {
+    simulate_time();
     let network = InProcessNetwork::new(1);
     let founders = ["a:1", "b:1", "c:1"];
     let start = |at: usize| {
@@ -85,8 +87,9 @@ async fn founders_can_start_one_after_the_other() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn different_lists_of_founders_are_refused_on_both_sides() {
+    simulate_time();
     let network = InProcessNetwork::new(1);
     let start = |at: &str, founders: &[&str]| {
         Agent::builder(at).listen(at).founders(founders.iter().copied()).network(&network).start()
@@ -101,8 +104,9 @@ async fn different_lists_of_founders_are_refused_on_both_sides() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cluster_forms_without_a_missing_founder_which_joins_later() {
+    simulate_time();
     let mut cluster = Cluster::new_in_process(3);
     let without_first = |n: usize| cluster.builder(n).missing_founders([&cluster.addresses[0]]);
     // One of the others doesn't know that the founder is missing.
@@ -146,8 +150,9 @@ async fn founder_that_answers_is_not_left_out() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn setting_for_a_missing_founder_does_no_harm_when_all_are_there() {
+    simulate_time();
     let mut cluster = Cluster::new_in_process(3);
     let starts = (0..3).map(|n| match n {
         1 => cluster.builder(n).missing_founders([&cluster.addresses[0]]).start(),
@@ -159,8 +164,9 @@ async fn setting_for_a_missing_founder_does_no_harm_when_all_are_there() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn half_of_the_founders_can_not_be_missing() {
+    simulate_time();
     let founders = ["a:1", "b:1", "c:1", "d:1"];
     for missing in [&["c:1", "d:1"][..], &["e:1"]] {
         let agent =
@@ -173,8 +179,9 @@ async fn half_of_the_founders_can_not_be_missing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn agent_that_lost_its_data_cannot_return_to_a_fixed_membership() {
+    simulate_time();
     let mut cluster = Cluster::new_in_process(3);
     let starts = (0..3).map(|n| cluster.builder(n).danger_fixed_membership().start());
     cluster.agents = futures_util::future::try_join_all(starts).await.unwrap();
@@ -288,16 +295,14 @@ async fn dropped_start_frees_its_address_and_data_directory() {
     assert!(matches!(again, Err(StartError::NotReady { .. })), "{again:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn shutdown_frees_the_address_and_the_data_directory_before_it_returns() {
-    let cluster = Cluster::start_durable(1).await;
-    let agent = &cluster.agents[0];
+    let cluster = Cluster::new_durable(1);
+    let agent = cluster.builder(0).share_runtime(true).start().await.unwrap();
     let mut watch = agent.watch_prefix("").await.unwrap();
-    // The first call is dropped before it is done. Two more calls wait for the same shutdown.
-    let mut dropped = Box::pin(agent.shutdown());
-    let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(dropped.as_mut().poll(cx))).await;
-    assert!(polled.is_pending());
-    drop(dropped);
+    // The first call is dropped before it is done, on the agent's only thread. Two more calls wait for the same shutdown.
+    let clone = agent.clone();
+    assert_eq!(tokio::spawn(async move { clone.shutdown().now_or_never() }).await.unwrap(), None);
     with_timeout("the shutdown", futures_util::future::join(agent.shutdown(), agent.shutdown())).await;
     let again = cluster.builder(0).start().await.unwrap();
     assert_eq!(with_timeout("the end of the watch", watch.next()).await, None);

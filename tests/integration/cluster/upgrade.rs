@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    fixture::{Cluster, free_addresses, with_timeout},
+    fixture::{Cluster, free_addresses, simulate_time, with_timeout},
     load::Load,
 };
 
@@ -136,9 +136,7 @@ async fn data_directory_of_another_format_version_is_refused_and_not_changed() {
 
 /// Restarts one member after the other, under load.
 async fn check_rolling_restart(count: usize) {
-    let mut cluster = Cluster::new_durable(count);
-    cluster.timing = Timing { ttl: Duration::from_secs(8), ..Timing::default() };
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_durable(count).await;
     let load = Load::start(&cluster, &[Handle::current()]).await;
     // Restart the leader last, as an operator would do. Then restart all again, in the order of the list.
     let leader = cluster.leader().await;
@@ -159,14 +157,14 @@ async fn rolling_restart_of_three_members_loses_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes long; .ci/run runs it"]
 async fn rolling_restart_of_five_members_loses_no_lease() {
     check_rolling_restart(5).await;
 }
 
 /// A leader that shuts down must not choose an unreachable voter as its successor.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn leadership_is_transferred_at_once_although_a_voter_is_unreachable() {
+    simulate_time();
     let mut cluster = Cluster::new_in_process(5);
     cluster.timing = Timing {
         election_timeout_min: Duration::from_millis(1_900),
@@ -183,7 +181,7 @@ async fn leadership_is_transferred_at_once_although_a_voter_is_unreachable() {
         let others: Vec<usize> = followers.into_iter().filter(|n| *n != isolated).collect();
         cluster.isolate(isolated);
         tokio::time::sleep(Duration::from_millis(2_500)).await;
-        let start = std::time::Instant::now();
+        let start = tokio::time::Instant::now();
         cluster.agents[leader].shutdown().await;
         cluster.leader_among(&others).await;
         assert!(start.elapsed() < Duration::from_millis(1_500), "{:?}", start.elapsed());

@@ -523,7 +523,6 @@ fn nothing_is_acknowledged_after_a_failed_write() {
 
 /// The error for damaged files advises to give up the data. The child fails if it gets that error.
 #[test]
-#[ignore = "takes long; .ci/run runs it"]
 fn failed_write_during_opening_is_not_reported_as_damage() {
     let Some(bench) = TestBench::new() else { return };
     // The operations before these create the files.
@@ -556,7 +555,6 @@ fn restart_after_a_failed_sync_makes_the_data_durable() {
 }
 
 #[test]
-#[ignore = "takes long; .ci/run runs it"]
 fn nothing_is_lost_with_the_power_during_opening() {
     /// Opening takes fewer file operations.
     const OPERATIONS: u64 = 60;

@@ -6,7 +6,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
-    harness::{NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, wait_for},
+    harness::{
+        NO_EARLIER_CLUSTER, Output, Process, SHORT_TTL, free_addresses, json_lines, leasehold, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -77,7 +79,7 @@ fn json_has_closed_and_heir() {
     let agent = SingleAgent::start("10s");
     let watch = agent.spawn(&["watch", "--json", "--since", "0"]);
     let _anna = agent.hold("orders", "anna", &[]);
-    let bert = agent.queue("orders", "bert", &["--lock-delay", "1h"]);
+    let bert = agent.queue("orders", "bert", &["--lock-delay", "1h", "--ttl", SHORT_TTL]);
     assert_eq!(agent.output(&["transfer", "orders", "--to", "bert", "--wait", "30s"]).code, 0);
     let revoked = wait_for("the revocation", || {
         json_lines(&watch.stdout()).into_iter().find(|change| change["event"] == "revoked")
@@ -97,7 +99,7 @@ fn danger_surveys_and_recovers() {
     let data = dir.path().join("data");
     let data = data.to_str().unwrap();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", data];
-    let agent = Process::spawn(&mut leasehold(&args));
+    let agent = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER));
     wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
     agent.signal(Signal::TERM);
     agent.wait();

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Output, Process, free_addresses, json_lines, leasehold, wait_for};
+use crate::harness::{NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, wait_for};
 
 fn output(args: &[&str]) -> Output {
     Process::spawn(&mut leasehold(args)).wait()
@@ -36,27 +36,28 @@ fn tls_flags(dir: &Path, name: &str) -> Vec<String> {
     ["--tls-ca", &ca, "--tls-cert", &cert, "--tls-key", &key].map(str::to_owned).to_vec()
 }
 
-/// Three agents that use TLS, and certificates for some clients.
+/// Agents that use TLS, and certificates for some clients.
 struct SecureCluster {
-    addresses: [String; 3],
+    addresses: Vec<String>,
     agents: Vec<Process>,
     dir: TempDir,
 }
 
 impl SecureCluster {
-    fn start(agent_flags: &[&str]) -> Self {
+    fn start(size: usize, agent_flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_str().unwrap();
         succeed(&["certs", "init", "--dir", path]);
         succeed(&["certs", "issue", "a", "b", "c", "--dir", path]);
         succeed(&["certs", "issue", "worker", "other", "--dir", path, "--role", "client"]);
         succeed(&["certs", "issue", "monitor", "--dir", path, "--role", "reader"]);
-        let addresses = free_addresses::<3>();
+        let addresses = free_addresses::<3>()[..size].to_vec();
         let founders = addresses.join(",");
         let spawn = |(name, address): (&str, &String)| {
-            let args = ["agent", "--name", name, "--listen", address, "--founder", &founders, "--ttl", "2s"];
-            let args = [&args[..], &["--memory-ttl-max", "2s"]].concat();
-            Process::spawn(leasehold(&args).args(tls_flags(dir.path(), name)).args(agent_flags))
+            let args = ["agent", "--name", name, "--listen", address, "--founder", &founders];
+            let mut agent = leasehold(&args);
+            agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join(name));
+            Process::spawn(agent.args(tls_flags(dir.path(), name)).args(agent_flags))
         };
         let agents: Vec<Process> = ["a", "b", "c"].into_iter().zip(&addresses).map(spawn).collect();
         for agent in &agents {
@@ -77,7 +78,7 @@ impl SecureCluster {
 
 #[test]
 fn each_certificate_allows_what_its_role_says() {
-    let cluster = SecureCluster::start(&["--allow-client", "worker"]);
+    let cluster = SecureCluster::start(3, &["--allow-client", "worker"]);
     let run =
         cluster.output_as("worker", &["run", "orders", "--", "sh", "-c", "echo token $LEASEHOLD_TOKEN"]);
     assert!(run.code == 0 && run.stdout.starts_with("token "), "{run:?}");
@@ -108,7 +109,7 @@ fn each_certificate_allows_what_its_role_says() {
     assert!(renamed.stderr.contains("certs issue a --role client"), "{renamed:?}");
 
     // A connection without TLS, and a certificate of another authority.
-    let [address, ..] = &cluster.addresses;
+    let address = &cluster.addresses[0];
     fail(&["status", "--connect", address], 1, &["TLS", "--tls-ca"]);
     let foreign = tempfile::tempdir().unwrap();
     let dir = foreign.path().to_str().unwrap();
@@ -130,7 +131,7 @@ fn each_certificate_allows_what_its_role_says() {
 
 #[test]
 fn tls_flags_can_come_from_the_environment_or_a_file() {
-    let cluster = SecureCluster::start(&[]);
+    let cluster = SecureCluster::start(1, &[]);
     let flags = tls_flags(cluster.dir.path(), "monitor");
     let [_, ca, _, cert, _, key] = flags.as_slice() else { panic!("{flags:?}") };
     let connect = cluster.addresses.join(",");
@@ -202,7 +203,7 @@ fn permissions_are_read_again_at_sighup() {
     let write = |text: &str| fs::write(&file, text).unwrap();
     let other = "[client.other]\nread = [\"*\"]\n";
     write(&format!("[client.worker]\nacquire = [\"orders/*\"]\n{other}"));
-    let cluster = SecureCluster::start(&["--permissions", file.to_str().unwrap()]);
+    let cluster = SecureCluster::start(1, &["--permissions", file.to_str().unwrap()]);
     let run = |name: &str| cluster.output_as("worker", &["run", name, "--", "true"]);
     for _ in 0..5 {
         // It may not read all names, and once reported that as an outage.
@@ -270,6 +271,8 @@ fn an_agent_without_certificates_refuses_other_machines() {
     let port = own.rsplit_once(':').unwrap().1;
     let everywhere = format!("0.0.0.0:{port}");
     let plaintext = [&agent[..], &["--listen", &everywhere, "--danger-plaintext"]].concat();
-    let plaintext = Process::spawn(&mut leasehold(&plaintext));
+    let dir = tempfile::tempdir().unwrap();
+    let plaintext =
+        Process::spawn(leasehold(&plaintext).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path()));
     wait_for("the agent", || plaintext.stdout().starts_with("ready ").then_some(()));
 }

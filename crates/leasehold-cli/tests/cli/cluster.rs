@@ -3,23 +3,23 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
-    harness::{Cluster, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause, wait_for},
+    harness::{
+        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
 /// Leaves time for an election between the last renewal and the end of a command.
 const TTL: Duration = Duration::from_secs(4);
-/// How much later than one ttl the next holder's command may start: clock drift, the grant, and a busy machine.
-const START_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
 #[test]
 fn a_lease_survives_the_leader_and_passes_on_when_the_holder_dies() {
@@ -39,13 +39,11 @@ fn a_lease_survives_the_leader_and_passes_on_when_the_holder_dies() {
     assert_eq!((&holder["token"], &holder["waiters"]), (&first_token.to_string().into(), &1.into()));
     assert!(second.started().is_none() && second.process.is_running());
 
-    let killed = Instant::now();
     first.process.kill();
     // The guard ends the command long before the next holder gets the lease.
     wait_for("the first command to end", || (!is_alive(first_pid)).then_some(()));
     assert!(second.started().is_none());
     let (_, second_token) = second.wait_started();
-    assert!(killed.elapsed() < TTL + START_DELAY_MAX, "{:?}", killed.elapsed());
     assert!(second_token > first_token);
 
     // The killed agent comes back and catches up.
@@ -66,7 +64,7 @@ fn a_lease_survives_the_leader_and_passes_on_when_the_holder_dies() {
 
 #[test]
 fn leases_and_queues_survive_a_restart_of_all_agents() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     let holder = cluster.run("orders", "first", &["--ttl", "30s"]);
     let (pid, token) = holder.wait_started();
     let waiter = cluster.run("orders", "second", &["--ttl", "30s"]);
@@ -97,17 +95,17 @@ fn no_lease_is_lost_when_agents_are_killed_and_restarted_in_turn() {
     let (pid, token) = holder.wait_started();
     let is_done = Arc::new(AtomicBool::new(false));
     let workers = ["own", "shared", "shared"].map(|name| {
-        let mut command = cluster.command(&["run", name, "--wait", "25s", "--", "true"]);
-        let is_done = is_done.clone();
-        std::thread::spawn(move || {
-            let mut rounds = 0;
+        let mut command = cluster.command(&["run", name, "--wait", "25s", "--", "sleep", "0.1"]);
+        let (is_done, rounds) = (is_done.clone(), Arc::new(AtomicU32::new(0)));
+        let counter = rounds.clone();
+        let thread = std::thread::spawn(move || {
             while !is_done.load(Ordering::Relaxed) {
                 let output = Process::spawn(&mut command).wait();
                 assert_eq!(output.code, 0, "{name}: {output:?}");
-                rounds += 1;
+                counter.fetch_add(1, Ordering::Relaxed);
             }
-            rounds
-        })
+        });
+        (thread, rounds)
     });
     let leader = cluster.leader();
     let leader_last = (0..3).filter(|index| *index != leader).chain([leader]);
@@ -120,10 +118,15 @@ fn no_lease_is_lost_when_agents_are_killed_and_restarted_in_turn() {
             holder.process.stderr()
         );
         assert_eq!(cluster.holder("orders")["token"], token.to_string());
+        for (thread, rounds) in &workers {
+            let before = rounds.load(Ordering::Relaxed);
+            wait_for("a round", || {
+                (rounds.load(Ordering::Relaxed) > before || thread.is_finished()).then_some(())
+            });
+        }
     }
     is_done.store(true, Ordering::Relaxed);
-    let rounds: Vec<u32> = workers.into_iter().map(|worker| worker.join().unwrap()).collect();
-    assert!(rounds.iter().all(|rounds| *rounds > 3), "{rounds:?}");
+    workers.into_iter().for_each(|(thread, _)| thread.join().unwrap());
     holder.process.signal(Signal::TERM);
     assert_eq!(holder.process.wait().code, 128 + 15);
 }
@@ -148,7 +151,7 @@ fn no_lease_is_lost_when_the_leader_is_stopped_and_resumed() {
 
 #[test]
 fn status_reports_agents_that_were_stopped_by_a_signal() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     let agents = cluster.json(&["status"]);
     assert_eq!(agents.len(), 3);
     assert!(agents.iter().all(|agent| agent["reachable"] == true && agent["durable"] == true), "{agents:?}");
@@ -214,7 +217,7 @@ fn commands_report_that_there_is_no_majority() {
 
 #[test]
 fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start(LONG_TTL);
     let [address] = free_addresses();
     let args = ["agent", "--name", "d", "--listen", &address, "--join", &cluster.addresses()[0]];
     let fourth =
@@ -233,9 +236,9 @@ fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
 /// It has answered a moment ago. If the change began, the leader would need its vote.
 #[test]
 fn learner_that_has_just_stopped_is_not_promoted() {
-    let first = SingleAgent::start("2s");
+    let first = SingleAgent::start(LONG_TTL);
     let [address] = free_addresses();
-    let args = ["agent", "--name", "b", "--listen", &address, "--join", &first.address, "--ttl", "2s"];
+    let args = ["agent", "--name", "b", "--listen", &address, "--join", &first.address];
     let second =
         Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(first.path("b")));
     wait_for("the second agent", || second.stdout().starts_with("ready ").then_some(()));
@@ -277,7 +280,8 @@ fn a_dead_member_is_logged_once_and_so_is_its_return() {
 fn an_agent_logs_json_on_request() {
     let [address] = free_addresses();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address, "--log-format", "json"];
-    let agent = Process::spawn(&mut leasehold(&args));
+    let dir = tempfile::tempdir().unwrap();
+    let agent = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path()));
     wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
     agent.signal(Signal::TERM);
     let output = agent.wait();

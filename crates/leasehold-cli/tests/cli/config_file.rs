@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Process, free_addresses, leasehold, wait_for},
+    harness::{LONG_TTL, Process, free_addresses, leasehold, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -89,7 +89,7 @@ fn a_file_describes_an_agent() {
     let [address] = free_addresses();
     let config = ConfigFile::new(&format!(
         "[agent]\nname = \"from the file\"\nlisten = {address:?}\nfounder = [{address:?}]\nttl = \"3s\"\n\
-         profile = \"fast-lan\"\nquota = [\"leases=1\", \"requests=100\"]\n"
+         memory-ttl-max = \"3s\"\nprofile = \"fast-lan\"\nquota = [\"leases=1\", \"requests=100\"]\n"
     ));
     let agent =
         Process::spawn(&mut leasehold(&["agent", "--config", &config.arg(), "--name", "from-the-line"]));
@@ -162,7 +162,7 @@ fn a_file_that_cannot_be_read_is_an_error() {
 
 #[test]
 fn an_empty_environment_variable_counts_as_not_set() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let config = ConfigFile::new(&format!("connect = {:?}", agent.address));
     let output = |args: &[&str], connect: &str, file: &str| {
         let mut command = leasehold(args);

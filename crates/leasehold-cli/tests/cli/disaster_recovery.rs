@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, NO_EARLIER_CLUSTER, Output, Process, free_addresses, leasehold, pause, wait_for,
+    Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, free_addresses, leasehold, pause, wait_for,
 };
 
 fn output(args: &[&str]) -> Output {
@@ -87,7 +87,7 @@ fn recover_needs_a_confirmation_and_keeps_tokens_growing() {
 
 #[test]
 fn status_fails_if_the_lost_majority_comes_back() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     cluster.kill_all();
     let dir = cluster.path("0");
     let dir = dir.to_str().unwrap();

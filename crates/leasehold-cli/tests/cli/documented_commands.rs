@@ -74,7 +74,7 @@ fn blocks(document: &Path) -> Vec<Block> {
 fn every_command_in_a_document_is_run_by_a_test_or_by_ci() {
     let scripts = fs::read_dir(repository().join(".ci")).unwrap();
     let scripts: String = scripts.map(|script| fs::read_to_string(script.unwrap().path()).unwrap()).collect();
-    let scripts = scripts.replace(" --locked", "").replace('"', " ");
+    let scripts = scripts.replace("$TEST", "cargo test").replace(" --locked", "").replace('"', " ");
     let is_in_ci = |command: &str| {
         // Without a package, a step tests all of them.
         let step = format!(" {}", command.trim_end_matches(" -p leasehold"));
@@ -264,8 +264,7 @@ fn cluster_for(document: &Path) -> Vec<String> {
 
 #[test]
 fn the_marked_commands_of_every_document_work() {
-    let mut count = 0;
-    for document in documents() {
+    let run_session = |document: PathBuf| {
         let commands = [cluster_for(&document), marked_commands(&document)].concat();
         let mut session = Session::new(&commands);
         commands.iter().for_each(|command| session.run(command));
@@ -273,8 +272,14 @@ fn the_marked_commands_of_every_document_work() {
         for holder in &mut session.holders {
             assert!(holder.child.wait().unwrap().success(), "{}", holder.command);
         }
-        count += commands.len();
-    }
+        commands.len()
+    };
+    // Side by side, because each new cluster waits for the leases of an earlier one.
+    let count: usize = std::thread::scope(|scope| {
+        let sessions: Vec<_> =
+            documents().into_iter().map(|document| scope.spawn(move || run_session(document))).collect();
+        sessions.into_iter().map(|session| session.join().unwrap()).sum()
+    });
     assert!(count >= 8, "only {count} commands were found");
 }
 

@@ -8,7 +8,7 @@ use std::{fs, net::TcpListener};
 use leasehold::{AgentName, Name};
 
 use crate::{
-    harness::{Cluster, NO_EARLIER_CLUSTER, Process, free_addresses, leasehold, wait_for},
+    harness::{Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, free_addresses, leasehold, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -152,7 +152,7 @@ fn every_command_reports_that_no_agent_answers() {
 
 #[test]
 fn arguments_out_of_range_are_usage_errors() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let fail = |args: &[&str], expected: &[&str]| {
         let output = agent.output(args);
         assert_eq!((output.code, output.stdout.as_str()), (2, ""), "{output:?}");
@@ -193,7 +193,7 @@ fn arguments_out_of_range_are_usage_errors() {
 
 #[test]
 fn a_query_without_a_majority_points_to_the_status_command() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     (0..2).for_each(|index| cluster.kill(index));
     let output = cluster.output(&["holder", "x"]);
     assert_eq!(output.code, 1, "{output:?}");

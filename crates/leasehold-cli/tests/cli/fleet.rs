@@ -11,17 +11,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     harness::{
-        Cluster, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold, report_skipped,
-        wait_for,
+        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold,
+        report_skipped, wait_for,
     },
     moved_names::{unshare_args, with_hosts},
     replicas::{
         Replicas, UNTIL_ENDED, first_line, new_secret, output, printed, ready, stop, wait_for_members,
     },
 };
-
-/// A lease with this ttl survives the elections on a busy machine. `init` doesn't wait for it.
-const LONG_TTL: &str = "60s";
 
 /// The whole answer to `GET /readyz`.
 fn readyz(address: &str) -> Option<String> {

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Cluster, Process, is_alive, parent_of, pause, proc_stat, wait_for},
+    harness::{Cluster, LONG_TTL, Process, SHORT_TTL, is_alive, parent_of, pause, proc_stat, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -86,7 +86,7 @@ fn run_stubborn(agent: &SingleAgent, options: &[&str], then: &str) -> (Process, 
 
 #[test]
 fn processes_that_the_command_leaves_behind_are_ended() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let end_on_request = "until test -e $DIR/end; do sleep 0.01; done; exit 7";
     let (run, pids) = run_stubborn(&agent, &["--grace", "300ms"], end_on_request);
     let [command, orphan, daemon] = pids.wait_started(&run);
@@ -118,7 +118,7 @@ fn run_daemon(agent: &SingleAgent) -> (Process, i32) {
 
 #[test]
 fn the_lease_is_kept_while_a_daemon_of_the_command_runs() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(SHORT_TTL);
     let (run, daemon) = run_daemon(&agent);
     pause(Duration::from_secs(5));
     assert!(is_alive(daemon) && agent.json(&["holder", "x"])["held"] == true);
@@ -133,7 +133,7 @@ fn the_lease_is_kept_while_a_daemon_of_the_command_runs() {
 
 #[test]
 fn the_command_ends_when_run_is_killed() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let (run, pids) = run_stubborn(&agent, &["--grace", "300ms"], KEEP_RUNNING);
     let all = pids.wait_started(&run);
     let guard = parent_of(all[0]);
@@ -170,7 +170,7 @@ fn the_command_ends_when_the_guard_is_killed() {
 
 #[test]
 fn the_command_ends_when_the_guard_is_stopped_and_no_agent_answers() {
-    let cluster = Cluster::start("8s");
+    let cluster = Cluster::start_one("8s");
     let pids = Pids::new();
     let script = format!("{STUBBORN_COMMAND}{KEEP_RUNNING}");
     let mut command = cluster.command(&["run", "x", "--", "sh", "-c", &script]);
@@ -192,9 +192,9 @@ fn uptime() -> f64 {
 
 #[test]
 fn the_grace_period_is_cut_only_if_it_does_not_fit_into_the_ttl() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(SHORT_TTL);
     let script = "trap 'read now rest < /proc/uptime; echo terminated $now' TERM; echo started; \
-                  while :; do read now rest < /proc/uptime; echo $now; sleep 0.02; done";
+                  while :; do read now rest < /proc/uptime; echo $now; sleep 0.05; done";
     // The requested grace period, and whether it is cut.
     let cases = [("1h", true), ("400ms", false), ("0s", false)];
     let runs = cases.map(|(grace, ..)| {
@@ -219,7 +219,7 @@ fn the_grace_period_is_cut_only_if_it_does_not_fit_into_the_ttl() {
         let output = run.wait();
         assert_eq!(output.code, 76, "{output:?}");
         let last: f64 = output.stdout.lines().filter_map(|line| line.parse().ok()).next_back().unwrap();
-        assert!(last < silent + 2.0, "--grace {grace}: alive {} s after the last renewal", last - silent);
+        assert!(last < silent + 4.0, "--grace {grace}: alive {} s after the last renewal", last - silent);
         assert!(grace == "0s" || output.stdout.contains("terminated"), "--grace {grace}: no time to react");
         assert_eq!(output.stderr.contains("it is shortened to"), is_cut, "{}", output.stderr);
     }

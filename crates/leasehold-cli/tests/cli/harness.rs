@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
-        Condvar, Mutex, Once,
+        Once,
         atomic::{AtomicU8, Ordering},
     },
     time::{Duration, Instant},
@@ -23,6 +23,12 @@ use tokio::signal::unix::SignalKind;
 
 /// Long enough for anything that should happen, on a slow machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// For leases that must not expire, however busy the machine is.
+pub(crate) const LONG_TTL: &str = "60s";
+
+/// For tests that wait for an expiry, or for longer than a ttl. `run` keeps such a lease through a stall of 1.6 s.
+pub(crate) const SHORT_TTL: &str = "4s";
 
 /// For the agents of a new cluster: it needn't wait for the leases of an earlier one, so tests are faster.
 pub(crate) const NO_EARLIER_CLUSTER: [&str; 2] = ["--memory-ttl-max", "1ms"];
@@ -82,16 +88,18 @@ pub(crate) fn report_skipped(test: &str, reason: &str) {
     let _ = writeln!(io::stderr(), "\n*** SKIPPED: {test}: {reason} ***");
 }
 
-/// Polls until the closure returns something.
+/// Polls until the closure returns something. It pauses longer after a slow poll, such as one that starts a process, which would
+/// take the processor from what it waits for.
 #[track_caller]
 pub(crate) fn wait_for<T>(what: impl Debug, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
+        let poll_start = Instant::now();
         if let Some(found) = poll() {
             return found;
         }
         assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what:?}");
-        std::thread::sleep(Duration::from_millis(10));
+        pause((4 * poll_start.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(400)));
     }
 }
 
@@ -204,41 +212,11 @@ pub(crate) fn parent_of(pid: i32) -> i32 {
     proc_stat(pid).unwrap()[1].parse().unwrap()
 }
 
-/// The number of tests that run agents at the same time. With more of them, beside another run of the tests, two cores are
-/// so busy that leases are lost.
-const TESTS_WITH_AGENTS_MAX: usize = 4;
-
-static TESTS_WITH_AGENTS: (Mutex<usize>, Condvar) = (Mutex::new(0), Condvar::new());
-
-/// Counts the test of this thread until it ends.
-struct RunsAgents;
-
-impl RunsAgents {
-    fn wait() -> Self {
-        let (count, ended) = &TESTS_WITH_AGENTS;
-        *ended.wait_while(count.lock().unwrap(), |count| *count == TESTS_WITH_AGENTS_MAX).unwrap() += 1;
-        Self
-    }
-}
-
-impl Drop for RunsAgents {
-    fn drop(&mut self) {
-        let (count, ended) = &TESTS_WITH_AGENTS;
-        *count.lock().unwrap() -= 1;
-        ended.notify_one();
-    }
-}
-
-thread_local! {
-    static RUNS_AGENTS: RunsAgents = RunsAgents::wait();
-}
-
-/// Addresses that nobody listens on, for the agents of a test. Waits while too many other tests run agents.
+/// Addresses that nobody listens on, for the agents of a test.
 ///
 /// Each call has a loopback address of its own, so that tests don't take each other's ports, in this process or in another
 /// run of the tests.
 pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
-    RUNS_AGENTS.with(|_| ());
     static CALLS: AtomicU8 = AtomicU8::new(1);
     let host = if cfg!(target_os = "linux") {
         let (pid, call) = (std::process::id(), CALLS.fetch_add(1, Ordering::Relaxed));
@@ -257,10 +235,10 @@ pub(crate) fn json_lines(text: &str) -> Vec<Value> {
     complete.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
 }
 
-/// Three agents with data directories, each in a process of its own.
+/// Agents with data directories, each in a process of its own.
 pub(crate) struct Cluster {
-    addresses: [String; 3],
-    agents: [Option<Process>; 3],
+    addresses: Vec<String>,
+    agents: Vec<Option<Process>>,
     ttl: &'static str,
     /// The memory that each agent may allocate, in KiB.
     memory_max: Option<u64>,
@@ -268,15 +246,24 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster that is ready.
+    /// A cluster of three that is ready.
     pub(crate) fn start(ttl: &'static str) -> Self {
         Self::start_with_memory(ttl, None)
     }
 
+    /// A cluster of one, for tests that treat all agents alike.
+    pub(crate) fn start_one(ttl: &'static str) -> Self {
+        Self::start_at(&free_addresses::<1>(), ttl, None)
+    }
+
     pub(crate) fn start_with_memory(ttl: &'static str, memory_max: Option<u64>) -> Self {
+        Self::start_at(&free_addresses::<3>(), ttl, memory_max)
+    }
+
+    fn start_at(addresses: &[String], ttl: &'static str, memory_max: Option<u64>) -> Self {
         let mut cluster = Self {
-            addresses: free_addresses(),
-            agents: [None, None, None],
+            addresses: addresses.to_vec(),
+            agents: addresses.iter().map(|_| None).collect(),
             ttl,
             memory_max,
             dir: tempfile::tempdir().unwrap(),
@@ -286,8 +273,8 @@ impl Cluster {
     }
 
     pub(crate) fn start_all(&mut self) {
-        (0..3).for_each(|index| self.spawn_agent(index));
-        (0..3).for_each(|index| self.wait_ready(index));
+        (0..self.agents.len()).for_each(|index| self.spawn_agent(index));
+        (0..self.agents.len()).for_each(|index| self.wait_ready(index));
     }
 
     /// Starts an agent, and doesn't wait until it is ready.
@@ -340,7 +327,7 @@ impl Cluster {
     }
 
     pub(crate) fn kill_all(&mut self) {
-        (0..3).for_each(|index| self.kill(index));
+        (0..self.agents.len()).for_each(|index| self.kill(index));
     }
 
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
@@ -348,7 +335,7 @@ impl Cluster {
     }
 
     pub(crate) fn signal_all(&self, signal: Signal) {
-        (0..3).for_each(|index| self.signal(index, signal));
+        (0..self.agents.len()).for_each(|index| self.signal(index, signal));
     }
 
     /// An agent's process, which is no longer part of the cluster.

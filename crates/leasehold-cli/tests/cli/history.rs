@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, LONG_TTL, SHORT_TTL, wait_for};
 
 /// The kinds of all events of a name.
 fn events(cluster: &Cluster, name: &str) -> Vec<String> {
@@ -14,12 +14,12 @@ fn events(cluster: &Cluster, name: &str) -> Vec<String> {
 
 #[test]
 fn history_has_grants_waits_refusals_and_revocations_also_after_a_restart() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     let holder = cluster.run("orders", "holder", &["--as", "holder"]);
     holder.wait_started();
     assert_eq!(cluster.output(&["run", "orders", "--as", "refused", "--no-wait", "--", "true"]).code, 75);
     assert_eq!(cluster.output(&["run", "orders", "--as", "patient", "--wait", "1s", "--", "true"]).code, 75);
-    let next = cluster.run("orders", "next", &["--as", "next"]);
+    let next = cluster.run("orders", "next", &["--as", "next", "--ttl", SHORT_TTL]);
     cluster.wait_for_waiters("orders", 1);
     assert_eq!(cluster.output(&["revoke", "orders", "--reason", "maintenance"]).code, 0);
     next.wait_started();
@@ -54,7 +54,7 @@ fn history_has_grants_waits_refusals_and_revocations_also_after_a_restart() {
 
 #[test]
 fn history_tells_that_there_was_no_majority() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     cluster.kill(0);
     cluster.kill(1);
     assert_eq!(cluster.output(&["run", "nightly", "--wait", "3s", "--", "true"]).code, 69);

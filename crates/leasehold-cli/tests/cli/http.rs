@@ -10,12 +10,12 @@ use std::{
 
 use rustix::process::Signal;
 
-use crate::harness::{Process, free_addresses, leasehold, wait_for};
+use crate::harness::{NO_EARLIER_CLUSTER, Process, free_addresses, leasehold, wait_for};
 
 /// An agent with `--http`, and the address of that port.
 fn start(listen: &str, founders: &str, data_dir: &Path) -> (Process, String) {
     let args = ["agent", "--name", "a", "--listen", listen, "--founder", founders, "--http", "127.0.0.1:0"];
-    let agent = Process::spawn(leasehold(&args).arg("--data-dir").arg(data_dir));
+    let agent = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(data_dir));
     let address = wait_for("the port for HTTP", || {
         let log = agent.stderr();
         let (_, rest) = log.split_once("listening for HTTP address=")?;

@@ -6,7 +6,8 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold, report_skipped, wait_for,
+        LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold,
+        report_skipped, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -163,7 +164,7 @@ fn help_documents_exit_codes_and_json_fields() {
     }
 }
 
-/// Runs each example as it is, except for the port.
+/// Runs each example as it is, except for the port, and the wait of a new cluster.
 #[test]
 fn every_example_works() {
     let dir = tempfile::tempdir().unwrap();
@@ -171,7 +172,7 @@ fn every_example_works() {
     fs::create_dir(&bin).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), bin.join("leasehold")).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let [free_address] = free_addresses();
     for name in commands(&text(&["--help"])) {
         let example = example(&text(&[&name, "--help"]));
@@ -185,6 +186,9 @@ fn every_example_works() {
             (name == "init").then(|| Process::spawn(&mut leasehold(&["agent", "--discover", address])));
         let checked = (name == "is-current").then(|| agent.hold("orders", "checked", &[]));
         let mut shell = command("sh");
+        if name == "agent" {
+            shell.env("LEASEHOLD_MEMORY_TTL_MAX", NO_EARLIER_CLUSTER[1]);
+        }
         if checked.is_some() {
             shell.env("LEASEHOLD_TOKEN", agent.json(&["holder", "orders"])["token"].as_str().unwrap());
         }
@@ -222,7 +226,7 @@ fn every_example_works() {
 /// Another member, in the state that the command needs.
 fn start_member(agent: &SingleAgent, command: &str) -> Process {
     let [address] = free_addresses();
-    let args = ["agent", "--name", "agent-4", "--listen", &address, "--join", &agent.address, "--ttl", "2s"];
+    let args = ["agent", "--name", "agent-4", "--listen", &address, "--join", &agent.address];
     let member =
         Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(agent.path(command)));
     wait_for("the member to start", || member.stdout().starts_with("ready ").then_some(()));

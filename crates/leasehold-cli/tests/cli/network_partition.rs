@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Process, leasehold, report_skipped, wait_for},
+    harness::{Process, SHORT_TTL, leasehold, report_skipped, wait_for},
     network::{Network, PORT, address, agent_address},
 };
 
@@ -21,7 +21,7 @@ const CLOCK_RESOLUTION: f64 = 0.011;
 
 /// Writes the time again and again. `/proc/uptime` is the same in every namespace.
 const HEARTBEAT: &str = "
-while :; do read now rest < /proc/uptime; echo $now >> $LOG.$1; sleep 0.02; done
+while :; do read now rest < /proc/uptime; echo $now >> $LOG.$1; sleep 0.05; done
 ";
 /// A command that ignores SIGTERM, with an orphan and with a daemon that leaves the group and the session.
 const STUBBORN_COMMAND: &str = "
@@ -74,7 +74,7 @@ impl Fixture {
             .map(|host| {
                 let name = format!("agent-{host}");
                 let mut agent = leasehold(&["agent", "--name", &name, "--listen", &agent_address(host)]);
-                agent.args(["--founder", &founders, "--ttl", "2s", "--memory-ttl-max", "2s"]);
+                agent.args(["--founder", &founders, "--ttl", SHORT_TTL, "--memory-ttl-max", SHORT_TTL]);
                 agent.arg("--danger-plaintext");
                 Process::spawn(&mut network.on_host(host, &agent))
             })

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use chrono::{DateTime, TimeDelta};
 use leasehold::Client;
 
-use crate::harness::{Cluster, Output, Process, json_lines, wait_for};
+use crate::harness::{Cluster, LONG_TTL, Output, Process, SHORT_TTL, json_lines, wait_for};
 
 /// Appends a line to a file, and exits with this code.
 fn job(cluster: &Cluster, exit_code: i32, options: &[&str]) -> Process {
@@ -32,7 +32,7 @@ fn assert_silent(output: &Output) {
 
 #[test]
 fn one_of_five_hosts_runs_the_job_also_after_restarts_of_all_agents() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     let hosts: Vec<Process> = (0..5).map(|_| job(&cluster, 0, &[])).collect();
     hosts.into_iter().for_each(|host| assert_silent(&host.wait()));
     assert_eq!(runs(&cluster), 1);
@@ -61,7 +61,7 @@ fn one_of_five_hosts_runs_the_job_also_after_restarts_of_all_agents() {
 
 #[test]
 fn failed_run_is_repeated_if_wanted() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(LONG_TTL);
     assert_eq!(job(&cluster, 3, &[]).wait().code, 3);
     assert_eq!(cluster.holder("nightly")["last_run"]["exit_code"], 3);
     assert_silent(&job(&cluster, 0, &[]).wait());
@@ -73,7 +73,7 @@ fn failed_run_is_repeated_if_wanted() {
 
 #[test]
 fn host_that_waits_for_the_result_of_another_one_prints_nothing() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(LONG_TTL);
     // Without `--once-per`, `run` would report the queue after a second.
     let hosts = [(); 2].map(|()| run(&cluster, "sleep 2", &["--retry-failed"]));
     hosts.into_iter().for_each(|host| assert_silent(&host.wait()));
@@ -82,8 +82,8 @@ fn host_that_waits_for_the_result_of_another_one_prints_nothing() {
 
 #[test]
 fn another_host_repeats_the_run_of_a_host_that_dies() {
-    let cluster = Cluster::start("2s");
-    let options = ["--once-per", "1h", "--retry-failed"];
+    let cluster = Cluster::start_one(LONG_TTL);
+    let options = ["--once-per", "1h", "--retry-failed", "--ttl", SHORT_TTL];
     let dying = cluster.run("nightly", "first", &options);
     let (_, token) = dying.wait_started();
     let next = cluster.run("nightly", "second", &options);
@@ -100,7 +100,7 @@ fn another_host_repeats_the_run_of_a_host_that_dies() {
 
 #[test]
 fn run_that_waited_for_the_cluster_counts_for_its_tick() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start_one(LONG_TTL);
     wait_for("the newest format", || {
         // An agent that doesn't answer in time has no version.
         cluster.statuses().iter().any(|it| it["format_version"].as_u64() > Some(1)).then_some(())
@@ -120,7 +120,7 @@ fn run_that_waited_for_the_cluster_counts_for_its_tick() {
 #[test]
 fn start_that_costs_the_job_a_run_says_so() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let cluster = Cluster::start("60s");
+    let cluster = Cluster::start_one(LONG_TTL);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = Client::builder("earlier")

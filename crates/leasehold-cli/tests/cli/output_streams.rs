@@ -17,8 +17,8 @@ use tempfile::TempDir;
 
 use crate::{
     harness::{
-        NO_EARLIER_CLUSTER, Process, TIMEOUT, free_addresses, leasehold, pause, signal_bit, signal_mask,
-        wait_for,
+        LONG_TTL, NO_EARLIER_CLUSTER, Process, TIMEOUT, free_addresses, leasehold, pause, signal_bit,
+        signal_mask, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -42,7 +42,7 @@ fn blocked_stream() -> (UnixStream, Stdio) {
 
 #[test]
 fn a_blocked_standard_error_does_not_delay_run() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let first = agent.hold("x", "first", &[]);
     let (_reader, stream) = blocked_stream();
     let mut command =
@@ -59,7 +59,7 @@ fn a_blocked_standard_error_does_not_delay_run() {
 
 #[test]
 fn a_blocked_standard_output_does_not_keep_watch_from_ending() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     for signal in [Signal::TERM, Signal::INT] {
         let (_reader, stream) = blocked_stream();
         let mut command = agent.command(&["watch", "--json", "--current"]);
@@ -186,7 +186,7 @@ fn full_disk() -> Stdio {
 #[test]
 #[cfg(target_os = "linux")]
 fn run_and_agent_work_with_standard_error_on_a_full_disk() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     for json in [&["--json"][..], &[]] {
         let args = [&["run", "x"], json, &["--", "sh", "-c", "echo started; sleep 600 & wait"]].concat();
         let run = Process::spawn_with(&mut agent.command(&args), None, Some(full_disk()));
@@ -198,6 +198,7 @@ fn run_and_agent_work_with_standard_error_on_a_full_disk() {
     let [address] = free_addresses();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address];
     let mut command = leasehold(&args);
+    command.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(agent.path("second"));
     let second = Process::spawn_with(command.env("RUST_LOG", "debug"), None, Some(full_disk()));
     wait_for("the agent", || second.stdout().starts_with("ready ").then_some(()));
     second.signal(Signal::TERM);
@@ -210,7 +211,7 @@ fn run_and_agent_work_with_standard_error_on_a_full_disk() {
 #[test]
 #[cfg(target_os = "linux")]
 fn an_answer_that_cannot_be_written_is_an_error() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let _holder = agent.hold("x", "holder", &["--shared"]);
     let commands: &[&[&str]] = &[
         &["leases"],

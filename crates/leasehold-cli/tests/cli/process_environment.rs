@@ -7,7 +7,7 @@ use rustix::process::Signal;
 #[cfg(target_os = "linux")]
 use crate::harness::report_skipped;
 use crate::{
-    harness::{Process, command, free_addresses, pause, wait_for},
+    harness::{LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, pause, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -21,7 +21,7 @@ fn leasehold_after(setup: &str, args: &[&str]) -> std::process::Command {
 /// `nohup` ignores SIGHUP, and a script ignores SIGINT and SIGQUIT in its background jobs.
 #[test]
 fn ignored_signals_stay_ignored_in_run_and_in_its_command() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let args = ["run", "x", "--connect", &agent.address, "--", "sh", "-c", "echo started; sleep 0.5; exit 3"];
     let run = Process::spawn(&mut leasehold_after("trap '' HUP INT QUIT;", &args));
     wait_for("the command to start", || run.stdout().contains("started").then_some(()));
@@ -47,7 +47,7 @@ fn ignored_signals_stay_ignored_in_run_and_in_its_command() {
 /// unnoticed.
 #[test]
 fn run_works_if_sigchld_was_ignored() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let args = ["run", "x", "--connect", &agent.address, "--", "sh", "-c", "exit 3"];
     let output = Process::spawn(&mut leasehold_after("trap '' CHLD;", &args)).wait();
     assert_eq!(output.code, 3, "{output:?}");
@@ -57,7 +57,10 @@ fn run_works_if_sigchld_was_ignored() {
 fn agent_and_run_work_with_closed_standard_streams() {
     let [address] = free_addresses();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address];
-    let agent = Process::spawn(&mut leasehold_after("exec <&- 2>&-;", &args));
+    let dir = tempfile::tempdir().unwrap();
+    let agent = Process::spawn(
+        leasehold_after("exec <&- 2>&-;", &args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path()),
+    );
     wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
     let args = ["run", "x", "--connect", &address, "--", "sh", "-c", "echo started"];
     let output = Process::spawn(&mut leasehold_after("exec <&- 2>&-;", &args)).wait();
@@ -72,7 +75,7 @@ fn agent_and_run_work_with_closed_standard_streams() {
 #[test]
 #[cfg(target_os = "linux")]
 fn run_works_in_another_pid_namespace() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     for flags in [&["--pid", "--fork"][..], &["--pid", "--fork", "--mount-proc"]] {
         if !command("unshare").args(flags).arg("true").output().is_ok_and(|output| output.status.success()) {
             return report_skipped("`run` in another PID namespace", "needs root and unshare");

@@ -14,7 +14,7 @@ use std::{
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::{
-    harness::{Process, command, is_alive, pause, proc_stat, report_skipped, wait_for},
+    harness::{LONG_TTL, Process, SHORT_TTL, command, is_alive, pause, proc_stat, report_skipped, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -50,7 +50,7 @@ fn a_process_without_its_main_thread_ends_with_the_command() {
     if !compiler.status().is_ok_and(|status| status.success()) {
         return report_skipped("a process that looks like a zombie", "needs a C compiler");
     }
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let file = dir.path().join("pid");
     let script = "$PROGRAM $FILE & while ! test -s $FILE; do sleep 0.01; done; sleep 0.3; exit 3";
     let mut run = agent.command(&["run", "x", "--grace", "100ms", "--", "sh", "-c", script]);
@@ -65,7 +65,7 @@ fn a_process_without_its_main_thread_ends_with_the_command() {
 /// A shell that replaces itself by `run` leaves its own children to it.
 #[test]
 fn processes_older_than_the_command_are_not_ended() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     for (then, code) in [("exit 4", 4), ("kill -9 $PPID; sleep 600", 1)] {
         let dir = tempfile::tempdir().unwrap();
         let script = "sh -c 'echo $$ > $DIR/child; sleep 600 & echo $! > $DIR/grandchild; wait' &
@@ -83,9 +83,18 @@ fn processes_older_than_the_command_are_not_ended() {
     }
 }
 
-/// `run` can't kill a child that has become another user's. `/proc` may hide it, too.
 #[test]
 fn the_lease_is_kept_while_a_process_cannot_be_killed() {
+    check_process_of_another_user(false);
+}
+
+#[test]
+fn the_lease_is_kept_while_a_hidden_process_cannot_be_killed() {
+    check_process_of_another_user(true);
+}
+
+/// `run` can't kill a child that has become another user's. `/proc` may hide it, too.
+fn check_process_of_another_user(is_hidden: bool) {
     const NOBODY: u32 = 65_534;
     let dir = tempfile::tempdir().unwrap();
     let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
@@ -103,7 +112,7 @@ fn the_lease_is_kept_while_a_process_cannot_be_killed() {
     }
     set_mode(dir.path(), 0o777);
     set_mode(&program, 0o4755);
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(SHORT_TTL);
     let file = dir.path().join("pid");
     let script = "$PROGRAM --reuid 0 --regid 0 --clear-groups sh -c 'echo $$ > $FILE; exec sleep 600' &
         while ! test -s $FILE; do sleep 0.01; done; exit 3";
@@ -114,52 +123,50 @@ fn the_lease_is_kept_while_a_process_cannot_be_killed() {
         .args(["-m", "sh", "-c", "mount -t proc -o hidepid=2 proc /proc"])
         .status()
         .is_ok_and(|status| status.success());
-    for is_hidden in [false, true] {
-        if is_hidden && !can_hide {
-            return report_skipped("a process that /proc hides", "needs the right to mount /proc");
-        }
-        let mut command = command(if is_hidden { "unshare" } else { "sh" });
-        if is_hidden {
-            command.args(["-m", "sh"]);
-        }
-        command.args(["-c", if is_hidden { &hidden } else { as_nobody }, "sh"]);
-        command.arg(env!("CARGO_BIN_EXE_leasehold")).args(run);
-        command.env("LEASEHOLD_CONNECT", &agent.address).env("PROGRAM", &program).env("FILE", &file);
-
-        // `run` keeps the lease beyond its ttl, until the process has ended.
-        let _ = fs::remove_file(&file);
-        let run = Process::spawn(&mut command);
-        let pid = wait_for("the process", || read_pid(&file));
-        let survivor = KillOnDrop(pid);
-        let next = agent.queue("x", "next", &[]);
-        wait_for("`run` to report it", || {
-            run.stderr().contains(&format!("can't kill process {pid} ")).then_some(())
-        });
-        pause(Duration::from_secs(6));
-        assert!(is_alive(pid) && !next.stdout().contains("started"), "two commands at once");
-        drop(survivor);
-        assert_eq!(run.wait().code, 3);
-        wait_for("the next one", || next.stdout().contains("started").then_some(()));
-        next.signal(Signal::TERM);
-        next.wait();
-
-        // If `run` has to end earlier, it doesn't release the lease.
-        fs::remove_file(&file).unwrap();
-        let run = Process::spawn(&mut command);
-        let pid = wait_for("the process", || read_pid(&file));
-        let _survivor = KillOnDrop(pid);
-        wait_for("`run` to report it", || run.stderr().contains("can't kill").then_some(()));
-        run.signal(Signal::TERM);
-        let output = run.wait();
-        assert_eq!(output.code, 76, "{output:?}");
-        assert!(output.stderr.contains("not released"), "{output:?}");
-        wait_for("the lease to expire", || (agent.json(&["holder", "x"])["held"] == false).then_some(()));
+    if is_hidden && !can_hide {
+        return report_skipped("a process that /proc hides", "needs the right to mount /proc");
     }
+    let mut command = command(if is_hidden { "unshare" } else { "sh" });
+    if is_hidden {
+        command.args(["-m", "sh"]);
+    }
+    command.args(["-c", if is_hidden { &hidden } else { as_nobody }, "sh"]);
+    command.arg(env!("CARGO_BIN_EXE_leasehold")).args(run);
+    command.env("LEASEHOLD_CONNECT", &agent.address).env("PROGRAM", &program).env("FILE", &file);
+
+    // `run` keeps the lease beyond its ttl, until the process has ended.
+    let _ = fs::remove_file(&file);
+    let run = Process::spawn(&mut command);
+    let pid = wait_for("the process", || read_pid(&file));
+    let survivor = KillOnDrop(pid);
+    let next = agent.queue("x", "next", &[]);
+    wait_for("`run` to report it", || {
+        run.stderr().contains(&format!("can't kill process {pid} ")).then_some(())
+    });
+    pause(Duration::from_secs(5));
+    assert!(is_alive(pid) && !next.stdout().contains("started"), "two commands at once");
+    drop(survivor);
+    assert_eq!(run.wait().code, 3);
+    wait_for("the next one", || next.stdout().contains("started").then_some(()));
+    next.signal(Signal::TERM);
+    next.wait();
+
+    // If `run` has to end earlier, it doesn't release the lease.
+    fs::remove_file(&file).unwrap();
+    let run = Process::spawn(&mut command);
+    let pid = wait_for("the process", || read_pid(&file));
+    let _survivor = KillOnDrop(pid);
+    wait_for("`run` to report it", || run.stderr().contains("can't kill").then_some(()));
+    run.signal(Signal::TERM);
+    let output = run.wait();
+    assert_eq!(output.code, 76, "{output:?}");
+    assert!(output.stderr.contains("not released"), "{output:?}");
+    wait_for("the lease to expire", || (agent.json(&["holder", "x"])["held"] == false).then_some(()));
 }
 
 #[test]
 fn a_command_that_changes_the_user_is_refused_unless_run_is_root() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let mut command = agent.command(&["run", "x", "--", "/usr/bin/sudo", "-n", "true"]);
     if geteuid().is_root() {
         command.uid(65_534).gid(65_534);

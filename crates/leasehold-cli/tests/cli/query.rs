@@ -1,10 +1,10 @@
 //! `leases` and `holder` for people; other tests read their JSON.
 
-use crate::single_agent::SingleAgent;
+use crate::{harness::LONG_TTL, single_agent::SingleAgent};
 
 #[test]
 fn leases_prints_an_aligned_table_without_colours() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let run = agent.hold("orders", "holder", &[]);
     let token = run.stdout().trim().split(' ').nth(1).unwrap().to_owned();
     let table = agent.output(&["leases"]).stdout;
@@ -18,7 +18,7 @@ fn leases_prints_an_aligned_table_without_colours() {
 
 #[test]
 fn tables_fit_80_columns() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let _run = agent.hold("orders/eu-west", "backup-host-1", &[]);
     for args in [&["status"][..], &["members"], &["leases"], &["holder", "orders/eu-west"]] {
         let table = agent.output(args).stdout;

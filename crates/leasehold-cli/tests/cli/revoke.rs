@@ -6,13 +6,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
-    harness::{Cluster, Process, is_alive, wait_for},
+    harness::{Cluster, LONG_TTL, Process, is_alive, wait_for},
     single_agent::SingleAgent,
 };
 
 #[test]
 fn a_revoked_command_ends_gracefully_before_the_next_one_starts() {
-    let cluster = Cluster::start("4s");
+    let cluster = Cluster::start_one(LONG_TTL);
     let log = cluster.path("log");
     // It takes a while to end.
     let script = "trap 'echo terminated >> $LOG; sleep 0.4; echo ended >> $LOG; exit' TERM; \
@@ -50,7 +50,7 @@ fn a_revocation_is_noticed_at_once() {
 
 #[test]
 fn transfer_gives_the_lease_to_the_chosen_waiter() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let holder = agent.hold("x", "holder", &[]);
     let first = agent.queue("x", "first", &[]);
     let chosen = agent.queue("x", "chosen", &[]);
@@ -79,7 +79,7 @@ fn transfer_gives_the_lease_to_the_chosen_waiter() {
 
 #[test]
 fn a_free_name_cannot_be_revoked() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     for args in [&["revoke", "x", "--reason", "r"][..], &["transfer", "x", "--to", "y"]] {
         let output = agent.output(args);
         assert_eq!((output.code, output.stdout.as_str()), (1, ""), "{output:?}");
@@ -89,7 +89,7 @@ fn a_free_name_cannot_be_revoked() {
 
 #[test]
 fn revoke_ends_all_holders_of_a_shared_lease_and_transfer_refuses() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let readers = [agent.hold("x", "one", &["--shared"]), agent.hold("x", "two", &["--shared"])];
     let _writer = agent.queue("x", "writer", &[]);
     let output = agent.output(&["transfer", "x", "--to", "writer"]);
@@ -108,13 +108,13 @@ fn revoke_ends_all_holders_of_a_shared_lease_and_transfer_refuses() {
 
 #[test]
 fn revoke_reports_a_holder_that_does_not_stop_in_time() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     let holder = agent.hold("x", "holder", &[]);
     holder.signal(Signal::STOP);
     let output = agent.output(&["revoke", "x", "--reason", "r", "--wait", "100ms"]);
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stdout.contains("revoked: x"), "{}", output.stdout);
-    assert!(output.stderr.contains("100ms") && output.stderr.contains("4s"), "{}", output.stderr);
+    assert!(output.stderr.contains("100ms") && output.stderr.contains(LONG_TTL), "{}", output.stderr);
     // JSON says both: what was revoked, and that the next holder is unknown.
     let output = agent.output(&["revoke", "x", "--reason", "r", "--wait", "100ms", "--json"]);
     assert_eq!(output.code, 1, "{output:?}");
@@ -126,7 +126,7 @@ fn revoke_reports_a_holder_that_does_not_stop_in_time() {
 
 #[test]
 fn wrong_arguments_of_revoke_and_transfer_are_usage_errors() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let long = "x".repeat(513);
     for (args, expected) in [
         (&["revoke", &long, "--reason", "r"][..], "513 bytes"),

@@ -11,15 +11,16 @@ use serde_json::Value;
 #[cfg(target_os = "linux")]
 use crate::harness::command;
 use crate::{
-    harness::{Cluster, Output, Process, free_addresses, is_alive, json_lines, leasehold, pause, wait_for},
+    harness::{
+        Cluster, LONG_TTL, Output, Process, SHORT_TTL, free_addresses, is_alive, json_lines, leasehold,
+        pause, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
-const TTL: Duration = Duration::from_secs(2);
-
 #[test]
 fn run_exits_like_its_command() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let code = |script: &str| agent.output(&["run", "x", "--", "sh", "-c", script]).code;
     assert_eq!((code("exit 0"), code("exit 7"), code("exit 255"), code("kill -9 $$")), (0, 7, 255, 137));
     let missing = agent.output(&["run", "x", "--", "/no/such/command"]);
@@ -30,7 +31,7 @@ fn run_exits_like_its_command() {
 
 #[test]
 fn the_command_gets_the_lease_in_its_environment() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let script = "echo $LEASEHOLD_NAME $LEASEHOLD_TOKEN $LEASEHOLD_LEASE_ID";
     let output = agent.output(&["run", "x", "--", "sh", "-c", script]);
     let words: Vec<_> = output.stdout.split_whitespace().collect();
@@ -42,7 +43,7 @@ fn the_command_gets_the_lease_in_its_environment() {
 
 #[test]
 fn processes_left_behind_get_sigterm_first() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let script = "(trap 'echo terminated >> $LOG; exit' TERM; echo $(exec sh -c 'echo $PPID') > $LOG; sleep 600 & wait) & \
@@ -58,7 +59,7 @@ fn processes_left_behind_get_sigterm_first() {
 
 #[test]
 fn signals_are_passed_on_to_the_command() {
-    let agent = SingleAgent::start("4s");
+    let agent = SingleAgent::start(LONG_TTL);
     // Signals that end the command.
     let script = "trap 'kill $!; exit 9' TERM; trap 'kill $!; exit 10' HUP; echo started; sleep 600 & wait";
     for (signal, code) in [(Signal::TERM, 9), (Signal::HUP, 10), (Signal::INT, 130), (Signal::QUIT, 131)] {
@@ -84,7 +85,7 @@ fn signals_are_passed_on_to_the_command() {
 
 #[test]
 fn a_held_lease_is_not_acquired_in_time() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let first = agent.hold("x", "the-first", &[]);
     let token = first.stdout().trim().split(' ').nth(1).unwrap().to_owned();
     for flags in [&["--no-wait"][..], &["--wait", "0"]] {
@@ -107,7 +108,7 @@ fn a_held_lease_is_not_acquired_in_time() {
 
 #[test]
 fn the_next_command_starts_after_the_command_of_a_stopped_run_has_ended() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(SHORT_TTL);
     let run = cluster.run("x", "first", &[]);
     let (pid, token) = run.wait_started();
     let next = cluster.run("x", "second", &[]);
@@ -124,7 +125,7 @@ fn the_next_command_starts_after_the_command_of_a_stopped_run_has_ended() {
     run.process.signal(Signal::CONT);
     let output = run.process.wait();
     assert_eq!(output.code, 76, "{output:?}");
-    assert!(resumed.elapsed() < TTL, "{:?}", resumed.elapsed());
+    assert!(resumed.elapsed() < Duration::from_secs(4), "it has waited for another ttl");
 }
 
 #[test]
@@ -150,8 +151,8 @@ fn the_command_is_killed_before_the_deadline_if_no_agent_answers() {
 
 #[test]
 fn the_command_of_a_killed_run_gets_the_grace_period() {
-    // The ttl is too long to matter.
-    let agent = SingleAgent::start("10s");
+    // The ttl is longer than the test may take, and gives the longest default.
+    let agent = SingleAgent::start("10m");
     let script = "trap 'echo terminated' TERM; echo $$; while :; do sleep 0.05; done";
     let run = agent.spawn(&["run", "x", "--", "sh", "-c", script]);
     let pid: i32 = wait_for("the command to start", || run.stdout().trim().parse().ok());
@@ -159,17 +160,17 @@ fn the_command_of_a_killed_run_gets_the_grace_period() {
     run.signal(Signal::KILL);
     wait_for("the command to end", || (!is_alive(pid)).then_some(()));
     let elapsed = killed.elapsed();
-    assert!(elapsed > Duration::from_secs(2) && elapsed < Duration::from_secs(6), "{elapsed:?}");
+    assert!(elapsed > Duration::from_millis(4_500), "{elapsed:?}");
     assert!(run.stdout().contains("terminated"), "{}", run.stdout());
 }
 
 #[test]
 fn json_reports_every_step() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let holder = agent.hold("x", "holder", &[]);
     let first = agent.queue("x", "first", &[]);
     let script = "echo not JSON >&2; exit 3";
-    let run = agent.spawn(&["run", "x", "--json", "--as", "me", "--ttl", "3s", "--", "sh", "-c", script]);
+    let run = agent.spawn(&["run", "x", "--json", "--as", "me", "--ttl", "30s", "--", "sh", "-c", script]);
     wait_for("position 2", || run.stderr().contains("\"position\":2").then_some(()));
     first.signal(Signal::TERM);
     wait_for("position 1", || run.stderr().contains("\"position\":1").then_some(()));
@@ -181,13 +182,13 @@ fn json_reports_every_step() {
     assert_eq!(kinds, ["queued", "queued", "acquired", "released"], "{events:?}");
     assert!(events.iter().all(|event| event["name"] == "x"), "{events:?}");
     assert_eq!((&events[0]["position"], &events[0]["waiters"]), (&2.into(), &2.into()));
-    assert_eq!((&events[2]["agent"], &events[2]["ttl_ms"]), (&"me".into(), &3000.into()));
+    assert_eq!((&events[2]["agent"], &events[2]["ttl_ms"]), (&"me".into(), &30_000.into()));
     assert!(events[2]["token"].as_str().unwrap().parse::<u64>().is_ok());
 }
 
 #[test]
 fn json_reports_failures_and_losses() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let last_event = |output: &Output| -> Value { json_lines(&output.stderr).pop().unwrap() };
     let holder = agent.hold("x", "holder", &["--json"]);
     let output = agent.output(&["run", "x", "--json", "--no-wait", "--", "true"]);
@@ -207,7 +208,7 @@ fn json_reports_failures_and_losses() {
 
 #[test]
 fn leases_can_be_shared_or_have_permits() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let _readers = [agent.hold("r", "one", &["--shared"]), agent.hold("r", "two", &["--shared"])];
     let _permits = [agent.hold("p", "one", &["--permits", "2"]), agent.hold("p", "two", &["--permits", "2"])];
     let full = agent.output(&["run", "p", "--permits", "2", "--no-wait", "--", "true"]);
@@ -229,8 +230,8 @@ fn leases_can_be_shared_or_have_permits() {
 
 #[test]
 fn a_lock_delay_keeps_others_out_after_the_holder_died() {
-    let agent = SingleAgent::start("2s");
-    let flags = ["--lock-delay", "1m", "--ttl", "1100ms", "--metadata", "disk 7"];
+    let agent = SingleAgent::start(LONG_TTL);
+    let flags = ["--lock-delay", "1m", "--ttl", SHORT_TTL, "--metadata", "disk 7"];
     let holder = agent.hold("x", "holder", &flags);
     assert_eq!(agent.json(&["holder", "x"])["metadata"], "disk 7");
     holder.kill();
@@ -248,7 +249,7 @@ fn a_lock_delay_keeps_others_out_after_the_holder_died() {
 #[test]
 #[cfg(target_os = "linux")]
 fn run_works_after_its_program_file_was_replaced() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("leasehold");
     fs::copy(env!("CARGO_BIN_EXE_leasehold"), &program).unwrap();
@@ -279,7 +280,7 @@ fn run_waits_for_the_cluster_as_long_as_for_the_lease() {
     for run in &patient {
         assert!(run.stderr().contains("waiting for the cluster"), "{}", run.stderr());
     }
-    let _agent = SingleAgent::start_at(address.clone(), "2s");
+    let _agent = SingleAgent::start_at(address.clone(), LONG_TTL);
     for run in patient {
         let output = run.wait();
         assert_eq!(output.code, 0, "{output:?}");

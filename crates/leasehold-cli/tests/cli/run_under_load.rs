@@ -13,19 +13,19 @@ use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 use crate::{
-    harness::{Cluster, Process, is_alive, pause, wait_for},
+    harness::{Cluster, LONG_TTL, Process, SHORT_TTL, is_alive, pause, wait_for},
     single_agent::SingleAgent,
 };
 
 #[test]
 fn frequent_signals_to_run_do_not_cost_the_lease() {
-    let agent = SingleAgent::start("1100ms");
-    let script = "trap : USR1; echo started; while :; do sleep 0.02; done";
+    let agent = SingleAgent::start(SHORT_TTL);
+    let script = "trap '' USR1; echo started; exec sleep 600";
     let mut run = agent.spawn(&["run", "x", "--", "sh", "-c", script]);
     wait_for("the command to start", || run.stdout().contains("started").then_some(()));
     let start = Instant::now();
-    // Longer than two ttls, and more often than the guard is told a deadline.
-    while start.elapsed() < Duration::from_secs(3) {
+    // Longer than the ttl, and more often than the guard is told a deadline.
+    while start.elapsed() < Duration::from_secs(5) {
         run.signal(Signal::USR1);
         assert!(run.is_running(), "{}", run.stderr());
         pause(Duration::from_millis(10));
@@ -39,7 +39,7 @@ fn frequent_signals_to_run_do_not_cost_the_lease() {
 #[test]
 #[cfg(target_os = "linux")]
 fn frequent_signals_to_the_guard_do_not_delay_the_end_of_the_command() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(SHORT_TTL);
     let script = "trap '' TERM; echo $$ $PPID; while :; do sleep 0.05; done";
     let run = Process::spawn(&mut cluster.command(&["run", "x", "--", "sh", "-c", script]));
     let (pid, guard): (i32, i32) = wait_for("the command to start", || {
@@ -73,7 +73,7 @@ fn frequent_signals_to_the_guard_do_not_delay_the_end_of_the_command() {
 
 #[test]
 fn a_signal_ends_run_while_it_tries_to_release_the_lease() {
-    let cluster = Cluster::start("30s");
+    let cluster = Cluster::start_one(LONG_TTL);
     let script = "trap 'exit 3' HUP; echo $$; while :; do sleep 0.02; done";
     let mut run = Process::spawn(&mut cluster.command(&["run", "x", "--", "sh", "-c", script]));
     let pid: i32 = wait_for("the command to start", || run.stdout().trim().parse().ok());

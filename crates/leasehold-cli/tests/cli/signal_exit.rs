@@ -6,7 +6,8 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        Cluster, Orphan, Process, command, free_addresses, is_alive, leasehold, report_skipped, wait_for,
+        Cluster, LONG_TTL, Orphan, Process, command, free_addresses, is_alive, leasehold, report_skipped,
+        wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -97,7 +98,7 @@ fn run_exits_with_a_code_if_it_got_no_signal_itself() {
 
 #[test]
 fn ctrl_c_ends_run_while_the_release_gets_no_answer() {
-    let cluster = Cluster::start("30s");
+    let cluster = Cluster::start_one(LONG_TTL);
     let end = cluster.path("end");
     let script = "echo started; while ! test -e $END; do sleep 0.01; done";
     let mut run = Process::spawn(cluster.command(&["run", "x", "--", "sh", "-c", script]).env("END", &end));
@@ -143,7 +144,7 @@ fn first_process_exits_with_the_code_of_the_signal() {
 
 #[test]
 fn stopped_agent_exits_with_0_with_or_without_a_majority() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     for index in 0..3 {
         let agent = cluster.take(index);
         agent.signal(Signal::TERM);

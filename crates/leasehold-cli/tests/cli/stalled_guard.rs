@@ -26,7 +26,7 @@ use rustix::{
 };
 
 use crate::{
-    harness::{Cluster, is_alive, leasehold, parent_of, proc_stat, report_skipped, wait_for},
+    harness::{Cluster, SHORT_TTL, is_alive, leasehold, parent_of, proc_stat, report_skipped, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -98,7 +98,7 @@ fn has_children(pid: i32) -> bool {
 /// process gets it.
 #[test]
 fn a_guard_that_was_stopped_until_the_lease_expired_does_not_start_the_command() {
-    let cluster = Cluster::start("2s");
+    let cluster = Cluster::start_one(SHORT_TTL);
     let (name, first, guard) = wait_for("a guard that is stopped in time", || {
         static TRIES: AtomicU32 = AtomicU32::new(0);
         let name = format!("name{}", TRIES.fetch_add(1, Ordering::Relaxed));
@@ -146,7 +146,7 @@ fn fill_unix_sockets(pid: i32) -> rustix::io::Result<()> {
 /// `run` keeps telling the guard later deadlines. It must not wait until the guard reads them.
 #[test]
 fn run_ends_the_command_if_the_guard_is_stopped_and_its_socket_is_full() {
-    let agent = SingleAgent::start("1100ms");
+    let agent = SingleAgent::start(SHORT_TTL);
     let script = "trap '' TERM; echo $$; while :; do sleep 0.05; done";
     let mut run = agent.spawn(&["run", "x", "--", "sh", "-c", script]);
     let pid: i32 = wait_for("the command to start", || run.stdout().trim().parse().ok());

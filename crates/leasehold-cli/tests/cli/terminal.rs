@@ -18,7 +18,7 @@ use rustix::{
 };
 
 use crate::{
-    harness::{command, is_alive, parent_of, report_skipped, wait_for},
+    harness::{SHORT_TTL, command, is_alive, parent_of, report_skipped, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -194,7 +194,7 @@ fn a_background_command_waits_for_the_terminal() {
 
 #[test]
 fn the_jobs_of_a_nested_shell_end_with_the_lease() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(SHORT_TTL);
     let Some(mut terminal) = Terminal::open(&agent) else { return };
     terminal.type_keys("leasehold run x -- bash --norc --noprofile --noediting -i\n");
     // The nested shell and its job have process groups of their own.

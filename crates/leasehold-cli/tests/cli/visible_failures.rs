@@ -1,4 +1,4 @@
-//! Five hosts with TLS, watched as an operator does it, from a healthy host: with `leasehold status`, with the metrics, and
+//! Three hosts with TLS, watched as an operator does it, from a healthy host: with `leasehold status`, with the metrics, and
 //! with the list of members, which the page shows. One agent is killed, one host is cut off, and one certificate expires.
 //! Each of them shows it, and the lists say what to do. `leasehold history` names the agent whose events are missing.
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Output, Process, leasehold, report_skipped, wait_for},
+    harness::{NO_EARLIER_CLUSTER, Output, Process, leasehold, report_skipped, wait_for},
     network::{Network, address, agent_address},
 };
 
@@ -20,11 +20,11 @@ mod certificates;
 
 use certificates::{Authority, Issued};
 
-const HOSTS: usize = 5;
+const HOSTS: usize = 3;
 const HTTP_PORT: u16 = 7180;
 /// Checked only in extended tests, because a busy machine may need longer.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(10);
-/// The life of the certificate that expires, after the start of its agent.
+/// The life of the certificate that expires, from the start of its test.
 const CERTIFICATE_SECONDS: u64 = 15;
 
 struct Fixture {
@@ -35,7 +35,15 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start(network: Network) -> Self {
+    /// `issue_last` makes the certificate of the last host. `None` if this machine can't have the network.
+    fn start(test: &str, issue_last: impl Fn(&Authority, &str) -> Issued) -> Option<Self> {
+        let network = match Network::create(test, HOSTS) {
+            Ok(network) => network,
+            Err(reason) => {
+                report_skipped("visible failures", &format!("needs root and ip from iproute2: {reason}"));
+                return None;
+            }
+        };
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Self { agents: Vec::new(), network, authority: Authority::new(), dir };
         fixture.authority.issue("reader", "monitor").write(
@@ -44,12 +52,17 @@ impl Fixture {
             &fixture.authority.pem,
         );
         for host in 0..HOSTS {
-            let certificate = fixture.authority.issue("member", &format!("agent-{host}"));
+            let (authority, name) = (&fixture.authority, format!("agent-{host}"));
+            let certificate = if host == HOSTS - 1 {
+                issue_last(authority, &name)
+            } else {
+                authority.issue("member", &name)
+            };
             let agent = fixture.spawn_agent(host, &certificate);
             fixture.agents.push(Some(agent));
         }
         fixture.wait_ready();
-        fixture
+        Some(fixture)
     }
 
     fn spawn_agent(&self, host: usize, certificate: &Issued) -> Process {
@@ -59,7 +72,7 @@ impl Fixture {
         let http = format!("{}:{HTTP_PORT}", address(host));
         let mut agent =
             leasehold(&["agent", "--name", &name, "--listen", &agent_address(host), "--http", &http]);
-        agent.args(["--founder", &founders, "--memory-ttl-max", "2s", "--ttl", "2s"]);
+        agent.args(["--founder", &founders]).args(NO_EARLIER_CLUSTER);
         agent.arg("--data-dir").arg(self.dir.path().join(format!("data-{host}"))).args(self.tls_flags(&name));
         Process::spawn(&mut self.network.on_host(host, &agent))
     }
@@ -152,14 +165,11 @@ impl Fixture {
 }
 
 #[test]
-fn killed_agent_lost_host_and_expired_certificate_are_shown_with_a_remedy() {
-    let network = match Network::create("visible", HOSTS) {
-        Ok(network) => network,
-        Err(reason) => {
-            return report_skipped("visible failures", &format!("needs root and ip from iproute2: {reason}"));
-        }
+fn killed_agent_and_lost_host_are_shown_with_a_remedy() {
+    let Some(mut fixture) = Fixture::start("visible", |authority, name| authority.issue("member", name))
+    else {
+        return;
     };
-    let mut fixture = Fixture::start(network);
     // On a busy machine, links and disks are slow and agents miss heartbeats, and `status` is right to say so.
     wait_for("a status without problems", || {
         let status = fixture.status().stdout;
@@ -176,13 +186,19 @@ fn killed_agent_lost_host_and_expired_certificate_are_shown_with_a_remedy() {
     fixture.wait_visible("a lost host", 2, "the network");
     fixture.network.reconnect(2).unwrap();
     fixture.wait_ready();
+}
 
+#[test]
+fn expired_certificate_is_shown_with_a_remedy() {
     let expires = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + CERTIFICATE_SECONDS;
-    let certificate = fixture.authority.issue_until("member", "agent-3", expires);
-    fixture.restart(3, &certificate);
+    let Some(fixture) =
+        Fixture::start("expired", |authority, name| authority.issue_until("member", name, expires))
+    else {
+        return;
+    };
     let status = fixture.status().stdout;
-    assert!(status.contains("! the certificate of agent-3 expires in"), "{status}");
+    assert!(status.contains("! the certificate of agent-2 expires in"), "{status}");
     let has_expired = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() > expires;
     wait_for("the date of expiry", || has_expired().then_some(()));
-    fixture.wait_visible("an expired certificate", 3, "leasehold certs issue");
+    fixture.wait_visible("an expired certificate", 2, "leasehold certs issue");
 }

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
-    harness::{Cluster, Process, json_lines, wait_for},
+    harness::{Cluster, LONG_TTL, Process, json_lines, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -27,7 +27,7 @@ fn events(changes: &[Value]) -> Vec<&str> {
 
 #[test]
 fn watch_prints_all_fields_of_each_change() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let watch = agent.spawn(&["watch", "--prefix", "orders/", "--current", "--json"]);
     let other_watch = agent.spawn(&["watch", "invoices"]);
     let text_watch = agent.spawn(&["watch", "orders/eu", "--current"]);
@@ -45,7 +45,7 @@ fn watch_prints_all_fields_of_each_change() {
     let granted = &changes(&watch, 2)[1];
     assert_eq!((&granted["event"], &granted["name"]), (&"granted".into(), &"orders/eu".into()));
     assert_eq!((&granted["agent"], &granted["metadata"]), (&"one".into(), &"host-1".into()));
-    assert_eq!((&granted["ttl_ms"], &granted["token"]), (&2000.into(), &token.into()));
+    assert_eq!((&granted["ttl_ms"], &granted["token"]), (&60_000.into(), &token.into()));
     assert!(granted["time"].as_str().unwrap().ends_with('Z') && granted["index"].is_u64(), "{granted}");
 
     let waiter = agent.queue("orders/eu", "two", &["--wait", "3s"]);
@@ -97,7 +97,7 @@ impl Drop for KillOnDrop {
 
 #[test]
 fn watch_ends_when_its_output_is_closed() {
-    let agent = SingleAgent::start("2s");
+    let agent = SingleAgent::start(LONG_TTL);
     let mut watch =
         KillOnDrop(agent.command(&["watch", "--current"]).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines();
@@ -115,7 +115,7 @@ fn watch_ends_when_its_output_is_closed() {
 
 #[test]
 fn watch_continues_at_another_agent_without_a_gap() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start(LONG_TTL);
     // The watch connects to the first agent.
     let watch = Process::spawn(&mut cluster.command(&["watch", "--json", "--current"]));
     changes(&watch, 1);
@@ -135,7 +135,7 @@ fn watch_continues_at_another_agent_without_a_gap() {
 
 #[test]
 fn watch_reports_that_old_changes_are_missing() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start_one(LONG_TTL);
     let run = cluster.run("x", "file", &[]);
     run.wait_started();
     // A restarted agent remembers only the changes at the end of its log.
@@ -152,7 +152,7 @@ fn watch_reports_that_old_changes_are_missing() {
 
 #[test]
 fn watch_reports_when_no_agent_answers() {
-    let mut cluster = Cluster::start("2s");
+    let mut cluster = Cluster::start_one(LONG_TTL);
     let watch = Process::spawn(&mut cluster.command(&["watch", "--json", "--current"]));
     changes(&watch, 1);
     cluster.kill_all();

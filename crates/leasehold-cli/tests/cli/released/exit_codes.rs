@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use crate::{
-    harness::{Process, free_addresses, leasehold, wait_for},
+    harness::{NO_EARLIER_CLUSTER, Process, free_addresses, leasehold, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -52,7 +52,7 @@ fn agent_prints_that_it_is_ready_and_ends_with_0_after_sigterm() {
     let [address] = free_addresses();
     let dir = tempfile::tempdir().unwrap();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", "data"];
-    let agent = Process::spawn(leasehold(&args).current_dir(dir.path()));
+    let agent = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).current_dir(dir.path()));
     let line = wait_for("the agent", || Some(agent.stdout().split_once('\n')?.0.to_owned()));
     let keys: Vec<&str> = line.split(' ').map(|word| word.split('=').next().unwrap()).take(6).collect();
     assert_eq!(keys, ["ready", "agent", "address", "node", "cluster", "storage"]);

@@ -1,16 +1,18 @@
 //! [`CurrentNode`]: leads the calls of an agent's handles to its present node. There is none while the agent starts for the
 //! first time. `lifecycle/restart_loop.rs` sets the node, and replaces it when its cluster is lost.
 
+pub(super) mod shutdown;
+
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
+use self::shutdown::Progress;
 use super::{
-    fleet::belonging::Loss, lifecycle::ShutdownCause, node::Node, settings::AgentSettings,
-    startup::StartHandle, status_report,
+    fleet::belonging::Loss, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
 };
 use crate::{
     admission::{Class, Party},
@@ -36,6 +38,8 @@ pub(crate) struct CurrentNode {
     loss: Mutex<Option<Loss>>,
     /// Tasks that continue when the node changes.
     tasks: Tasks,
+    has_begun_shutdown: AtomicBool,
+    progress: watch::Sender<Progress>,
 }
 
 /// The place of the present node.
@@ -57,6 +61,8 @@ impl CurrentNode {
             start: Mutex::new(start),
             loss: Mutex::default(),
             tasks: Tasks::new(),
+            has_begun_shutdown: AtomicBool::new(false),
+            progress: watch::Sender::new(Progress::Open),
         })
     }
 
@@ -161,6 +167,11 @@ impl CurrentNode {
 
     /// Waits until the agent has stopped, and returns the reason. Cancel-safe.
     pub(super) async fn wait_until_stopped(&self) -> String {
+        let reason = self.wait_until_node_stopped().await;
+        self.tasks.dropped_runtime().map_or(reason, str::to_owned)
+    }
+
+    async fn wait_until_node_stopped(&self) -> String {
         loop {
             let node = match self.ready().await {
                 Ok(node) => node,
@@ -181,24 +192,9 @@ impl CurrentNode {
         }
     }
 
-    /// Whether [`shut_down`](Self::shut_down) was called.
+    /// Whether the agent stops or has stopped. The grace periods of its leases come before that.
     pub(super) fn is_stopping(&self) -> bool {
         self.tasks.is_stopping()
-    }
-
-    /// Stops the agent, and waits until its port and its data directory are free.
-    pub(super) async fn shut_down(&self) {
-        self.tasks.stop();
-        self.tasks.wait().await;
-        if let Some(node) = self.get() {
-            node.shut_down(ShutdownCause::Requested).await;
-        }
-    }
-
-    /// Stops the agent in the background.
-    pub(super) fn shut_down_detached(self: &Arc<Self>) {
-        let current = self.clone();
-        self.tasks.spawn_detached(async move { current.shut_down().await });
     }
 }
 
@@ -220,6 +216,18 @@ impl Requester for CurrentNode {
             Slot::Node(node) | Slot::Lost(node) => node.id(),
             Slot::Empty(_) => NodeId::default(),
         }
+    }
+
+    fn stop_reason(&self) -> Option<String> {
+        let reason = match &*self.slot.borrow() {
+            Slot::Node(node) | Slot::Lost(node) => node
+                .lifecycle()
+                .stop_reason()
+                .filter(|_| !node.lifecycle().has_lost_cluster() || self.is_stopping()),
+            Slot::Empty(Some(error)) => Some(error.to_string()),
+            Slot::Empty(None) => self.is_stopping().then(|| StartError::Stopped.to_string()),
+        };
+        self.tasks.dropped_runtime().map(str::to_owned).or(reason)
     }
 
     fn batch_timeout(&self) -> Option<Duration> {

@@ -28,6 +28,8 @@ impl Agent {
     /// Stops the agent in the background, and releases none of its leases. They are lost at once for their holders.
     pub(crate) fn abandon(&self) {
         let current = &self.shared.current;
+        // As at the end of a process.
+        current.settings().renewer.set_lock(std::sync::Weak::new());
         current.settings().renewer.end_all(&LossReason::AgentStopped);
         current.shut_down_detached();
     }
@@ -44,6 +46,11 @@ impl Agent {
         {
             node.announce_standby(is_standby).await;
         }
+    }
+
+    /// Waits until a shutdown has ended, for however long the disk hangs.
+    pub(crate) async fn wait_until_down(&self) {
+        self.shared.current.wait_until_down().await;
     }
 
     /// Whether there is a lease, a waiter or a lock delay.

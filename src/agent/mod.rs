@@ -52,7 +52,10 @@ pub use self::builder::AgentBuilder;
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 use self::{
-    current_node::{CurrentNode, STARTING},
+    current_node::{
+        CurrentNode, STARTING,
+        shutdown::{DISK_TIMEOUT, hung_start},
+    },
     lifecycle::{LEFT_REASON, restart_loop},
     node::Node,
     settings::AgentSettings,
@@ -61,18 +64,18 @@ use self::{
 use crate::{
     config::{ConfigError, ConfigFault},
     error::{InitError, MemberError, ReadError, StartError},
-    lease::ClusterHandle,
+    lease::{ClusterHandle, Requester},
     rpc::{Slowdown, StatusReport},
-    runtime::BoxFuture,
+    runtime::{self, BoxFuture},
     state_machine::HolderInfo,
+    storage::StorageError,
     transport::Security,
     types::{ClusterId, LeaseId, Name, Permissions},
 };
 #[cfg(feature = "http")]
 use crate::{
-    lease::Requester,
     rpc::{Call, ClusterHistory, Page, PastEvent, RequestError},
-    runtime::{self, clock::Clock},
+    runtime::clock::Clock,
     storage::DiskUsage,
 };
 
@@ -109,6 +112,7 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// # agent.shutdown().await; Ok(()) }
 /// ```
 #[derive(Clone)]
+#[must_use = "dropping the last clone stops the agent, and ends its leases"]
 pub struct Agent {
     shared: Arc<Shared>,
 }
@@ -121,9 +125,7 @@ struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        if !self.current.is_stopping() {
-            self.current.shut_down_detached();
-        }
+        self.current.shut_down_detached();
     }
 }
 
@@ -144,8 +146,19 @@ impl Agent {
     /// Opens the port and the storage, and starts the rest in the background. `within` is the timeout.
     async fn start(settings: AgentSettings, within: Option<Duration>) -> Result<Self, StartError> {
         let settings = Arc::new(settings);
-        let startup = Startup::open(settings.clone(), &settings.listen).await?;
+        let disk_limit = within.filter(|_| settings.backends.is_durable());
+        let open = Startup::open(settings.clone(), &settings.listen);
+        let startup = match disk_limit {
+            Some(within) => runtime::timeout(within.saturating_add(DISK_TIMEOUT), open)
+                .await
+                .map_err(|_| hung_start(within))??,
+            None => open.await?,
+        };
         let current = CurrentNode::new(settings.clone(), startup.handle());
+        current.stop_with_runtime();
+        if let Some(within) = disk_limit {
+            current.tasks().spawn(current.clone().limit_first_start(within));
+        }
         current.tasks().spawn_with_cleanup(restart_loop::run(current.clone(), startup, within));
         let cluster = ClusterHandle::new(current.clone(), settings.renewer.clone());
         Ok(Self { shared: Arc::new(Shared { current, cluster }) })
@@ -161,11 +174,14 @@ impl Agent {
     ///
     /// # Errors
     /// Why the agent did not start; then nothing keeps running. Or why it has [stopped](Self::stopped) since:
-    /// [`StartError::StoppedItself`] after a failure, and otherwise [`StartError::Stopped`].
+    /// [`StartError::StoppedItself`] after a failure or the end of its runtime, and otherwise [`StartError::Stopped`].
     pub async fn ready(&self) -> Result<(), StartError> {
         let current = &self.shared.current;
         loop {
             let node = current.ready().await?;
+            if let Some(reason) = current.tasks().dropped_runtime() {
+                return Err(StartError::StoppedItself { reason: reason.to_owned() });
+            }
             return match node.lifecycle().stop_reason() {
                 _ if current.is_stopping() || node.lifecycle().has_left() => Err(StartError::Stopped),
                 Some(_) if node.lifecycle().has_lost_cluster() => continue,
@@ -206,7 +222,17 @@ impl Agent {
         Box::pin(crate::lease::repeat_init(
             current.settings().clock.as_ref(),
             INIT_TIMEOUT,
-            move |within| async move { InitError::check(current.start().init(within).await) },
+            move |within| async move {
+                current
+                    .check_running()
+                    .map_err(|stopped| InitError::Refused { detail: stopped.to_string() })?;
+                match runtime::select2(current.start().init(within), current.wait_until_stopped()).await {
+                    runtime::Either::First(reply) => InitError::check(reply),
+                    runtime::Either::Second(reason) => {
+                        Err(InitError::Refused { detail: format!("the agent has stopped: {reason}") })
+                    }
+                }
+            },
         ))
     }
 
@@ -218,6 +244,7 @@ impl Agent {
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.current_node().is_some_and(|node| node.consensus().has_quorum())
+            && self.shared.current.stop_reason().is_none()
     }
 
     /// The holder of the name according to this agent's replica, which may be behind the leader:
@@ -366,9 +393,13 @@ impl Agent {
     fn leave_boxed(&self) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(async move {
             let node = self.shared.current.node_within(Duration::ZERO).await?;
+            // An agent whose storage has failed can still leave.
+            if self.shared.current.is_stopping() {
+                self.shared.current.check_running()?;
+            }
             node.leave_and_stop().await?;
             node.lifecycle().refuse_requests(LEFT_REASON);
-            self.shared.current.shut_down().await;
+            self.shutdown().await;
             Ok(())
         })
     }
@@ -393,8 +424,8 @@ impl Agent {
         self.current_node().map(|node| node.slowdowns()).unwrap_or_default()
     }
 
-    /// Resolves when the agent has stopped, with the reason: it was shut down, it left the cluster, or its storage
-    /// failed. Cancel-safe.
+    /// Resolves when the agent has stopped, with the reason: it was shut down, it left the cluster, its storage
+    /// failed, or its runtime was dropped. Cancel-safe.
     pub async fn stopped(&self) -> String {
         self.shared.current.wait_until_stopped().await
     }
@@ -406,11 +437,24 @@ impl Agent {
     /// With [discovery](AgentBuilder::discover) it first gives its vote to the others, which can take
     /// [seconds](crate::operations::fleet#growing-and-shrinking). Call it before
     /// the process ends, also if the agent is still starting: otherwise the others see a crash.
+    ///
+    /// Before all that, it recalls the leases with a [grace period](crate::leases::LeaseRequest::grace_period), and waits for their work.
+    /// If the disk hangs, it logs an error and returns 12 s after that.
     pub async fn shutdown(&self) {
-        self.shutdown_boxed().await;
+        // The error is in the log.
+        let _ = self.shutdown_boxed().await;
     }
 
-    fn shutdown_boxed(&self) -> BoxFuture<'_, ()> {
+    /// The same as [`shutdown`](Self::shutdown), and tells whether the storage is closed.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] if the disk hangs. The agent has stopped, and its data directory stays locked until the writes or the
+    /// process have ended. No acknowledged change is lost.
+    pub async fn try_shutdown(&self) -> Result<(), StorageError> {
+        self.shutdown_boxed().await
+    }
+
+    fn shutdown_boxed(&self) -> BoxFuture<'_, Result<(), StorageError>> {
         Box::pin(self.shared.current.shut_down())
     }
 }

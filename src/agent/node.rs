@@ -273,6 +273,7 @@ impl Node {
     /// its leases.
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, lifecycle, .. } = &self.context;
+        settings.renewer.recall_all(&LossReason::AgentStopped).await;
         lifecycle.transition_to_leaving();
         let had_leases = settings.renewer.has_entries();
         let releases = settings.renewer.end_all(&LossReason::AgentStopped);
@@ -300,8 +301,7 @@ impl Node {
 
     /// Shuts down in an order that disturbs the cluster as little as possible.
     async fn run_shutdown(&self) {
-        let NodeContext { settings, lifecycle, consensus, transport, journal, tasks, lease_tasks, .. } =
-            &self.context;
+        let NodeContext { settings, lifecycle, consensus, transport, tasks, lease_tasks, .. } = &self.context;
         if lifecycle.has_lost_cluster() {
             // No leader can release them.
             settings.renewer.end_all(&LossReason::ClusterLost);
@@ -327,11 +327,17 @@ impl Node {
         transport.shutdown().await;
         self.context.meetings.shutdown().await;
         consensus.shutdown().await;
-        if let Err(error) = journal.close().await {
+        lease_tasks.wait().await;
+        // One of them writes the history, so the directory stays locked until they have ended.
+        tasks.wait().await;
+        self.close_storage().await;
+    }
+
+    /// Needs no task of the node.
+    pub(super) async fn close_storage(&self) {
+        if let Err(error) = self.context.journal.close().await {
             tracing::warn!(%error, "the storage was not closed cleanly; no acknowledged change is lost");
         }
-        lease_tasks.wait().await;
-        tasks.wait().await;
     }
 
     fn release_timeout(&self) -> Duration {

@@ -9,7 +9,7 @@ use crate::types::{
 };
 
 /// A ttl that is too short or too long.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TtlError {
     /// The lease could expire during an election.
@@ -35,7 +35,7 @@ pub enum TtlError {
 }
 
 /// One fault in the settings of an agent or client.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigFault {
     /// The name of the agent is invalid.
@@ -247,7 +247,7 @@ pub enum ConfigFault {
 }
 
 /// One fault in the certificates.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsFault {
     /// A file can't be read.
@@ -353,7 +353,7 @@ pub enum TlsFault {
 }
 
 /// All faults in the certificates.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct TlsError {
     /// The faults; at least one.
     pub faults: Vec<TlsFault>,
@@ -368,7 +368,7 @@ impl fmt::Display for TlsError {
 impl std::error::Error for TlsError {}
 
 /// All faults in the settings of an agent or client.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// The faults; at least one.
     pub faults: Vec<ConfigFault>,

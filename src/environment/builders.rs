@@ -29,7 +29,7 @@ impl AgentBuilder {
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// // LEASEHOLD_DISCOVER=app:7100 LEASEHOLD_EXPECT=3 LEASEHOLD_SECRET=…
-    /// let agent = leasehold::AgentBuilder::from_env()?.start().await?;
+    /// let agent = leasehold::settings::AgentBuilder::from_env()?.start().await?;
     /// # agent.shutdown().await; Ok(()) }
     /// ```
     ///
@@ -115,7 +115,7 @@ impl ClientBuilder {
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let client = leasehold::ClientBuilder::from_env()?.connect().await?;
+    /// let client = leasehold::settings::ClientBuilder::from_env()?.connect().await?;
     /// # client.close().await; Ok(()) }
     /// ```
     ///

@@ -7,6 +7,8 @@ mod access;
 mod init;
 mod lease;
 mod members;
+mod no_effect;
+mod readable;
 mod recover;
 mod retryable;
 mod start;
@@ -14,7 +16,6 @@ mod store;
 
 #[cfg(any(feature = "chaos", feature = "conformance"))]
 pub(crate) use self::retryable::never_retryable;
-pub(crate) use self::start::STILL_STARTING;
 pub use self::{
     access::{AccessError, WriteLost},
     init::InitError,
@@ -23,4 +24,9 @@ pub use self::{
     recover::RecoverError,
     start::{ConnectError, StartError},
     store::StoreError,
+};
+pub(crate) use self::{
+    no_effect::stopped_before,
+    readable::{readable_debug, write_message},
+    start::STILL_STARTING,
 };

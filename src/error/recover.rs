@@ -12,7 +12,7 @@ use crate::{
 /// The directory is unchanged, except after [`Storage`](Self::Storage) and [`Write`](Self::Write). After
 /// these it has either its old or its new content. [`survey`](crate::disaster_recovery::survey) shows which
 /// one.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoverError {
     /// The directory can't be used: it is in use, damaged, in another format, or not the directory of an

@@ -27,7 +27,7 @@ impl super::ReadError {
 }
 
 /// Why an agent did not start. It leaves no task, no open port and no lock behind.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The settings are wrong. The error lists all faults.
@@ -163,7 +163,7 @@ impl StartError {
 }
 
 /// Why a client did not connect.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// The settings are wrong. The error lists all faults.

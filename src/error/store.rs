@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Why another system, such as a database, did not grant, renew or release a write lease.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// *No effect*: another writer holds the lease.

@@ -32,6 +32,7 @@ use super::{
     request_batches::RequestBatches,
     requested_names::RequestedNames,
     requester::Requester,
+    time_limit::TimeLimit,
 };
 use crate::{
     config::TtlError,
@@ -39,13 +40,10 @@ use crate::{
     rpc::RenewResult,
     types::{
         AgentName, LeaseId, Mode, NameError, NameSet, ceil_ms, floor_ms,
-        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, RENEW_MAX},
+        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, RENEW_MAX, TTL_MAX},
         look_alike,
     },
 };
-
-/// The default timeout of `try_acquire`.
-const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request for a lease, with its options. Made by [`ClusterHandle::lease`](crate::ClusterHandle::lease), and for several
 /// names by [`lease_all`](crate::ClusterHandle::lease_all), [`lease_subtree`](crate::ClusterHandle::lease_subtree) and
@@ -58,6 +56,7 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// | [`metadata`](Self::metadata) | none | data that others see beside the holder's name |
 /// | [`without_renewal`](Self::without_renewal) | renewed | leaves the renewals to the caller |
 /// | [`manual_release`](Self::manual_release) | automatic | leaves the release to the caller |
+/// | [`grace_period`](Self::grace_period) | none | how long a stop of the agent or client waits for the work |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
@@ -75,6 +74,7 @@ pub struct LeaseRequest {
     wait_at_most: Option<Duration>,
     metadata: Bytes,
     policy: RenewalPolicy,
+    grace_period: Duration,
     mode: Mode,
     lock_delay: Duration,
     period: Option<Duration>,
@@ -92,7 +92,8 @@ impl LeaseRequest {
             ttl: None,
             wait_at_most: None,
             metadata: Bytes::new(),
-            policy: RenewalPolicy { auto_renew: true, auto_release: true },
+            policy: RenewalPolicy { auto_renew: true, auto_release: true, has_grace_period: false },
+            grace_period: Duration::ZERO,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
             period: None,
@@ -113,9 +114,11 @@ impl LeaseRequest {
         self
     }
 
-    /// Limits the time of the call. After it, the call leaves the queue and fails with [`AcquireError::TimedOut`]. Leaving
-    /// takes up to 1 s more. If the time ends while the cluster's answer is missing, the error is
-    /// [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow time for a commit, and for an election.
+    /// Limits the time in the queue. After it, the call leaves the queue and fails with [`AcquireError::TimedOut`].
+    ///
+    /// The first attempt and leaving the queue may take 1 s more, so a free name is granted however short the limit is. If the
+    /// cluster's answer is still missing then, the error is [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow
+    /// time for an election.
     ///
     /// With zero, the call doesn't wait in the queue: [`acquire`](Self::acquire) is the same as
     /// [`try_acquire`](Self::try_acquire), which has its default timeout for the cluster's answer.
@@ -141,9 +144,36 @@ impl LeaseRequest {
     /// revoked, or the agent or client stops, it expires within its ttl instead.
     ///
     /// Use it for work that can't end at the moment of the loss, such as a child process that has to be stopped
-    /// first. Then the next holder gets the name only after this work has ended, or after the ttl.
+    /// first. Then the next holder gets the name only after this work has ended, or after the ttl: see [`Lease::leave_to_expire`].
     pub fn manual_release(mut self) -> Self {
         self.policy.auto_release = false;
+        self
+    }
+
+    /// Lets a stop of the agent or client wait for the work under the lease, at most for this time. A time above 24 h counts as 24 h.
+    ///
+    /// The stop first [recalls](Lease::recalled) the lease, which stays valid. Release or drop it when the work has ended. If that takes
+    /// longer than the grace period, [`check`](Lease::check) fails, and the lease is [left to expire](Lease::leave_to_expire). An acquire
+    /// that still waits fails with [`AcquireError::Stopped`]. A revoked lease, too, is released only when it is dropped.
+    ///
+    /// Without it, a stop releases the lease at once, even if a thread still works.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
+    /// # fn compact_one_file() {}
+    /// let lease = agent.lease("compaction").grace_period(Duration::from_secs(10)).acquire().await?;
+    /// std::thread::spawn(move || {
+    ///     while !lease.is_recalled() {
+    ///         compact_one_file();
+    ///     }
+    /// });
+    /// agent.shutdown().await; // waits until the thread has dropped the lease
+    /// # Ok(()) }
+    /// ```
+    pub fn grace_period(mut self, span: Duration) -> Self {
+        self.policy.has_grace_period = true;
+        self.grace_period = span.min(TTL_MAX);
         self
     }
 
@@ -186,7 +216,7 @@ impl LeaseRequest {
     /// # use std::time::Duration;
     /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
     /// # async fn send_invoices() -> leasehold::Result<()> { Ok(()) }
-    /// use leasehold::AcquireError;
+    /// use leasehold::errors::AcquireError;
     ///
     /// match agent.lease("invoices").once_per(Duration::from_secs(24 * 60 * 60)).acquire().await {
     ///     Ok(lease) => {
@@ -268,7 +298,7 @@ impl LeaseRequest {
     }
 
     /// Acquires the lease if the name is free, and doesn't wait in the queue. [`wait_at_most`](Self::wait_at_most)
-    /// limits the time for the cluster's answer; default 10 s. If this process has just dropped a lease on the name, the
+    /// limits the time for the cluster's answer, with 1 s more; default 10 s. If this process has just dropped a lease on the name, the
     /// call first waits for its release.
     ///
     /// Cancel-safe in the same way as [`acquire`](Self::acquire).
@@ -312,8 +342,6 @@ impl LeaseRequest {
         let lock_delay_ms = ceil_ms(span);
         let ttl_ms = floor_ms(ttl);
         let wait = wait && self.wait_at_most != Some(Duration::ZERO);
-        let timeout = self.wait_at_most.filter(|span| !span.is_zero());
-        let timeout = if wait { timeout } else { timeout.or(Some(TRY_ACQUIRE_TIMEOUT)) };
         Ok(Acquisition {
             started_at: self.context.requester.clock().now(),
             context: self.context,
@@ -322,10 +350,11 @@ impl LeaseRequest {
             program,
             ttl: Duration::from_millis(ttl_ms),
             ttl_ms,
-            timeout,
+            limit: TimeLimit::new(self.wait_at_most, wait),
             wait,
             metadata: self.metadata,
             policy: self.policy,
+            grace_period: self.grace_period,
             mode: self.mode,
             lock_delay_ms,
             period_ms: self.period.map_or(0, ceil_ms),
@@ -333,6 +362,7 @@ impl LeaseRequest {
             late_by: self.late_by,
             open_cancels: OpenCancels::default(),
             overload: Default::default(),
+            has_requested: Default::default(),
         })
     }
 }

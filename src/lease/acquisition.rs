@@ -42,7 +42,10 @@
 mod waiting;
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -56,12 +59,13 @@ use super::{
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
     renewer::RenewalPolicy,
     state::LeaseState,
+    time_limit::TimeLimit,
 };
 use crate::{
-    error::AcquireError,
+    error::{AcquireError, stopped_before},
     expiry::holder::HolderExpiry,
     rpc::{BatchedRequest, Call, RenewResult, RequestError},
-    runtime::{self, BoxFuture, injected_bug::injected, lock},
+    runtime::{self, BoxFuture, Either, injected_bug::injected, lock},
     state_machine::{Acquire, CommandError, LockDelayInfo, Outcome, Owner},
     types::{
         AgentName, LeaseId, Mode, Moment, Name, NameSet, Token, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX,
@@ -95,12 +99,12 @@ pub(super) struct Acquisition {
     pub(super) program: Option<AgentName>,
     pub(super) ttl: Duration,
     pub(super) ttl_ms: u64,
-    /// `None`: no limit.
-    pub(super) timeout: Option<Duration>,
+    pub(super) limit: TimeLimit,
     /// Whether to wait in the queue.
     pub(super) wait: bool,
     pub(super) metadata: Bytes,
     pub(super) policy: RenewalPolicy,
+    pub(super) grace_period: Duration,
     pub(super) started_at: Moment,
     pub(super) mode: Mode,
     pub(super) lock_delay_ms: u64,
@@ -112,6 +116,8 @@ pub(super) struct Acquisition {
     pub(super) open_cancels: OpenCancels,
     /// The refusal of the last attempt, if the agent was overloaded.
     pub(super) overload: Mutex<Option<RequestError>>,
+    /// Whether a lease id was drawn. Until then the call has had no effect.
+    pub(super) has_requested: AtomicBool,
 }
 
 /// The cluster's answer for a lease id.
@@ -131,6 +137,8 @@ enum Attempt {
     Granted(Lease),
     /// The lease id has ended. Another one may succeed.
     Retry,
+    /// The request was too old for the cluster, or for the tick of a run. The next attempt takes the place of this one, also after the time limit.
+    Repeat,
 }
 
 impl Acquisition {
@@ -138,7 +146,27 @@ impl Acquisition {
         self: Arc<Self>,
         on_wait: &mut Option<OnWait>,
     ) -> BoxFuture<'_, Result<Lease, AcquireError>> {
-        Box::pin(self.acquire(on_wait))
+        if self.policy.has_grace_period {
+            Box::pin(self.acquire_until_recall(on_wait))
+        } else {
+            Box::pin(self.acquire(on_wait))
+        }
+    }
+
+    /// Work must not begin while a stop waits for the end of other work.
+    async fn acquire_until_recall(
+        self: Arc<Self>,
+        on_wait: &mut Option<OnWait>,
+    ) -> Result<Lease, AcquireError> {
+        match runtime::select2(self.context.renewer.wait_for_recall(), self.clone().acquire(on_wait)).await {
+            Either::First(()) => {
+                let reason = self.context.requester.stop_reason();
+                Err(self.error_of(RequestError::Stopped(
+                    reason.unwrap_or_else(|| "it is being stopped".to_owned()),
+                )))
+            }
+            Either::Second(result) => result,
+        }
     }
 
     async fn acquire(self: Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
@@ -146,13 +174,16 @@ impl Acquisition {
         // Well within the tenth of a period by which a tick may be off.
         let mut tick_error_max = Duration::from_millis(self.period_ms / 20).max(SHORT_WAIT);
         let result = loop {
-            let attempt = match self.wait_for_own_releases().await {
+            let attempt = match self.prepare_attempt().await {
                 Ok(()) => self.attempt(on_wait, &mut tick_error_max).await,
                 Err(error) => Err(error),
             };
             match attempt {
                 Ok(Attempt::Granted(lease)) => break Ok(lease),
-                Ok(Attempt::Retry) => has_retried = true,
+                Ok(Attempt::Retry) if self.is_wait_over() => {
+                    break Err(self.error_after_retry(self.timeout_error()).await);
+                }
+                Ok(Attempt::Retry | Attempt::Repeat) => has_retried = true,
                 Err(error) if has_retried => break Err(self.error_after_retry(error).await),
                 Err(error) => break Err(error),
             }
@@ -169,7 +200,7 @@ impl Acquisition {
         {
             return error;
         }
-        match self.finish_releases(cancel_timeout(&*self.context.requester)).await {
+        match self.finish_releases(self.cancel_time()).await {
             Ok(()) => error,
             // It may have waited for the release of another lease.
             Err(_) if self.open_cancels.is_empty() => error,
@@ -181,13 +212,18 @@ impl Acquisition {
         }
     }
 
+    /// Fails after a stop, and waits for this process's releases if necessary.
+    ///
     /// A request that doesn't wait in the queue must not overtake the release of a lease that this process has dropped. Nor
     /// must the next attempt to run a job that runs once per period: it would find the job running.
-    async fn wait_for_own_releases(&self) -> Result<(), AcquireError> {
+    async fn prepare_attempt(&self) -> Result<(), AcquireError> {
+        if let Some(reason) = self.context.requester.stop_reason() {
+            return Err(self.error_of(RequestError::Stopped(reason)));
+        }
         if self.wait && self.period_ms == 0 {
             return Ok(());
         }
-        self.finish_releases(self.remaining().unwrap_or(NO_TIMEOUT))
+        self.finish_releases(self.left_of(self.limit.answer).unwrap_or(NO_TIMEOUT))
             .await
             .map_err(|failure| self.error_of(failure))
     }
@@ -224,7 +260,7 @@ impl Acquisition {
             {
                 // A cluster that is always this slow must run the job, too.
                 *tick_error_max = tick_error_max.saturating_mul(2);
-                Ok(Attempt::Retry)
+                Ok(Attempt::Repeat)
             }
             Outcome::Granted { token } => {
                 self.accept_grant(self.grant(id, token, None), (!repeated).then_some(sent), cancel).await
@@ -261,12 +297,12 @@ impl Acquisition {
                 // The index is old, or the asked agent is far behind. It may have caught up after the pause.
                 self.context.index.forget();
                 runtime::sleep(NOT_YET_PAUSE).await;
-                Ok(Attempt::Retry)
+                Ok(Attempt::Repeat)
             }
             Outcome::Refused(refusal @ CommandError::NotBootstrapped) => {
                 cancel.disarm();
                 runtime::sleep(NOT_YET_PAUSE).await;
-                if self.remaining().is_some_and(|remaining| remaining.is_zero()) {
+                if self.is_wait_over() {
                     return Err(self.error_of(RequestError::Unavailable(refusal.to_string())));
                 }
                 Ok(Attempt::Retry)
@@ -307,7 +343,7 @@ impl Acquisition {
     async fn request_in_slot(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let request = || self.clone().request_lease();
         let spawn = |task| self.context.requester.spawn_abortable(task);
-        let timeout = self.remaining();
+        let timeout = self.left_of(self.limit.wait);
         let fits_batch =
             self.fits_batch() && self.context.batch_timeout(timeout.unwrap_or(NO_TIMEOUT)).is_some();
         match self.context.slots.run(spawn, timeout, fits_batch, request).await {
@@ -317,7 +353,10 @@ impl Acquisition {
             }
             Err(SlotError::TimedOut) => Err(self.timeout_error()),
             Err(SlotError::Stopped) => {
-                Err(AcquireError::Stopped { detail: "it accepts no new requests".to_owned() })
+                let reason = self.context.requester.stop_reason();
+                Err(AcquireError::Stopped {
+                    detail: reason.unwrap_or_else(|| "it accepts no new requests".to_owned()),
+                })
             }
         }
     }
@@ -331,7 +370,7 @@ impl Acquisition {
     /// cluster has replaced the one to which the lease id and its index belong.
     async fn request_lease(self: Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let requester = &self.context.requester;
-        let timeout = || self.remaining_up_to(NO_TIMEOUT);
+        let timeout = || self.left_up_to(self.limit.answer, NO_TIMEOUT);
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
         let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
         // Read before the id is drawn. So the id can't have ended at this index or before.
@@ -343,6 +382,7 @@ impl Acquisition {
             })?;
         let timeout = timeout()?;
         let id = LeaseId::from_bits(runtime::random_u128());
+        self.has_requested.store(true, Ordering::Release);
         let mut cancel = CancelOnDrop::new(&self, id, owner.node);
         let sent = self.now();
         let late = self.late_by.saturating_add(sent.since(self.started_at));
@@ -414,8 +454,14 @@ impl Acquisition {
         let requester = &self.context.requester;
         let expiry = HolderExpiry::new(sent, self.ttl, requester.timing().clock_drift_max);
         let state = LeaseState::new(requester.clock().clone(), expiry);
-        let Some(lease) = Lease::new(self.context.clone(), cancel.node, grant, Arc::new(state), self.policy)
-        else {
+        let Some(lease) = Lease::new(
+            self.context.clone(),
+            cancel.node,
+            grant,
+            Arc::new(state),
+            self.policy,
+            self.grace_period,
+        ) else {
             return Attempt::Retry;
         };
         cancel.disarm();
@@ -427,7 +473,7 @@ impl Acquisition {
         if matches!(reason, AcquireError::Stopped { .. }) {
             return reason;
         }
-        match cancel.run().await {
+        match cancel.run(self.cancel_time()).await {
             None => reason,
             Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
             // It may still have the lease or its place in the queue. The reason promises that it has neither.
@@ -443,7 +489,7 @@ impl Acquisition {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
             }
-            let timeout = match self.remaining_up_to(CONFIRM_TIMEOUT.max(self.ttl * 2 / 3)) {
+            let timeout = match self.left_up_to(self.limit.answer, CONFIRM_TIMEOUT.max(self.ttl * 2 / 3)) {
                 Ok(timeout) => timeout,
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
@@ -493,23 +539,37 @@ impl Acquisition {
         self.context.requester.clock().now()
     }
 
-    /// The remaining time. `None`: no limit.
-    fn remaining(&self) -> Option<Duration> {
-        self.timeout.map(|timeout| timeout.saturating_sub(self.now().since(self.started_at)))
+    /// What is left of one of the times in the [`TimeLimit`]. `None`: no limit.
+    fn left_of(&self, limit: Option<Duration>) -> Option<Duration> {
+        limit.map(|limit| limit.saturating_sub(self.now().since(self.started_at)))
     }
 
-    /// The remaining time, or `most` if that is shorter. Fails if the time is over.
-    fn remaining_up_to(&self, most: Duration) -> Result<Duration, AcquireError> {
-        let remaining = self.remaining().map_or(most, |remaining| remaining.min(most));
-        if remaining.is_zero() { Err(self.timeout_error()) } else { Ok(remaining) }
+    /// The same, or `most` if that is shorter. Fails if the time is over.
+    fn left_up_to(&self, limit: Option<Duration>, most: Duration) -> Result<Duration, AcquireError> {
+        let left = self.left_of(limit).map_or(most, |left| left.min(most));
+        if left.is_zero() { Err(self.timeout_error()) } else { Ok(left) }
+    }
+
+    fn is_wait_over(&self) -> bool {
+        self.left_of(self.limit.wait).is_some_and(|left| left.is_zero())
+    }
+
+    /// How long a call that has failed waits until the cluster has removed it from the queue.
+    fn cancel_time(&self) -> Duration {
+        let usual = cancel_timeout(&*self.context.requester);
+        match self.left_of(self.limit.cancel) {
+            Some(left) if self.is_wait_over() => left,
+            left => left.map_or(usual, |left| left.min(usual)),
+        }
     }
 
     fn timeout_error(&self) -> AcquireError {
         match lock(&self.overload).clone() {
             Some(refusal) => self.error_of(refusal),
-            None => {
-                AcquireError::TimedOut { name: self.name.clone(), within: self.timeout.unwrap_or_default() }
-            }
+            None => AcquireError::TimedOut {
+                name: self.name.clone(),
+                within: self.limit.wait.unwrap_or_default(),
+            },
         }
     }
 
@@ -517,7 +577,10 @@ impl Acquisition {
     fn error_of(&self, failure: RequestError) -> AcquireError {
         let name = self.name.clone();
         match failure {
-            RequestError::Stopped(detail) => AcquireError::Stopped { detail },
+            RequestError::Stopped(detail) if self.has_requested.load(Ordering::Acquire) => {
+                AcquireError::Stopped { detail }
+            }
+            RequestError::Stopped(reason) => AcquireError::Stopped { detail: stopped_before(&reason) },
             RequestError::Refused(detail) => AcquireError::Refused { name, detail },
             RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail },
             RequestError::Unknown(detail) => AcquireError::Unknown { name, detail, ttl: self.ttl },

@@ -11,7 +11,7 @@ use crate::{
     types::{LeaseId, NodeId},
 };
 
-/// How long a call that has timed out waits until the cluster has removed it from the queue.
+/// How long a call that has failed waits until the cluster has removed it from the queue, unless its time limit decides.
 pub(super) fn cancel_timeout(requester: &dyn Requester) -> Duration {
     Duration::from_millis(500).max(2 * requester.usual_answers().change)
 }
@@ -83,13 +83,9 @@ impl CancelOnDrop {
 
     /// Cancels the lease id now. A process can end right after a failed call, and would take the background task with it.
     /// If the cluster doesn't answer, returns the reason, and goes on in the background.
-    pub(super) async fn run(mut self) -> Option<RequestError> {
+    pub(super) async fn run(mut self, timeout: Duration) -> Option<RequestError> {
         let context = self.acquisition.as_ref()?.context.clone();
-        let failure = Call::cancel(self.id)
-            .send(&*context.requester, cancel_timeout(&*context.requester))
-            .await
-            .result
-            .err();
+        let failure = Call::cancel(self.id).send(&*context.requester, timeout).await.result.err();
         if failure.is_none() {
             self.disarm();
         }

@@ -4,15 +4,25 @@
 //! has the guarantees of a lease: [`Leadership::is_leader`] calls its `check`, and is never true after the deadline,
 //! even without a network.
 
-use std::{fmt, future::Future};
+mod graceful;
+
+use std::{
+    fmt,
+    future::Future,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
 
 use bytes::Bytes;
+use futures_util::Stream;
+use tokio_util::sync::CancellationToken;
 
 use super::{ClusterHandle, Lease, LeaseRequest, Released, watch::Watch};
 use crate::{
     error::{AcquireError, ReadError, ReleaseError},
     expiry::holder::LeaseLost,
-    rpc::{ChangeKind, Filter},
+    rpc::{Change, ChangeKind, Filter},
+    runtime,
     state_machine::HolderInfo,
     types::{Name, Token},
 };
@@ -71,6 +81,9 @@ impl Election {
     /// Campaigns, and runs `work` while this candidate leads. When leadership is lost, it drops `work` and campaigns
     /// again. When `work` returns, it resigns and returns the result.
     ///
+    /// Hazard: dropping `work` stops no thread, and a stop of the agent or client resigns at once. For work that blocks or spawns, use
+    /// [`lead_gracefully`](Self::lead_gracefully).
+    ///
     /// Cancel-safe: dropping the future withdraws the candidate, or resigns in the background.
     ///
     /// # Errors
@@ -87,23 +100,35 @@ impl Election {
     {
         let proposal = proposal.into();
         loop {
-            let leadership = match self.campaign(proposal.clone()).await {
-                Ok(leadership) => leadership,
-                Err(error) if error.is_retryable() => {
-                    tracing::info!(name = %self.name, %error, "a campaign failed; campaigning again");
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
             match leadership.lease.guard(work(leadership.token())).await {
                 Ok(output) => {
-                    if let Err(error) = leadership.resign().await {
-                        tracing::info!(name = %self.name, %error, "the resignation was not confirmed; the leadership ends within the ttl");
-                    }
+                    self.resign(leadership).await;
                     return Ok(output);
                 }
                 Err(lost) => tracing::info!(%lost, "leadership was lost; campaigning again"),
             }
+        }
+    }
+
+    /// Repeats a campaign until it succeeds, or fails for good.
+    async fn campaign_patiently(
+        &self,
+        request: impl Fn() -> LeaseRequest,
+    ) -> Result<Leadership, AcquireError> {
+        loop {
+            match request().acquire().await {
+                Err(error) if error.is_retryable() => {
+                    tracing::info!(name = %self.name, %error, "a campaign failed; campaigning again");
+                }
+                result => return result.map(Leadership::from),
+            }
+        }
+    }
+
+    async fn resign(&self, leadership: Leadership) {
+        if let Err(error) = leadership.resign().await {
+            tracing::info!(name = %self.name, %error, "the resignation was not confirmed; the leadership ends within the ttl");
         }
     }
 
@@ -133,14 +158,17 @@ impl fmt::Debug for Election {
 
 /// Leadership of an [`Election`]. Dropping it resigns in the background, best effort.
 #[derive(Debug)]
+#[must_use = "dropping the leadership resigns; keep it in a variable while the work runs"]
 pub struct Leadership {
     lease: Lease,
+    /// Cancelled when [`Election::lead_gracefully`] ends.
+    recall: CancellationToken,
 }
 
 /// Converts an election's lease. Its holder is the leader.
 impl From<Lease> for Leadership {
     fn from(lease: Lease) -> Self {
-        Self { lease }
+        Self { lease, recall: CancellationToken::new() }
     }
 }
 
@@ -162,6 +190,18 @@ impl Leadership {
         self.lease.lost().await
     }
 
+    /// Whether to stop working: the leadership is lost, or [`Election::lead_gracefully`] asks for its end. In the second case it
+    /// is still valid, so finish the work and drop it. See [`Lease::is_recalled`].
+    #[must_use]
+    pub fn is_recalled(&self) -> bool {
+        self.recall.is_cancelled() || self.lease.is_recalled()
+    }
+
+    /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
+    pub async fn recalled(&self) {
+        runtime::select2(self.recall.cancelled(), self.lease.recalled()).await;
+    }
+
     /// The lease of the leadership.
     #[must_use]
     pub fn lease(&self) -> &Lease {
@@ -169,7 +209,6 @@ impl Leadership {
     }
 
     /// The lease of the leadership, for example to transfer it to another candidate with [`Lease::transfer`].
-    #[must_use]
     pub fn into_lease(self) -> Lease {
         self.lease
     }
@@ -185,7 +224,8 @@ impl Leadership {
     }
 }
 
-/// Reports the leader of an [`Election`] and every change. Made by [`Election::observe`].
+/// Reports the leader of an [`Election`] and every change. Made by [`Election::observe`]. It is a [`Stream`] of the results of
+/// [`next`](Self::next).
 #[derive(Debug)]
 pub struct Observer {
     watch: Watch,
@@ -217,19 +257,40 @@ impl Observer {
     /// leader. Cancel-safe.
     pub async fn next(&mut self) -> Option<Option<Leader>> {
         loop {
-            let leader = match self.watch.next().await?.kind {
-                ChangeKind::Granted { agent, token, metadata, .. } => {
-                    Some(Leader { agent, token, proposal: metadata })
-                }
-                ChangeKind::CurrentLeases { leases, .. } => {
-                    leases.into_iter().next().map(|(_, holder)| holder.into())
-                }
-                // A transfer reports the end of the old lease before the grant of the new one.
-                ChangeKind::Ended { token, .. } if self.leader == Some(token) => None,
-                _ => continue,
-            };
-            self.leader = leader.as_ref().map(|leader| leader.token);
-            return Some(leader);
+            let change = self.watch.next().await?;
+            if let Some(leader) = self.handle(change) {
+                return Some(leader);
+            }
         }
+    }
+
+    /// `None` if the leader stays.
+    fn handle(&mut self, change: Change) -> Option<Option<Leader>> {
+        let leader = match change.kind {
+            ChangeKind::Granted { agent, token, metadata, .. } => {
+                Some(Leader { agent, token, proposal: metadata })
+            }
+            ChangeKind::CurrentLeases { leases, .. } => {
+                leases.into_iter().next().map(|(_, holder)| holder.into())
+            }
+            // A transfer reports the end of the old lease before the grant of the new one.
+            ChangeKind::Ended { token, .. } if self.leader == Some(token) => None,
+            _ => return None,
+        };
+        self.leader = leader.as_ref().map(|leader| leader.token);
+        Some(leader)
+    }
+}
+
+impl Stream for Observer {
+    type Item = Option<Leader>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        while let Some(change) = ready!(Pin::new(&mut self.watch).poll_next(cx)) {
+            if let Some(leader) = self.handle(change) {
+                return Poll::Ready(Some(leader));
+            }
+        }
+        Poll::Ready(None)
     }
 }

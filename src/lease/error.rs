@@ -19,7 +19,7 @@ use crate::{
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Any error of this library. Each kind of call has its own error type, and `?` converts it to this one.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An agent did not start.
@@ -122,6 +122,8 @@ pub enum Error {
     #[error(transparent)]
     Shard(#[from] ShardError),
 }
+
+crate::error::readable_debug!(Error);
 
 impl Error {
     /// The error of a provider: an error of its own, or a message.
@@ -257,7 +259,7 @@ impl From<Box<dyn std::error::Error + Send + Sync>> for Error {
 }
 
 /// Why a lease was not transferred. Each variant says who holds the name.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
     /// *No effect*: the chosen agent doesn't wait for the name. The error contains the lease, which is still
@@ -309,6 +311,8 @@ pub enum TransferError {
         lease: Option<Box<Lease>>,
     },
 }
+
+crate::error::readable_debug!(TransferError);
 
 impl TransferError {
     /// Whether trying again can help, because the cause may pass by itself. Only if the error contains the lease.

@@ -49,7 +49,7 @@ const MAGIC: [u8; 8] = *b"LHFENCE\x01";
 const FILE_BYTES: usize = 8 + 8 + 4;
 
 /// Why a token was not admitted. Don't write to the resource after any of these errors.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceError {
     /// A larger token was admitted before. So the writer's lease has ended, and another writer has held one since.
@@ -95,6 +95,8 @@ pub enum FenceError {
     },
 }
 
+crate::error::readable_debug!(FenceError);
+
 impl FenceError {
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
@@ -115,7 +117,7 @@ impl FenceError {
 /// Dropping a fence in a file keeps the largest token. A fence in memory forgets it.
 ///
 /// ```
-/// use leasehold::{Fence, FenceError, Token};
+/// use leasehold::{Fence, Token, errors::FenceError};
 ///
 /// let fence = Fence::in_memory();
 /// fence.admit(Token::new(7))?;

@@ -5,7 +5,7 @@
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `request_batches.rs` |
-//! | How does a lease end? | this file: release and drop; `transfer.rs` |
+//! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
 //! | How does a request reach the cluster? | `request_batches.rs`, `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
@@ -24,6 +24,7 @@ mod error;
 mod fence;
 mod grant_polls;
 mod pending_releases;
+mod recall;
 mod recent_index;
 mod renewal_schedule;
 mod renewer;
@@ -33,6 +34,7 @@ mod requester;
 mod retry;
 mod shards;
 mod state;
+mod time_limit;
 mod transfer;
 mod watch;
 
@@ -91,6 +93,18 @@ use crate::{
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
 /// the resource, and let a [`Fence`] there reject smaller ones.
+///
+/// A lease that is not kept in a variable protects nothing, and gets a warning:
+///
+/// ```compile_fail
+/// #![deny(unused_must_use)]
+/// async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
+///     agent.acquire("orders.db").await?;
+///     Ok(())
+/// }
+/// # fn main() {}
+/// ```
+#[must_use = "dropping a lease releases it; keep it in a variable while the work runs"]
 pub struct Lease {
     context: Arc<LeaseContext>,
     grant: Grant,
@@ -152,8 +166,9 @@ impl Lease {
         grant: Grant,
         state: Arc<LeaseState>,
         policy: RenewalPolicy,
+        grace_period: Duration,
     ) -> Option<Self> {
-        if !context.renewer.add_lease(grant.id, &state, policy) {
+        if !context.renewer.add_lease(grant.id, &state, policy, grace_period) {
             return None;
         }
         // Checked last, so that a lease can't be overlooked while the cluster changes.
@@ -272,6 +287,11 @@ impl Lease {
     fn renew_boxed(&self) -> BoxFuture<'_, Result<(), RenewError>> {
         Box::pin(async move {
             self.check()?;
+            let unavailable = |failure: RequestError| RenewError::Unavailable {
+                name: self.name().clone(),
+                detail: failure.to_string(),
+            };
+            self.context.requester.check_running().map_err(unavailable)?;
             let sent = self.context.requester.clock().now();
             match self.context.renew(self.grant.id, self.ttl() / 3).await {
                 Ok(RenewResult::Extended) => {
@@ -281,9 +301,7 @@ impl Lease {
                     self.state.end(loss_reason(Some(rejected)));
                     Ok(self.check()?)
                 }
-                Err(failure) => {
-                    Err(RenewError::Unavailable { name: self.name().clone(), detail: failure.to_string() })
-                }
+                Err(failure) => Err(unavailable(failure)),
             }
         })
     }
@@ -382,12 +400,13 @@ impl Lease {
         self.exit_code.store(exit_code.unwrap_or(0), Ordering::Release);
         // Before the request is sent. After that, another agent may hold the name (rule L1).
         let was_valid = self.state.end(LossReason::Released);
+        // Before the removal, so that a stop which waits for the removal finds the release.
+        let release = was_valid.then(|| self.request_release(exit_code));
         let was_in_renewer = self.context.renewer.remove(&self.grant.id);
         // A lost lease needs no release, because it expires. But if this holder learned of a revocation from its own
         // renewal, the renewer has not released the lease, and the next waiter would wait for the expiry.
-        // A run that lost its lease has failed.
-        let exit_code = exit_code.filter(|_| was_valid);
-        (was_valid || was_in_renewer && self.is_revoked()).then(|| self.request_release(exit_code))
+        // A run that lost its lease has failed, so it gets no exit code.
+        release.or_else(|| (was_in_renewer && self.is_revoked()).then(|| self.request_release(None)))
     }
 
     fn is_revoked(&self) -> bool {
@@ -396,6 +415,11 @@ impl Lease {
     }
 
     fn request_release(&self, exit_code: Option<i32>) -> ReleaseReceiver {
+        if let Err(stopped) = self.context.requester.check_running() {
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            let _ = sender.send(Err(RequestError::Refused(stopped.to_string())));
+            return receiver;
+        }
         let name = self.grant.set().is_none().then_some(self.name());
         self.context.send_release(PendingRelease::begin(&self.context, name, self.grant.id), exit_code)
     }
@@ -417,14 +441,12 @@ fn loss_reason(result: Option<RenewResult>) -> LossReason {
 impl Drop for Lease {
     fn drop(&mut self) {
         crate::metrics::add_held_leases(-1.0);
-        if !self.policy.auto_release {
-            // After a failed transfer, another `Lease` has the same id, and its renewals go on.
-            if self.needs_release.swap(false, Ordering::AcqRel) {
-                self.context.renewer.remove(&self.grant.id);
-            }
-            return;
+        // After a failed transfer, neither has an effect: another `Lease` has the same id, and its renewals go on.
+        if self.policy.auto_release {
+            self.begin_release(None);
+        } else if self.needs_release.swap(false, Ordering::AcqRel) {
+            self.context.renewer.leave_to_expire(&self.grant.id, &self.state, None);
         }
-        self.begin_release(None);
     }
 }
 

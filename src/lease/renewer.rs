@@ -5,6 +5,7 @@
 //! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
 mod hung_host;
+mod stop;
 
 use std::{
     collections::BTreeSet,
@@ -23,9 +24,9 @@ use crate::{
     config::timers::ANSWER_TIME_MAX,
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult, Response},
-    runtime::{self, Host, clock::Clock, injected_bug::injected, watch},
-    state_machine::{self, EndReason, Event, LeaseTable, Outcome, Revocation},
-    types::{LeaseId, Moment, block_map::BlockMap, limits::RENEW_MAX},
+    runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
+    state_machine::{self, EndReason, Event, LeaseTable, Revocation},
+    types::{LeaseId, Moment, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
 };
 
 /// The longest sleep. While the machine is suspended, the clock goes on but timers don't.
@@ -51,6 +52,10 @@ pub(crate) struct Renewer {
     state: Mutex<RenewerState>,
     /// Wakes the task.
     wake: Notify,
+    /// Whether a stop has recalled the leases with a grace period.
+    is_recalling: watch::Sender<bool>,
+    /// The lock of the data directory, or those of the local cluster.
+    file_lock: Mutex<Weak<KeptLock>>,
 }
 
 #[derive(Default)]
@@ -90,7 +95,7 @@ enum NextRenewal {
 
 enum Subject {
     /// Dropping the lease ends its renewals, because the reference is weak.
-    Lease { state: Weak<LeaseState>, policy: RenewalPolicy },
+    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, grace_ms: u32 },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
 }
@@ -103,6 +108,8 @@ pub(super) struct RenewalPolicy {
     /// Whether to release it when it is dropped or revoked, or when the agent or client stops. Must be false if the
     /// user of the lease knows only its date of expiry, and so can't notice an earlier end.
     pub(super) auto_release: bool,
+    /// Whether a stop recalls it. Then neither a stop nor a revocation releases it, because its work may still run.
+    pub(super) has_grace_period: bool,
 }
 
 /// A waiter in the queue of a name. It protects nothing, so it has no deadline here. It is renewed until the leader
@@ -189,9 +196,13 @@ impl RenewalEntry {
         }
     }
 
-    /// Whether the user releases the lease, and not this library.
+    /// Whether the user releases or drops the lease, and the renewer never releases it.
     fn has_manual_release(&self) -> bool {
-        matches!(self.subject, Subject::Lease { policy: RenewalPolicy { auto_release: false, .. }, .. })
+        matches!(self.subject, Subject::Lease { policy, .. } if !policy.auto_release || policy.has_grace_period)
+    }
+
+    fn lease(&self) -> Option<Arc<LeaseState>> {
+        if let Subject::Lease { state, .. } = &self.subject { state.upgrade() } else { None }
     }
 }
 
@@ -291,7 +302,8 @@ impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        Arc::new(Self { clock, host, state: Mutex::new(RenewerState::default()), wake: Notify::new() })
+        let (state, wake, file_lock) = Default::default();
+        Arc::new(Self { clock, host, state, wake, is_recalling: watch::Sender::new(false), file_lock })
     }
 
     fn lock(&self) -> MutexGuard<'_, RenewerState> {
@@ -302,11 +314,19 @@ impl Renewer {
     ///
     /// Returns false if the agent or client stops, or has begun to since the request. An agent that has failed to leave goes on after
     /// it has cancelled its requests, and their leases must not be used (rule L1).
-    pub(super) fn add_lease(&self, id: LeaseId, lease: &Arc<LeaseState>, policy: RenewalPolicy) -> bool {
+    pub(super) fn add_lease(
+        &self,
+        id: LeaseId,
+        lease: &Arc<LeaseState>,
+        policy: RenewalPolicy,
+        grace_period: Duration,
+    ) -> bool {
         let mut state = self.lock();
-        let is_accepted = !state.is_stopped && state.requested.remove(&id);
+        let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
+        let is_accepted = !is_stopping && state.requested.remove(&id);
         if is_accepted {
-            self.insert(state, id, Subject::Lease { state: Arc::downgrade(lease), policy });
+            let grace_ms = u32::try_from(ceil_ms(grace_period)).unwrap_or(u32::MAX);
+            self.insert(state, id, Subject::Lease { state: Arc::downgrade(lease), policy, grace_ms });
         }
         is_accepted
     }
@@ -365,41 +385,6 @@ impl Renewer {
         let mut state = self.lock();
         state.last_transfer += 1;
         state.last_transfer
-    }
-
-    /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
-    /// leases, and cancel the acquires.
-    pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
-        let old = {
-            let mut state = self.lock();
-            // The numbers continue, because late responses and transfers may still refer to the old ones.
-            // And the task sleeps on, so a lease after `resume` must know whether to wake it.
-            let RenewerState { last_message, last_transfer, wakes_at, .. } = *state;
-            std::mem::replace(
-                &mut *state,
-                RenewerState {
-                    is_stopped: true,
-                    last_message,
-                    last_transfer,
-                    wakes_at,
-                    ..RenewerState::default()
-                },
-            )
-        };
-        let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
-        for (id, entry) in old.entries.iter() {
-            entry.end(reason.clone());
-            if !entry.has_manual_release() && !old.requested.contains(id) {
-                ids.push(*id);
-            }
-        }
-        let releases = ids.into_iter().map(|id| Call::release(id, None));
-        releases.chain(old.requested.into_iter().map(Call::cancel)).collect()
-    }
-
-    /// Accepts leases again after [`end_all`](Self::end_all), because the agent could not leave the cluster.
-    pub(crate) fn resume(&self) {
-        self.lock().is_stopped = false;
     }
 
     /// Ends the leases and waiters whose end this agent's replica has applied. Must be fast, because the replica is

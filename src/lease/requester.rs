@@ -13,6 +13,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 use super::attempts::UsualAnswers;
 use crate::{
     config::Timing,
+    error::stopped_before,
     rpc::{Call, Request, RequestError, Response},
     runtime::{BoxFuture, clock::Clock},
     types::{AgentName, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
@@ -85,6 +86,16 @@ pub(crate) trait Requester: Send + Sync + 'static {
 
     /// The present node id of this agent or client. It changes with the cluster.
     fn node_id(&self) -> NodeId;
+
+    /// Why the agent or client sends nothing any more. `None` while it runs, and while it releases its leases.
+    fn stop_reason(&self) -> Option<String> {
+        None
+    }
+
+    /// Fails after a stop, with an error that promises no effect. So call it only before the first request of a public call.
+    fn check_running(&self) -> Result<(), RequestError> {
+        self.stop_reason().map_or(Ok(()), |reason| Err(RequestError::Stopped(stopped_before(&reason))))
+    }
 
     /// The shortest time for which a [batch](super::request_batches) is sent. `None` if it can't send batches now.
     fn batch_timeout(&self) -> Option<Duration> {

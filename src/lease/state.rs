@@ -153,6 +153,11 @@ impl LeaseState {
         Moment::from_nanos(self.deadline.load(Ordering::Acquire))
     }
 
+    /// The same, also after the end: until then the cluster keeps a lease that is not released.
+    pub(crate) fn last_deadline(&self) -> Moment {
+        self.lock().expiry.deadline()
+    }
+
     /// Ends the lease. Returns false if it had already ended; then the earlier reason stays.
     pub(crate) fn end(&self, reason: LossReason) -> bool {
         let mut inner = self.lock();

@@ -6,9 +6,12 @@
 //! If there is no such waiter, the lease stays as it is, and the state machine closes this attempt. So a late copy of
 //! the request can't take the lease away. Then the holder renews the lease once, and can use it again.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicI32, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicI32, Ordering},
+    },
+    time::Duration,
 };
 
 use super::{Lease, LeaseState};
@@ -46,7 +49,7 @@ impl Lease {
     /// # let network = leasehold::InProcessNetwork::new(1);
     /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
     /// #     .network(&network).start().await?;
-    /// use leasehold::{AgentName, TransferError, TransferTo};
+    /// use leasehold::{errors::TransferError, members::AgentName};
     ///
     /// let lease = agent.acquire("orders.db").await?;
     /// let lease = match lease.transfer(AgentName::new("agent-b")?).await {
@@ -81,6 +84,7 @@ impl Lease {
             let node = self.context.requester.node_id();
             let name = self.name().clone();
             self.needs_release.store(false, Ordering::Release);
+            let grace_period = self.context.renewer.grace_period(&self.grant.id);
             // From now on, nothing renews the lease.
             let was_in_renewer = self.context.renewer.remove(&self.grant.id);
             if !self.state.end(LossReason::Released) {
@@ -98,7 +102,7 @@ impl Lease {
             let ended = self.clone_ended();
             self.context.requester.spawn(Box::pin(async move {
                 // If the caller has dropped its future, a returned lease is dropped here. That releases it.
-                drop(sender.send(ended.request_transfer(to, node).await));
+                drop(sender.send(ended.request_transfer(to, node, grace_period).await));
             }));
             receiver
                 .await
@@ -119,7 +123,12 @@ impl Lease {
         }
     }
 
-    async fn request_transfer(self, to: TransferTo, node: NodeId) -> Result<Transferred, TransferError> {
+    async fn request_transfer(
+        self,
+        to: TransferTo,
+        node: NodeId,
+        grace_period: Duration,
+    ) -> Result<Transferred, TransferError> {
         let attempt = self.context.renewer.next_transfer_attempt();
         let call = Call::transfer(self.grant.id, to.clone(), attempt);
         let answer = call.send(&*self.context.requester, self.ttl()).await;
@@ -127,7 +136,7 @@ impl Lease {
             Ok(Outcome::Transferred { to }) => Ok(Transferred { to: Some(to) }),
             // Only an earlier copy of this request can have transferred the lease.
             Ok(Outcome::AlreadyEnded { state: FinalState::Transferred }) => Ok(Transferred { to: None }),
-            Ok(Outcome::NoSuchWaiter) => Err(self.resume_after_failed_transfer(to, node).await),
+            Ok(Outcome::NoSuchWaiter) => Err(self.resume_after_failed_transfer(to, node, grace_period).await),
             // The cluster forgets ended lease ids after a while. An earlier copy may have transferred the lease.
             Ok(Outcome::NotHolder) if answer.repeated => {
                 Err(self.unknown("the lease has ended, and the cluster has forgotten how"))
@@ -148,7 +157,12 @@ impl Lease {
     }
 
     /// There was no such waiter, so this process still holds the lease. After a renewal, the lease is valid again.
-    async fn resume_after_failed_transfer(self, to: TransferTo, node: NodeId) -> TransferError {
+    async fn resume_after_failed_transfer(
+        self,
+        to: TransferTo,
+        node: NodeId,
+        grace_period: Duration,
+    ) -> TransferError {
         let (requester, ttl) = (&self.context.requester, self.ttl());
         let sent = requester.clock().now();
         match Call::renew_one(self.grant.id).send(&**requester, ttl / 3).await.result {
@@ -157,9 +171,14 @@ impl Lease {
                 let state = Arc::new(LeaseState::new(requester.clock().clone(), expiry));
                 let name = self.name().clone();
                 self.context.renewer.add_request(self.grant.id);
-                if let Some(lease) =
-                    Self::new(self.context.clone(), node, self.grant.clone(), state, self.policy)
-                {
+                if let Some(lease) = Self::new(
+                    self.context.clone(),
+                    node,
+                    self.grant.clone(),
+                    state,
+                    self.policy,
+                    grace_period,
+                ) {
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
                 self.context.renewer.remove_request(&self.grant.id);

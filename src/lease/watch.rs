@@ -5,12 +5,21 @@
 //! client can continue at another agent. Agents remember a limited number of changes. A watcher that needs older ones
 //! gets the current leases instead, marked as `lagged`.
 
-use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    fmt,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures_util::Stream;
 
 use super::requester::Requester;
 use crate::{
     rpc::{Call, Change, ChangeKind, Filter, RequestError, Response},
-    runtime,
+    runtime::{self, BoxFuture, lock},
     types::{NodeId, floor_ms},
 };
 
@@ -21,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure. Some failures are reported at once, and would otherwise cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A stream of changes, in order and without gaps. Made by [`ClusterHandle::watch`](crate::ClusterHandle::watch).
+/// A [`Stream`] of changes, in order and without gaps. Made by [`ClusterHandle::watch`](crate::ClusterHandle::watch).
 ///
 /// An agent's watch reports the changes that the agent's own replica applies, without network traffic. A client's
 /// watch asks one agent, and continues at the next if that one doesn't answer, or is cut off from the majority. Both
@@ -33,7 +42,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// # let network = leasehold::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
-/// use leasehold::ChangeKind;
+/// use leasehold::events::ChangeKind;
 ///
 /// let mut watch = agent.watch_prefix("orders/").await?;
 /// let lease = agent.acquire("orders/eu").await?;
@@ -48,6 +57,14 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// ```
 #[must_use = "next() returns the changes"]
 pub struct Watch {
+    cursor: Cursor,
+    /// The request of [`Stream::poll_next`], on a copy of the cursor. The mutex only makes the watch `Sync`.
+    request: Mutex<Option<BoxFuture<'static, Cursor>>>,
+}
+
+/// How far a watch has come.
+#[derive(Clone)]
+struct Cursor {
     requester: Arc<dyn Requester>,
     filter: Filter,
     /// The index of the last known change. `None` to get the current leases first.
@@ -65,7 +82,7 @@ pub struct Watch {
 impl Watch {
     pub(crate) fn new(requester: Arc<dyn Requester>, filter: Filter, after: u64) -> Self {
         let node = requester.node_id();
-        Self {
+        let cursor = Cursor {
             requester,
             filter,
             after: Some(after),
@@ -73,7 +90,15 @@ impl Watch {
             ready: VecDeque::new(),
             is_refused: false,
             is_stale: false,
-        }
+        };
+        Self { cursor, request: Mutex::default() }
+    }
+
+    fn starting_after(mut self, after: Option<u64>) -> Self {
+        self.request = Mutex::default();
+        self.cursor.after = after;
+        self.cursor.ready.clear();
+        self
     }
 
     /// Reports the changes after this log index, instead of those from now on. So a new watch can continue where
@@ -81,18 +106,14 @@ impl Watch {
     ///
     /// If the cluster has not reached the index, the index may come from another cluster. Then the watch reports the current
     /// leases after some seconds, marked as `lagged`.
-    pub fn since(mut self, index: u64) -> Self {
-        self.after = Some(index);
-        self.ready.clear();
-        self
+    pub fn since(self, index: u64) -> Self {
+        self.starting_after(Some(index))
     }
 
     /// Reports the current leases first, as [`ChangeKind::CurrentLeases`](crate::ChangeKind::CurrentLeases), then all
     /// later changes.
-    pub fn with_current_leases(mut self) -> Self {
-        self.after = None;
-        self.ready.clear();
-        self
+    pub fn with_current_leases(self) -> Self {
+        self.starting_after(None)
     }
 
     /// The next change, or `None` when the agent or client in this process has stopped.
@@ -101,10 +122,38 @@ impl Watch {
     ///
     /// Cancel-safe: no change is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Change> {
-        loop {
-            if let Some(change) = self.ready.pop_front() {
-                return Some(change);
-            }
+        // Its copy of the cursor would be out of date.
+        self.request = Mutex::default();
+        self.cursor.fill().await;
+        self.cursor.ready.pop_front()
+    }
+}
+
+impl Stream for Watch {
+    type Item = Change;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
+        let Self { cursor, request } = self.get_mut();
+        if cursor.ready.is_empty() {
+            let mut request = lock(request);
+            let filled = request.get_or_insert_with(|| {
+                let mut cursor = cursor.clone();
+                Box::pin(async move {
+                    cursor.fill().await;
+                    cursor
+                })
+            });
+            *cursor = ready!(filled.as_mut().poll(cx));
+            *request = None;
+        }
+        Poll::Ready(cursor.ready.pop_front())
+    }
+}
+
+impl Cursor {
+    /// Waits until a change is ready, or until the agent or client has stopped. Cancel-safe.
+    async fn fill(&mut self) {
+        while self.ready.is_empty() {
             // The cluster may have been replaced by another one, whose indexes have another meaning.
             let node = self.requester.node_id();
             let has_missed = node != self.node && self.after.is_some();
@@ -132,7 +181,7 @@ impl Watch {
                         if restarts { Some(received.up_to) } else { self.after.max(Some(received.up_to)) };
                     self.ready.extend(received.changes);
                 }
-                Err(RequestError::Stopped(_)) => return None,
+                Err(RequestError::Stopped(_)) => return,
                 Err(RequestError::Refused(reason)) if !self.is_refused => {
                     self.is_refused = true;
                     tracing::warn!(reason, "a watch is refused, and reports no changes until that ends");
@@ -156,20 +205,20 @@ impl Watch {
 impl Watch {
     /// The index after which a new watch reports changes. `None` if it reports the current leases first.
     pub(crate) fn start_index(&self) -> Option<u64> {
-        self.after
+        self.cursor.after
     }
 
     /// The index of the next change, if it has been received already. All changes of one log entry are received together.
     pub(crate) fn next_index(&self) -> Option<u64> {
-        self.ready.front().map(|change| change.index)
+        self.cursor.ready.front().map(|change| change.index)
     }
 }
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
-            .field("filter", &self.filter)
-            .field("after", &self.after)
+            .field("filter", &self.cursor.filter)
+            .field("after", &self.cursor.after)
             .finish_non_exhaustive()
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::{error::ConnectError, lease::Error};
 
 /// Why a client did not connect to the local cluster. *No effect* on leases.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum LocalError {
     /// The directory can't be used, or another user could use it.
@@ -63,6 +63,8 @@ pub enum LocalError {
     #[error("the local cluster needs Linux or macOS; start an agent, and connect to its address")]
     Unsupported,
 }
+
+crate::error::readable_debug!(LocalError);
 
 impl LocalError {
     /// Whether trying again can help, because the cause may pass by itself.

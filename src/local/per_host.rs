@@ -111,7 +111,7 @@ impl fmt::Debug for PerHost {
 }
 
 /// Why a client did not connect to the agent of its host. *No effect* on leases.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PerHostError {
     /// The agent did not start.
@@ -143,6 +143,8 @@ pub enum PerHostError {
     #[error("an agent for each host needs Linux or macOS; start an agent, and connect to its address")]
     Unsupported,
 }
+
+crate::error::readable_debug!(PerHostError);
 
 impl PerHostError {
     /// Whether trying again can help, because the cause may pass by itself.

@@ -42,6 +42,9 @@ use super::{
 /// The default of [`HostSettings::hung_after`].
 const DEFAULT_HUNG_AFTER: Duration = Duration::from_secs(60);
 
+/// How long the end of a host waits for blocking work of the library. A write to a hung disk would never end.
+const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The runtime of the library for each multi-thread host.
 static RUNTIMES: Mutex<Vec<(Id, Handle)>> = Mutex::new(Vec::new());
 
@@ -156,6 +159,7 @@ fn start_thread(
                 Ok(runtime) => {
                     let _ = report.send(Ok(runtime.handle().clone()));
                     runtime.block_on(end);
+                    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
                 }
                 Err(error) => drop(report.send(Err(error))),
             }

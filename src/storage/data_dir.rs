@@ -21,17 +21,21 @@ use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use super::{
     atomic_replace::{self, BeforeStep},
+    directory_lock::DirectoryLock,
     durable_files,
     error::StorageError,
     format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
 };
-use crate::types::{AgentName, NodeId};
+use crate::{
+    runtime::KeptLock,
+    types::{AgentName, NodeId},
+};
 
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_TEMPORARY: &str = "identity.new";
@@ -46,13 +50,16 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
+    /// Outside of the state, which is locked during writes.
+    kept_lock: Weak<KeptLock>,
+    is_taken_over: bool,
     state: Mutex<DataDirState>,
 }
 
 #[derive(Debug)]
 struct DataDirState {
     /// `None` after [`DataDir::unlock`].
-    lock: Option<File>,
+    lock: Option<DirectoryLock>,
     /// The content of the identity file. `None` until it was read.
     identity_file: Option<IdentityFile>,
     /// Set when the identity file is read.
@@ -91,12 +98,11 @@ impl DataDir {
         let lock = crate::runtime::file_system::lock_file_options()
             .open(&lock_path)
             .map_err(StorageError::io("open", &lock_path))?;
-        // If this process starts a program while it closes the directory, the new process has the lock for a moment, too.
-        if !durable_files::lock_within(&lock, 200).map_err(StorageError::io("lock", &lock_path))? {
-            return Err(StorageError::Locked { path: path.to_owned() });
-        }
+        let lock = DirectoryLock::take(lock, &lock_path).map_err(StorageError::io("lock", &lock_path))?;
+        let lock = lock.ok_or_else(|| StorageError::Locked { path: path.to_owned() })?;
+        let (kept_lock, is_taken_over) = (Arc::downgrade(&lock.kept), lock.is_taken_over);
         let state = DataDirState { lock: Some(lock), identity_file: None, last_start: LastStart::default() };
-        Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
+        Ok(Self { path: path.to_owned(), kept_lock, is_taken_over, state: Mutex::new(state) })
     }
 
     /// Whether the directory doesn't exist, or has nothing that an agent would keep. Creates nothing.
@@ -216,7 +222,7 @@ impl DataDir {
         self.replace_content(&mut |_| Ok(()))
     }
 
-    /// Lets another process use the directory. The identity can't be saved after this.
+    /// Lets another process use the directory, unless the lock is [kept](KeptLock). The identity can't be saved after this.
     pub(crate) fn unlock(&self) {
         self.lock_state().lock = None;
     }
@@ -356,7 +362,12 @@ impl IdentityStore for DataDir {
     }
 
     fn last_start(&self) -> LastStart {
-        self.lock_state().last_start
+        let last = self.lock_state().last_start;
+        LastStart { has_ended: last.has_ended && !self.is_taken_over, ..last }
+    }
+
+    fn kept_lock(&self) -> Weak<KeptLock> {
+        self.kept_lock.clone()
     }
 
     fn next_start_number(&self) -> Result<u64, StorageError> {

@@ -214,9 +214,11 @@ impl Journal for DiskJournal {
     async fn save_snapshot(&self, meta: Bytes, write: WriteSnapshot) -> io::Result<()> {
         let mut snapshots = Arc::clone(&self.snapshots).lock_owned().await;
         self.first_failure.check()?;
-        let first_failure = Arc::clone(&self.first_failure);
+        let (first_failure, queue) = (Arc::clone(&self.first_failure), self.queue.clone());
         // The lock moves into the blocking task: if this future is dropped, the next caller still waits for the task.
         let written = runtime::spawn_blocking(move || {
+            // The writer thread unlocks the directory when the last sender is dropped.
+            let _queue = queue;
             let number = snapshots.write(&meta, write).map_err(|error| first_failure.record(&error))?;
             io::Result::Ok((number, snapshots))
         });
@@ -224,7 +226,12 @@ impl Journal for DiskJournal {
             written.await.map_err(|error| self.first_failure.record(&io::Error::other(error)))??;
         self.write(Change::NoteSnapshot(number)).await?;
         // The new snapshot counts. If an old one can't be removed, the next opening tries again.
-        if let Ok(Err(error)) = runtime::spawn_blocking(move || snapshots.remove_older()).await {
+        let queue = self.queue.clone();
+        let removal = runtime::spawn_blocking(move || {
+            let _queue = queue;
+            snapshots.remove_older()
+        });
+        if let Ok(Err(error)) = removal.await {
             tracing::warn!(%error, "an old snapshot could not be removed");
         }
         Ok(())

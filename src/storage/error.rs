@@ -13,7 +13,7 @@ use super::{data_dir::IDENTITY, format_3::FORMAT_3};
 use crate::{codec::newest_version, types::NodeId};
 
 /// A data directory that can't be used.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
     /// The directory has files, but no file `identity`: no agent created it.
@@ -26,7 +26,8 @@ pub enum StorageError {
         /// The first few files in it.
         found: String,
     },
-    /// Another agent uses the directory.
+    /// Another agent uses the directory. Or it has stopped, and its process still runs with a lease that was left to expire, or with a
+    /// write that hangs.
     #[error(
         "another agent is running on {path:?}: it has locked the file \"lock\" there; stop that agent, or give this one its own directory"
     )]

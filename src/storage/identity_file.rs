@@ -60,8 +60,8 @@ pub(crate) struct LastStart {
     pub(crate) number: u64,
     /// Whether the directory was copied after it: its identity file is another file than the one that was written.
     pub(crate) is_copy: bool,
-    /// Whether this machine has not been rebooted since, and the directory is no copy. The directory is locked now, so
-    /// the process of that start has ended.
+    /// Whether this machine has not been rebooted since, and the directory is no copy. The directory's lock was free, so
+    /// the process of that start has ended, or none of its leases is in use.
     pub(crate) has_ended: bool,
 }
 
@@ -77,6 +77,11 @@ pub(crate) trait IdentityStore: Send + Sync + 'static {
 
     /// The last start, from when the identity was read.
     fn last_start(&self) -> LastStart;
+
+    /// The lock that proves to the next start that this one has ended. A simulated disk has none. Doesn't block.
+    fn kept_lock(&self) -> std::sync::Weak<crate::runtime::KeptLock> {
+        std::sync::Weak::new()
+    }
 
     /// Draws a larger start number, and stores it.
     ///

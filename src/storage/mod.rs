@@ -31,6 +31,7 @@
 mod atomic_replace;
 mod checksum;
 mod data_dir;
+mod directory_lock;
 mod disk_journal;
 #[cfg(feature = "http")]
 mod disk_usage;

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Why a call of a [`TestCluster`](super::TestCluster) has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TestClusterError {
     /// A cluster can't have this number of agents.
@@ -57,6 +57,8 @@ pub enum TestClusterError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
 }
+
+crate::error::readable_debug!(TestClusterError);
 
 impl TestClusterError {
     /// Whether trying again can help, because the cause may pass by itself.

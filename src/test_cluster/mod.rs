@@ -60,6 +60,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// assert!(lease.check().is_ok());
 /// # client.close().await; cluster.shutdown().await; Ok(()) }
 /// ```
+#[must_use = "dropping the cluster kills its agents"]
 pub struct TestCluster {
     /// The latest start of each agent. It may have been killed.
     agents: Mutex<Vec<Started>>,

@@ -10,7 +10,7 @@ use serde::{
 use crate::types::limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX};
 
 /// Why a text can't be a name.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
     /// The text is empty.

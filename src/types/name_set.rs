@@ -43,7 +43,7 @@ pub struct SetInfo {
 }
 
 /// Why names and subtrees can't be requested together.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetError {
     /// A name or the root of a subtree is invalid.

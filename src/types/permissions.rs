@@ -15,7 +15,7 @@ use crate::types::{AgentName, Name, NameError, Role};
 /// When a role has a list, only the names in the list are accepted.
 ///
 /// ```
-/// use leasehold::{LeasePermissions, Permissions, Role};
+/// use leasehold::security::{LeasePermissions, Permissions, Role};
 ///
 /// let billing = LeasePermissions { acquire: vec!["invoices/*".parse()?], ..LeasePermissions::default() };
 /// let permissions = Permissions::default()

@@ -48,7 +48,7 @@ impl fmt::Display for Role {
 }
 
 /// A text that is not a role.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a role; use member, client or reader")]
 pub struct RoleError {
     /// The text.

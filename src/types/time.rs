@@ -121,7 +121,7 @@ impl Drift {
 }
 
 /// A number that is too large for a [`Drift`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the clock drift is {ppm} parts per million; it must be below a million")]
 pub struct DriftError {
     /// The number, in parts per million.

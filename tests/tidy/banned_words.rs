@@ -79,6 +79,7 @@ const RULES: &[Rule] = &[
         exceptions: &[
             ("src/storage/disk_journal.rs", "the writer thread"),
             ("src/runtime/host.rs", "the runtime of agents and clients, beside that of the program"),
+            ("src/runtime/kept_lock.rs", "keeps file locks until a lease has expired"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
         ],
     },

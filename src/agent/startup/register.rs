@@ -19,6 +19,9 @@ pub(super) async fn run(
     node: &Arc<Node>,
     cluster: &FoundCluster,
 ) -> Result<(), StartFailure> {
+    if let Some(store) = &startup.identity_store {
+        startup.settings.renewer.set_lock(store.kept_lock());
+    }
     let ended = runtime::select2(node.lifecycle().wait_until_stopped(), node.wait_until_cluster_is_lost());
     match runtime::select2(become_member(startup, node, cluster), ended).await {
         Either::First(registered) => registered?,

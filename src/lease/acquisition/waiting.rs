@@ -43,7 +43,7 @@ impl Acquisition {
                 return Ok(Attempt::Retry);
             }
             waiter.note_poll();
-            let poll = match self.remaining_up_to(grant_poll) {
+            let poll = match self.left_up_to(self.limit.wait, grant_poll) {
                 Ok(poll) => poll,
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
@@ -58,7 +58,7 @@ impl Acquisition {
                 let timeout = poll - pause.unwrap_or_default() + RESPONSE_TIMEOUT;
                 call.send(
                     &*self.context.requester,
-                    self.remaining().map_or(timeout, |left| left.min(timeout)),
+                    self.left_of(self.limit.wait).map_or(timeout, |left| left.min(timeout)),
                 )
                 .await
             };

@@ -40,7 +40,7 @@ impl Renewer {
     fn renewed_leases(&self) -> Vec<Arc<LeaseState>> {
         let state = self.lock();
         let leases = state.entries.iter().filter_map(|(_, entry)| match &entry.subject {
-            Subject::Lease { state, policy: RenewalPolicy { auto_renew: true, .. } } => state.upgrade(),
+            Subject::Lease { state, policy: RenewalPolicy { auto_renew: true, .. }, .. } => state.upgrade(),
             Subject::Lease { .. } | Subject::Waiter(_) => None,
         });
         leases.collect()

@@ -12,7 +12,7 @@ use crate::{
 
 /// Why a worker did not join its group, or has left it. A worker retries everything that may pass by itself, such as a lost
 /// connection, so that is no error.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShardError {
     /// *No effect*: the name of the group is invalid, or leaves no room for the names of its leases.
@@ -70,6 +70,8 @@ pub enum ShardError {
         detail: String,
     },
 }
+
+crate::error::readable_debug!(ShardError);
 
 impl ShardError {
     /// Whether trying again can help. Always false: a worker itself retries what may pass.

@@ -25,6 +25,7 @@ const PANICKED: i32 = 101;
 /// assigns it again after a second, usually to the same worker. If the program keeps dropping it, as after `?`, while other workers
 /// keep their shards, it goes to another worker. After a panic, or a [release with an exit code](Lease::release_with_exit_code), it
 /// has [failed](crate::guide::shards#when-a-shard-fails) for certain.
+#[must_use = "dropping a shard releases it; keep it in a variable while the work runs"]
 pub struct Shard {
     index: u32,
     lease: Arc<Lease>,

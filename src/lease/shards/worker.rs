@@ -34,6 +34,7 @@ use crate::{
 /// worker.leave().await;
 /// # agent.shutdown().await; Ok(()) }
 /// ```
+#[must_use = "dropping a worker makes it leave its group"]
 pub struct ShardWorker {
     context: Arc<WorkerContext>,
 }

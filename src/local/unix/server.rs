@@ -16,7 +16,7 @@ use crate::{
     config::Timing,
     error::StartError,
     local::LocalError,
-    runtime::{self, Either},
+    runtime::{self, Either, Spawner},
     storage::StorageError,
 };
 
@@ -94,7 +94,13 @@ impl Server {
     }
 
     pub(super) async fn stop(self) {
-        self.agent.shutdown().await;
+        if self.agent.try_shutdown().await.is_err() {
+            // Its locks keep others from starting a server on the disk that hangs.
+            Spawner::current().spawn(async move {
+                let server = self;
+                server.agent.wait_until_down().await;
+            });
+        }
     }
 
     /// Returns with an exclusive lock on `users`, so that no client connects to a server that is ending.

@@ -13,7 +13,6 @@ use fs2::FileExt;
 use tokio::sync::Notify;
 
 use super::{
-    claims::Claim,
     directory::{Directory, Endpoint, is_granted},
     launcher::{Launcher, PAUSE},
     network::{is_elsewhere, wait_for_end},
@@ -25,7 +24,7 @@ use crate::{
     error::ConnectError,
     local::{Local, LocalError},
     runtime::{
-        self, Either, HostSettings,
+        self, Either, HostSettings, KeptLock,
         clock::{Clock as _, SystemClock},
         lock, watch,
     },
@@ -50,8 +49,9 @@ struct Session {
     cluster: ClusterId,
     port: watch::Sender<u16>,
     call_failed: Notify,
-    /// The shared lock on the directory, and the claim of the cluster. Leases keep them, until the client is closed.
-    locks: Mutex<Option<(Arc<File>, Claim)>>,
+    /// The shared lock on the directory, and the claim of the cluster. Leases keep them, until the client is closed. A lease
+    /// that is left to expire keeps them for longer.
+    locks: Mutex<Option<Arc<KeptLock>>>,
 }
 
 /// See [`Local::connect`](crate::local::Local::connect).
@@ -81,6 +81,7 @@ pub(in crate::local) async fn connect(
     };
     match connected {
         Ok((client, session)) => {
+            client.set_lock(lock(&session.locks).as_ref().map(Arc::downgrade).unwrap_or_default());
             let tasks = client.tasks().clone();
             client.tasks().spawn_with_cleanup(async move {
                 runtime::select2(tasks.stopping(), keep_server(&session, &directory, &mut launcher)).await;
@@ -142,7 +143,7 @@ async fn attempt(
         cluster,
         port: watch::Sender::new(port),
         call_failed: Notify::new(),
-        locks: Mutex::new(Some((users.clone(), claim))),
+        locks: Mutex::new(Some(KeptLock::new((users.clone(), claim)))),
     });
     let shared = session.clone();
     let security = Security { secret: Some(secret), ..Security::default() }.for_identity(name);

@@ -1,0 +1,123 @@
+//! [`Election::lead_gracefully`]: a leadership that ends only after its work.
+//!
+//! No future can stop a thread, or see its end. So the work owns the leadership in an `Arc`, and it has ended when all clones are
+//! dropped.
+
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::{Election, Leadership};
+use crate::{
+    error::AcquireError,
+    runtime::{self, Either},
+    types::limits::TTL_MAX,
+};
+
+/// How often to look whether the work has dropped its clones.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Election {
+    /// The same as [`lead_while`](Self::lead_while), for work that can't end at once. The work gets the leadership, gives a clone to each
+    /// of its threads and tasks, and ends when it is [recalled](Leadership::recalled). The next leader begins when all clones are dropped.
+    ///
+    /// | the leadership is recalled when | then |
+    /// | --- | --- |
+    /// | the agent or client stops | the stop waits for the work; this call returns its result |
+    /// | `work` returns | this call waits for the other clones, resigns, and returns the result |
+    /// | it is lost | this call waits for the work, drops its result, and campaigns again |
+    /// | this future is dropped | `work` is dropped, and the last clone resigns; a later stop waits for that |
+    ///
+    /// Each of these waits takes at most the [grace period](crate::leases::LeaseRequest::grace_period). After it, `work` is dropped,
+    /// [`is_leader`](Leadership::is_leader) is false, and the lease is [left to expire](crate::Lease::leave_to_expire).
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(agent: leasehold::Agent) -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn run_due_jobs(token: leasehold::Token) {}
+    /// let election = agent.election("scheduler")?;
+    /// let scheduler = election.lead_gracefully("my address", Duration::from_secs(10), |leadership| {
+    ///     tokio::task::spawn_blocking(move || {
+    ///         while !leadership.is_recalled() {
+    ///             run_due_jobs(leadership.token());
+    ///         }
+    ///     })
+    /// });
+    /// scheduler.await??; // returns when another task calls `agent.shutdown()`
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`AcquireError`] if a campaign fails for good. [`AcquireError::Stopped`] if the agent or client stops while this candidate doesn't
+    /// lead, or if the work outlasts the grace period of a stop.
+    pub async fn lead_gracefully<F, Fut>(
+        &self,
+        proposal: impl Into<Bytes>,
+        grace_period: Duration,
+        mut work: F,
+    ) -> Result<Fut::Output, AcquireError>
+    where
+        F: FnMut(Arc<Leadership>) -> Fut,
+        Fut: Future,
+    {
+        let proposal = proposal.into();
+        let request = || self.candidacy().metadata(proposal.clone()).grace_period(grace_period);
+        loop {
+            let leadership = Arc::new(self.campaign_patiently(request).await?);
+            let _recall_on_drop = leadership.recall.clone().drop_guard();
+            let output = run(&leadership, grace_period, work(leadership.clone())).await;
+            let is_stopping = self.cluster.context.renewer.is_recalling();
+            let loss = leadership.lease.check().err();
+            match Arc::try_unwrap(leadership) {
+                Ok(leadership) => self.resign(leadership).await,
+                Err(in_use) => in_use.lease.leave_to_expire(),
+            }
+            match (output, loss) {
+                (Some(output), _) => return Ok(output),
+                (None, Some(lost)) if is_stopping => {
+                    return Err(AcquireError::Stopped { detail: lost.to_string() });
+                }
+                (None, lost) => {
+                    tracing::info!(
+                        lost = lost.map(tracing::field::display),
+                        "leadership was lost; campaigning again"
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Runs the work, and waits for its end or for that of the grace period. Returns its result, if it has returned as the leader.
+async fn run<Fut: Future>(
+    leadership: &Arc<Leadership>,
+    grace_period: Duration,
+    work: Fut,
+) -> Option<Fut::Output> {
+    let lease = &leadership.lease;
+    let mut work = Box::pin(work);
+    let mut grace = pin!(async {
+        // A stop counts the grace period itself, and ends the lease after it.
+        let lost_in_stop = async {
+            lease.lost().await;
+            lease.context.renewer.wait_for_recall().await;
+        };
+        runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
+    });
+    let output = match runtime::select2(work.as_mut(), lease.lost()).await {
+        Either::First(output) => lease.check().is_ok().then_some(output),
+        Either::Second(_) => match runtime::select2(work.as_mut(), grace.as_mut()).await {
+            Either::First(_) => None,
+            Either::Second(()) => return None,
+        },
+    };
+    drop(work);
+    leadership.recall.cancel();
+    let clones_dropped = async {
+        while Arc::strong_count(leadership) > 1 {
+            runtime::sleep(LOOK_INTERVAL).await;
+        }
+    };
+    runtime::select2(clones_dropped, grace).await;
+    output
+}

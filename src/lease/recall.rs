@@ -1,0 +1,44 @@
+//! [`Lease`], continued: for work that can't end at once. `renewer/stop.rs` has the side of the agent or client that stops.
+
+use std::sync::atomic::Ordering;
+
+use super::Lease;
+use crate::{expiry::holder::LossReason, runtime};
+
+impl Lease {
+    /// Whether to stop working: the lease has ended, or it has a [grace period](crate::leases::LeaseRequest::grace_period) and its agent
+    /// or client stops. In the second case it is still valid, so finish the work, and release or drop the lease.
+    #[must_use]
+    pub fn is_recalled(&self) -> bool {
+        self.policy.has_grace_period && self.context.renewer.is_recalling() || self.check().is_err()
+    }
+
+    /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
+    pub async fn recalled(&self) {
+        if self.policy.has_grace_period {
+            runtime::select2(self.context.renewer.wait_for_recall(), self.state.lost()).await;
+        } else {
+            self.state.lost().await;
+        }
+    }
+
+    /// Gives the lease up without a release, because its work may still run. [`check`](Self::check) fails from now on, with
+    /// [`LossReason::Revoked`], and the next holder gets the name when the lease has expired. Nothing releases it afterwards: no call, no
+    /// drop, and no stop of its agent or client.
+    ///
+    /// Until then, or until this process ends, other processes find the agent's data directory locked, also after a shutdown.
+    /// Otherwise a successor would end the lease at once.
+    ///
+    /// Needs no runtime and no network. Does nothing after a release or a transfer.
+    pub fn leave_to_expire(&self) {
+        if self.needs_release.swap(false, Ordering::AcqRel) {
+            let (by, reason) =
+                (self.context.requester.agent_name().clone(), "its holder left it to expire".to_owned());
+            self.context.renewer.leave_to_expire(
+                &self.grant.id,
+                &self.state,
+                Some(LossReason::Revoked { by, reason }),
+            );
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! What becomes of the leases when their agent or client stops.
+//!
+//! | lease | at a stop |
+//! | --- | --- |
+//! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
+//! | with a manual release | is left to expire |
+//! | any other | is released |
+//!
+//! The work under a lease that is left to expire may still run. So the file lock whose end would let a successor expire the lease at
+//! once stays until the lease's deadline (rule L1).
+
+use std::{sync::Weak, time::Duration};
+
+use super::{Renewer, RenewerState, Subject};
+use crate::{
+    expiry::holder::LossReason,
+    lease::LeaseState,
+    rpc::Call,
+    runtime::{self, KeptLock, Stopwatch, lock},
+    state_machine::Outcome,
+    types::LeaseId,
+};
+
+/// How often a stop looks whether the recalled leases are released.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Renewer {
+    /// Names the file lock of this agent or client.
+    pub(crate) fn set_lock(&self, file_lock: Weak<KeptLock>) {
+        *lock(&self.file_lock) = file_lock;
+    }
+
+    fn keep_lock(&self, lease: &LeaseState) {
+        let left = lease.last_deadline().since(self.clock.now());
+        if let Some(file_lock) = lock(&self.file_lock).upgrade().filter(|_| !left.is_zero()) {
+            file_lock.keep_for(left);
+        }
+    }
+
+    /// Ends the renewals of a lease, and sends no release. With a reason, it also ends the lease in this process.
+    pub(in crate::lease) fn leave_to_expire(
+        &self,
+        id: &LeaseId,
+        lease: &LeaseState,
+        reason: Option<LossReason>,
+    ) {
+        // Locked until the end, so that a stop neither releases the lease nor frees the file lock in between.
+        let mut state = self.lock();
+        if let Some(reason) = reason {
+            lease.end(reason);
+        }
+        if state.remove(id).is_some() {
+            self.keep_lock(lease);
+        }
+    }
+
+    /// The grace period of a lease. Zero if it has none.
+    pub(in crate::lease) fn grace_period(&self, id: &LeaseId) -> Duration {
+        match self.lock().entries.get(id).map(|entry| &entry.subject) {
+            Some(Subject::Lease { grace_ms, .. }) => Duration::from_millis((*grace_ms).into()),
+            Some(Subject::Waiter(_)) | None => Duration::ZERO,
+        }
+    }
+
+    /// Whether the leases with a grace period are recalled.
+    pub(in crate::lease) fn is_recalling(&self) -> bool {
+        *self.is_recalling.borrow()
+    }
+
+    /// Waits until they are. Cancel-safe.
+    pub(in crate::lease) async fn wait_for_recall(&self) {
+        // Can't fail, because `self` has the sender.
+        let _ = self.is_recalling.subscribe().wait_for(|is_recalling| *is_recalling).await;
+    }
+
+    /// The first step of a stop: recalls the leases with a grace period, and waits until each one is released or its time is over.
+    /// Then it ends with this reason. Renewals must go on meanwhile. Without such leases, the first poll returns.
+    pub(crate) async fn recall_all(&self, reason: &LossReason) {
+        self.is_recalling.send_replace(true);
+        let mut recalled: Vec<_> = (self.lock().entries.iter())
+            .filter_map(|(id, entry)| match &entry.subject {
+                Subject::Lease { state, policy, grace_ms } if policy.has_grace_period => {
+                    Some((*id, state.upgrade()?, Duration::from_millis((*grace_ms).into())))
+                }
+                Subject::Lease { .. } | Subject::Waiter(_) => None,
+            })
+            .collect();
+        if recalled.is_empty() {
+            return;
+        }
+        let began = Stopwatch::start();
+        while !recalled.is_empty() {
+            runtime::sleep(LOOK_INTERVAL).await;
+            recalled.retain(|(id, lease, grace_period)| {
+                let is_held = self.lock().entries.get(id).is_some();
+                if is_held && began.elapsed() >= *grace_period {
+                    tracing::warn!(?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
+                    self.leave_to_expire(id, lease, Some(reason.clone()));
+                    return false;
+                }
+                is_held
+            });
+        }
+    }
+
+    /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
+    /// leases, and cancel the acquires. Leases that their users release are left to expire.
+    pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
+        let old = {
+            let mut state = self.lock();
+            // The numbers continue, because late responses and transfers may still refer to the old ones.
+            // And the task sleeps on, so a lease after `resume` must know whether to wake it.
+            let RenewerState { last_message, last_transfer, wakes_at, .. } = *state;
+            std::mem::replace(
+                &mut *state,
+                RenewerState {
+                    is_stopped: true,
+                    last_message,
+                    last_transfer,
+                    wakes_at,
+                    ..RenewerState::default()
+                },
+            )
+        };
+        let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
+        for (id, entry) in old.entries.iter() {
+            entry.end(reason.clone());
+            if entry.has_manual_release() {
+                entry.lease().inspect(|lease| self.keep_lock(lease));
+            } else if !old.requested.contains(id) {
+                ids.push(*id);
+            }
+        }
+        let releases = ids.into_iter().map(|id| Call::release(id, None));
+        releases.chain(old.requested.into_iter().map(Call::cancel)).collect()
+    }
+
+    /// Accepts leases again after [`end_all`](Self::end_all), because the agent could not leave the cluster.
+    pub(crate) fn resume(&self) {
+        self.lock().is_stopped = false;
+        self.is_recalling.send_replace(false);
+    }
+}

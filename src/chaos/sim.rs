@@ -89,7 +89,7 @@ pub struct Report<T> {
 }
 
 /// A run that failed.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct SimError {
     /// The seed of the run.
@@ -101,6 +101,8 @@ pub struct SimError {
     /// The history for the checkers, up to then.
     pub history: Box<History>,
 }
+
+crate::error::readable_debug!(SimError);
 
 /// The reason of a [`SimError`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -57,6 +57,7 @@ use crate::{
     types::{AgentName, NodeId},
 };
 
+const CLOSED: &str = "the client was closed";
 /// How long a closing client tries to release its leases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for one agent, if there are others and answers are usually quick. That agent has to find the leader itself.
@@ -92,6 +93,8 @@ pub(super) struct FailoverClient {
     tasks: Tasks,
     /// Renewals, releases and cancellations. A closing client waits for them for a while.
     lease_tasks: Tasks,
+    has_begun_close: AtomicBool,
+    /// From the end of the grace periods on.
     closing: AtomicBool,
     closed: watch::Sender<bool>,
 }
@@ -119,6 +122,7 @@ impl FailoverClient {
             clock,
             tasks,
             lease_tasks: Tasks::new(),
+            has_begun_close: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             closed: watch::channel(false).0,
         })
@@ -372,7 +376,7 @@ impl FailoverClient {
         patience: Option<Duration>,
     ) -> FinalResponse {
         let stopped = || {
-            let failure = RequestError::Stopped("the client was closed".to_owned());
+            let failure = RequestError::Stopped(self.stop_reason().unwrap_or_else(|| CLOSED.to_owned()));
             FinalResponse::new(Response::Failed(failure), true)
         };
         // A closing client still releases its leases.
@@ -396,7 +400,7 @@ impl FailoverClient {
 
     /// See [`Client::close`](super::Client::close).
     pub(super) async fn close(self: &Arc<Self>, renewer: &Arc<Renewer>) {
-        if !self.closing.swap(true, Ordering::AcqRel) {
+        if !self.has_begun_close.swap(true, Ordering::AcqRel) {
             // In its own task, because the caller may drop this future.
             let (closing, renewer) = (NotifyClosed(self.clone()), renewer.clone());
             self.tasks.spawn_detached(async move { closing.0.shut_down(&renewer).await });
@@ -404,9 +408,13 @@ impl FailoverClient {
         let mut closed = self.closed.subscribe();
         // Can't fail, because `self` has the sender.
         let _ = closed.wait_for(|closed| *closed).await;
+        // The task has not run if its runtime was dropped.
+        renewer.end_all(&LossReason::ClientClosed);
     }
 
     async fn shut_down(&self, renewer: &Renewer) {
+        renewer.recall_all(&LossReason::ClientClosed).await;
+        self.closing.store(true, Ordering::Release);
         let releases = renewer.end_all(&LossReason::ClientClosed);
         let _ = runtime::timeout(self.release_timeout(), async {
             self.release_all(releases).await;
@@ -469,6 +477,10 @@ impl Requester for FailoverClient {
 
     fn node_id(&self) -> NodeId {
         self.connection.borrow().node
+    }
+
+    fn stop_reason(&self) -> Option<String> {
+        self.tasks.is_stopping().then(|| self.tasks.dropped_runtime().unwrap_or(CLOSED).to_owned())
     }
 
     fn batch_timeout(&self) -> Option<Duration> {

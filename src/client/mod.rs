@@ -71,6 +71,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
+#[must_use = "dropping the last clone closes the client, and ends its leases"]
 pub struct Client {
     shared: Arc<Shared>,
 }
@@ -110,6 +111,8 @@ impl Client {
 
     fn new(requester: Arc<FailoverClient>, tasks: Tasks, host: Host) -> Self {
         let renewer = Renewer::new(requester.clock().clone(), host);
+        let stopping = tasks.clone();
+        tasks.stop_with_runtime(async move { stopping.stopping().await }, |_| {});
         tasks.spawn(renewer.clone().run(requester.clone()));
         tasks.spawn(requester.clone().follow_cluster(renewer.clone()));
         tasks.spawn(requester.clone().follow_names(renewer.clone()));
@@ -130,6 +133,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`] if it didn't answer.
     pub async fn status_of(&self, address: &str) -> Result<StatusReport, ReadError> {
+        self.shared.requester.check_running()?;
         Ok(self.shared.requester.status_at(address, STATUS_TIMEOUT).await?)
     }
 
@@ -139,6 +143,7 @@ impl Client {
     /// # Errors
     /// [`ReadError`] if it doesn't answer.
     pub async fn slowdowns_of(&self, address: &str) -> Result<Vec<Slowdown>, ReadError> {
+        self.shared.requester.check_running()?;
         Ok(self.shared.requester.slowdowns_at(address, STATUS_TIMEOUT).await?)
     }
 
@@ -195,6 +200,7 @@ impl Client {
     /// [`MemberError`] if the agent didn't answer, or couldn't leave within 10 s.
     pub async fn leave(&self, node: NodeId) -> Result<(), MemberError> {
         let requester = &self.shared.requester;
+        requester.check_running()?;
         let members = Call::members().send(&**requester, READ_TIMEOUT).await.result?;
         let Some(member) = members.into_iter().find(|member| member.node == node) else { return Ok(()) };
         let call = Call::leave(node);
@@ -212,7 +218,9 @@ impl Client {
         self.shared.requester.addresses()
     }
 
-    /// Closes the client. Its leases are lost at once. Then the client tries to release them, and to cancel its acquires, for 2 s,
+    /// Closes the client. It first recalls the leases with a [grace period](crate::leases::LeaseRequest::grace_period), and waits for their work.
+    ///
+    /// Its other leases are lost at once. Then the client tries to release them, and to cancel its acquires, for 2 s,
     /// or for twice the time that changes have taken lately; otherwise they expire.
     ///
     /// May be called more than once; every call waits for the end. After dropping the future, this continues in the

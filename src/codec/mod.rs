@@ -28,7 +28,7 @@ pub(crate) use self::version::{
 use crate::types::limits::DECODED_BYTES_MAX;
 
 /// Why bytes can't be decoded.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
     /// Another version of the program wrote the bytes, in a format that this one doesn't know.

@@ -6,7 +6,7 @@ use crate::{expiry::holder::LossReason, types::Token};
 
 /// Why an [`Access`](crate::Access) gave no write guard, or why a guard was not released. Errors of the
 /// provider itself are returned unchanged.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AccessError {
     /// *No effect*: the access was opened for reading.
@@ -76,7 +76,7 @@ impl AccessError {
 }
 
 /// A write guard was lost.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteLost {
     /// The write lease, as [`WriteLease`](crate::WriteLease) prints it.

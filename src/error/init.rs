@@ -8,7 +8,7 @@ use crate::{
 
 /// Why [`Agent::init`](crate::Agent::init) or [`ClientBuilder::init`](crate::ClientBuilder::init) did not form a cluster. A retry
 /// is harmless: it never forms a second one beside one that answers.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum InitError {
     /// The settings are wrong. The error lists all faults.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::no_effect::was_stopped_before;
 use crate::{
     config::TtlError,
     expiry::holder::LeaseLost,
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// Why a lease was not acquired.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
     /// *No effect*: the name is invalid.
@@ -154,12 +155,15 @@ impl AcquireError {
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Stopped { .. })
+        match self {
+            Self::Stopped { detail } => !was_stopped_before(detail),
+            _ => matches!(self, Self::Unknown { .. }),
+        }
     }
 }
 
 /// Why a call to renew a lease failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RenewError {
     /// The lease is lost.
@@ -179,18 +183,18 @@ impl RenewError {
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable { .. })
+        matches!(self, Self::Unavailable { detail, .. } if !was_stopped_before(detail))
     }
 
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unavailable { .. })
+        matches!(self, Self::Unavailable { detail, .. } if !was_stopped_before(detail))
     }
 }
 
 /// Why a release was not confirmed. In each case, the caller doesn't hold the lease any more.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ReleaseError {
     /// *Unknown effect*: no leader answered. If the release failed, the lease expires within its ttl.
@@ -230,7 +234,7 @@ impl ReleaseError {
 }
 
 /// Why a query about leases failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// The name is invalid.
@@ -265,7 +269,7 @@ impl ReadError {
 }
 
 /// Why a lease was not revoked, or not all leases of a name.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RevokeError {
     /// *No effect*: the holder of the name could not be read.

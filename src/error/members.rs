@@ -6,7 +6,7 @@ use crate::rpc::RequestError;
 const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";
 
 /// Why the members or the memory budget of the cluster were not changed. A retry is always harmless.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberError {
     /// *No effect*: the change is not possible, or the cluster could lose its majority.
@@ -63,6 +63,9 @@ impl MemberError {
     /// Whether the call may have had an effect, also a partial one. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Stopped { .. } | Self::Partial { .. })
+        match self {
+            Self::Stopped { detail } => !super::no_effect::was_stopped_before(detail),
+            _ => matches!(self, Self::Unknown { .. } | Self::Partial { .. }),
+        }
     }
 }

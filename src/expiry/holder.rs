@@ -115,7 +115,7 @@ impl LossReason {
 }
 
 /// A lease was lost.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the lease on {name:?} (token {token}) is lost: {reason}")]
 #[non_exhaustive]
 pub struct LeaseLost {

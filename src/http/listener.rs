@@ -58,7 +58,7 @@ const IDLE_MIN: Duration = Duration::from_millis(200);
 pub(super) struct SpareConnection;
 
 /// Why the HTTP interface can't listen.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum HttpError {
     /// The port can't be opened.
@@ -88,6 +88,8 @@ pub enum HttpError {
         address: SocketAddr,
     },
 }
+
+crate::error::readable_debug!(HttpError);
 
 /// An open port for HTTP. Made by [`HttpApi::listen`]. Dropping it closes the port.
 #[must_use = "run() answers the requests"]

@@ -252,6 +252,7 @@ impl ClusterHandle {
 
     /// Sends a read until it is answered, for at most [`READ_TIMEOUT`].
     pub(super) async fn read<R>(&self, call: Call<R>) -> Result<R, RequestError> {
+        self.requester().check_running()?;
         call.send(&**self.requester(), READ_TIMEOUT).await.result
     }
 }

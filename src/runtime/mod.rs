@@ -10,6 +10,7 @@
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
+//! | `kept_lock.rs` | file locks that stay until a lease has expired |
 //! | `tasks.rs` | the tasks of one agent or client |
 //! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
 //!
@@ -39,6 +40,7 @@ pub(crate) mod injected_bug;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;
+mod kept_lock;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
@@ -52,6 +54,7 @@ pub(crate) mod watch;
 
 pub(crate) use self::{
     host::{Host, HostSettings},
+    kept_lock::KeptLock,
     recent_delay::RecentDelay,
     stopwatch::Stopwatch,
     tasks::Tasks,

@@ -332,7 +332,7 @@ impl std::fmt::Display for RejectionCode {
 }
 
 /// Why an agent can't listen on an address.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
     /// Another process listens on the address.

@@ -72,7 +72,7 @@ use crate::{
 ///
 /// ```no_run
 /// # async fn start() -> leasehold::Result<()> {
-/// use leasehold::{Agent, Tls};
+/// use leasehold::{Agent, security::Tls};
 ///
 /// let tls = Tls::from_files("certs/ca.crt", "certs/a.crt", "certs/a.key");
 /// let founders = ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"];

@@ -42,7 +42,7 @@ pub(super) type SecretBits = [u8; 32];
 ///
 /// ```no_run
 /// # async fn start() -> leasehold::Result<()> {
-/// use leasehold::{Agent, Secret};
+/// use leasehold::{Agent, security::Secret};
 ///
 /// let secret = Secret::from_file("/run/secrets/leasehold")?;
 /// let founders = ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"];

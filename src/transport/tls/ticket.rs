@@ -34,7 +34,7 @@ use crate::{
 /// ```
 /// use std::time::Duration;
 ///
-/// use leasehold::{Role, Secret, Ticket};
+/// use leasehold::security::{Role, Secret, Ticket};
 ///
 /// let day = Duration::from_secs(24 * 60 * 60);
 /// let text = Secret::generate().ticket("backup", Role::Client, ["app:7100"], day)?.reveal();

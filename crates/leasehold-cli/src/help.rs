@@ -105,7 +105,8 @@ Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
 The leader enforces the last four, so give all agents the same values.
 
 Exit codes: 0 after SIGTERM, SIGINT or `leasehold leave`, 74 if the storage
-failed or is full, 2 for wrong settings, 1 for other errors.
+failed, is full, or still hangs 12 s after the signal, 2 for wrong settings, 1
+for other errors.
 
 Example:
   leasehold agent --name a --listen 127.0.0.1:7101 \\
@@ -302,9 +303,11 @@ One machine: with --local, no cluster needs to run. The lease then excludes only
 other processes of this user on this machine.
 
 Waiting: `run` waits for a cluster that is down as it does for the lease: for
-ever, or up to --wait. With --no-wait it fails after about 10 s, because only
-the cluster knows whether the lease is held. Exit code 75 means that others kept
-the lease; 69 means that no agent answered, or no majority is connected.
+ever, or up to --wait. The first attempt may take 1 s more, so a free lease is
+granted however short the wait is. With --no-wait or --wait 0 it fails after
+about 10 s, because only the cluster knows whether the lease is held. Exit code
+75 means that others kept the lease; 69 means that no agent answered, or no
+majority is connected.
 
 Once per period: let cron start `leasehold run nightly --once-per 24h -- JOB` on
 every host. One of them runs the job. The others exit with code 0 and print

@@ -58,8 +58,8 @@ pub(super) async fn serve_until(args: AgentArgs, end: impl AsyncFnOnce(&Agent)) 
         Either::First(Either::Second(())) => Ok(()),
         Either::Second(Either::First(never) | Either::Second(never)) => match never {},
     };
-    agent.shutdown().await;
-    result
+    let closed = agent.try_shutdown().await;
+    result.and(closed.map_err(|error| CliError::with_exit_code(STORAGE_FAILED, error.to_string())))
 }
 
 /// Reads the secret, the certificates and the permissions again. Invalid files change nothing.

@@ -2,7 +2,7 @@
 
 use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, Client, Clock as _, Lease, LeaseRequest, Moment, RunInfo, SystemClock};
+use leasehold::{AcquireError, Client, Lease, LeaseRequest, RunInfo};
 use tokio::sync::Notify;
 
 use super::{
@@ -11,11 +11,12 @@ use super::{
     reporter::Reporter,
     request::{RequestedNames, mode},
     skipped_tick,
+    time_limit::TimeLimit,
 };
 use crate::{
     args::RunArgs,
     connect::{Connector, NotConnected},
-    error::{CliError, NOT_ACQUIRED},
+    error::{CliError, NOT_ACQUIRED, UNAVAILABLE},
     outages::report_outages,
     runtime::{self, Either, select2},
 };
@@ -26,32 +27,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Connects to the cluster. Until an agent answers, this waits as long as it may wait for the lease.
-pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<Client, CliError> {
-    let start = SystemClock.now();
+pub(super) async fn connect(
+    args: &RunArgs,
+    limit: TimeLimit,
+    reporter: &Reporter,
+) -> Result<Client, CliError> {
     let mut is_reported = false;
     let mut connector = Connector::new(&args.connect, args.holder.as_deref())?;
     if args.no_wait {
         return connector.connect(identity).await.map_err(NotConnected::into_unavailable);
     }
     loop {
-        let elapsed = SystemClock.now().since(start);
-        let remaining = args.wait.map_or(Duration::MAX, |wait| wait.saturating_sub(elapsed));
+        let remaining = limit.left_to_connect();
         let within = CONNECT_TIMEOUT.saturating_mul(connector.address_count()).min(remaining);
-        connector.limit_local_wait(within);
-        match connector
-            .connect(|builder| builder.connect_within(within).allow_for_slow_network(remaining - within))
-            .await
-        {
-            Ok(client) => {
-                // In whole seconds, because an error shows the rest.
-                let elapsed = Duration::from_secs(SystemClock.now().since(start).as_secs());
-                args.wait = args.wait.map(|wait| wait.saturating_sub(elapsed));
-                return Ok(client);
-            }
-            Err(error)
-                if !error.is_retryable
-                    || args.wait.is_some_and(|wait| SystemClock.now().since(start) >= wait) =>
-            {
+        connector.limit_local_wait(within.min(limit.left().unwrap_or(within)));
+        let attempt = connector
+            .connect(|builder| builder.connect_within(within).allow_for_slow_network(remaining - within));
+        // The cluster of `--local` has longer timeouts of its own.
+        match limit.run(attempt).await.ok_or_else(|| no_answer(limit))? {
+            Ok(client) => return Ok(client),
+            Err(error) if !error.is_retryable || limit.left().is_some_and(|left| left <= RETRY_PAUSE) => {
                 return Err(error.into_unavailable());
             }
             Err(NotConnected { error, .. }) => {
@@ -64,6 +59,16 @@ pub(super) async fn connect(args: &mut RunArgs, reporter: &Reporter) -> Result<C
     }
 }
 
+fn no_answer(limit: TimeLimit) -> CliError {
+    let wait = limit.wait.unwrap_or_default();
+    CliError::with_exit_code(
+        UNAVAILABLE,
+        format!(
+            "no agent has answered within {wait:?}; check that it runs and is not suspended, or give a longer --wait"
+        ),
+    )
+}
+
 /// Why there is no lease.
 pub(super) enum NotAcquired {
     /// `skipped` is a message if no other host runs the job for this tick.
@@ -74,26 +79,33 @@ pub(super) enum NotAcquired {
     Failed(CliError),
 }
 
-/// Acquires the lease. `started` is the start of this program: with `--once-per`, the tick of the schedule.
+/// Acquires the lease. The limit begins at the start of this program: with `--once-per`, the tick of the schedule.
 pub(super) async fn acquire(
     client: &Client,
     requested: &RequestedNames,
     nesting: &Nesting,
     args: &RunArgs,
-    started: Moment,
+    limit: TimeLimit,
     reporter: &Reporter,
 ) -> Result<Lease, NotAcquired> {
-    let late = || SystemClock.now().since(started);
     let queued = Arc::new(Notify::new());
     let deadlock = nesting.deadlock(client, requested, mode(args), queued.clone(), reporter);
-    let request = requested.request(client, args, &nesting.program).late_by(late());
+    let request = requested.request(client, args, &nesting.program).late_by(limit.elapsed());
+    // Zero would mean another call, with a timeout of its own.
+    let request = match limit.left() {
+        Some(left) => request.wait_at_most(left.max(Duration::from_millis(1))),
+        None => request,
+    };
     let request = request.on_wait(move |_| queued.notify_one());
     let error = match select2(send(request, client, requested, args, reporter), deadlock).await {
         Either::First(Ok(lease)) => return Ok(lease),
         Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
             let period = args.once_per.unwrap_or(run.period);
-            let skipped = skipped_tick::message(client, &requested.first, &run, period, late()).await;
+            let skipped = skipped_tick::message(client, &requested.first, &run, period, limit).await;
             return Err(NotAcquired::AlreadyRan { run, skipped });
+        }
+        Either::First(Err(AcquireError::TimedOut { name, within })) => {
+            explain(AcquireError::TimedOut { name, within: limit.wait.unwrap_or(within) }, requested)
         }
         Either::First(Err(error)) => explain(error, requested),
         Either::Second(deadlock) => return Err(NotAcquired::Failed(deadlock)),

@@ -69,7 +69,7 @@ impl RequestedNames {
         self.names.len() == 1 && self.subtrees.is_empty()
     }
 
-    /// The request with all flags of `run`.
+    /// The request with all flags of `run`, except for its time limit.
     pub(super) fn request(&self, client: &Client, args: &RunArgs, program: &str) -> LeaseRequest {
         let names = self.names.iter().map(Name::as_str);
         let request = if self.is_any { client.lease_any(names) } else { client.lease_all(names) };
@@ -91,10 +91,7 @@ impl RequestedNames {
         if let Some(text) = &args.metadata {
             request = request.metadata(text.clone());
         }
-        match args.wait {
-            Some(wait) if !args.no_wait => request.wait_at_most(wait),
-            _ => request,
-        }
+        request
     }
 }
 

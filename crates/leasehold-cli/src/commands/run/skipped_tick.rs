@@ -8,6 +8,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use leasehold::{Client, Name, PastEventKind, RunInfo};
 
+use super::time_limit::TimeLimit;
 use crate::runtime;
 
 /// A tick is one of its own if it is early by less than this part of the period. The next run is due after 90 %, and hosts belong
@@ -18,23 +19,23 @@ const SAME_TICK: f64 = 0.02;
 /// After so many refused ticks in one period, the scheduler starts `run` more often than the job should run, on purpose.
 const USUAL_FROM: usize = 2;
 
-/// The message for a start that `run` has refused, if the job runs once less because of that. `late` is the time since the tick.
+/// The message for a start that `run` has refused, if the job runs once less because of that. The limit has begun at the tick.
 pub(super) async fn message(
     client: &Client,
     name: &Name,
     run: &RunInfo,
     period: Duration,
-    late: Duration,
+    limit: TimeLimit,
 ) -> Option<String> {
     let now = runtime::wall_clock();
-    let tick = now - late;
+    let tick = now - limit.elapsed();
     let early = between(tick, run.next);
     if early >= period.mul_f64(EARLY_MAX) {
         return None;
     }
     // In doubt, one message too many is better.
-    let history = client.history(Some(name.as_str()), between(run.started, now)).await;
-    let events = history.map(|history| history.events).unwrap_or_default();
+    let history = limit.run(client.history(Some(name.as_str()), between(run.started, now))).await;
+    let events = history.and_then(Result::ok).map(|history| history.events).unwrap_or_default();
     let refusals = events.iter().filter(|event| matches!(event.kind, PastEventKind::NotAcquired(_)));
     let is_usual = ticks_between(run.started, tick, refusals.map(|event| event.time), period) >= USUAL_FROM;
     (!is_usual).then(|| {

@@ -18,6 +18,8 @@
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
 //! | `outages.rs` | the length of an outage is not added to a lease that is granted or renewed at its end |
+//! | `time_limits.rs` | an acquire keeps its time limit, and a short one grants a free name |
+//! | `graceful_stops.rs` | a stop waits for work with a grace period, and not for a hung disk |
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `middleboxes.rs` | clients and agents behind a load balancer or a NAT |
 //! | `many_agents.rs` | a cluster of 200 agents |
@@ -49,6 +51,7 @@ mod copied_disks;
 mod deployment;
 mod failpoints;
 mod fleet;
+mod graceful_stops;
 mod injected_bugs;
 mod lasting;
 mod leadership;
@@ -73,6 +76,7 @@ mod shrink;
 mod slow_links;
 mod slow_parts;
 mod swarm;
+mod time_limits;
 
 const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);

@@ -67,6 +67,7 @@ mod single_agent;
 mod stalled_guard;
 mod terminal;
 mod ticket_files;
+mod time_limits;
 mod variables;
 mod visible_failures;
 mod watch;

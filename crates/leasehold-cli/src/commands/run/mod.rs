@@ -29,6 +29,7 @@
 //! | --- | --- |
 //! | `request.rs` | the names and subtrees of the command line, and the request for them |
 //! | `acquire.rs`, `queue.rs` | connects, acquires the lease, and reports the position in the queue |
+//! | `time_limit.rs` | `--wait`, for all steps before the command |
 //! | `nesting.rs` | the `run`s around this one, and whether it could only wait for them |
 //! | `skipped_tick.rs` | notices that `--once-per` costs the job a run |
 //! | `supervisor.rs` | supervises the command while the lease is held |
@@ -54,6 +55,7 @@ mod revocation;
 mod skipped_tick;
 mod supervisor;
 mod terminal;
+mod time_limit;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -61,12 +63,12 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, Clock as _, Lease, Released, SystemClock};
+use leasehold::{Client, Lease, Released};
 use rustix::process::{Signal, geteuid};
 
 use self::{
     acquire::NotAcquired, exit::Exit, nesting::Nesting, reporter::Reporter, request::RequestedNames,
-    supervisor::Outcome,
+    supervisor::Outcome, time_limit::TimeLimit,
 };
 use crate::{
     args::RunArgs,
@@ -121,16 +123,17 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     let mut signals = Signals::listen(&HANDLED_SIGNALS)?;
     // If SIGCHLD is ignored, the system reaps the guard by itself, and the id of its group may be reused.
     let _child_signals = Signals::listen_always([Signal::CHILD])?;
-    let started = SystemClock.now();
-    let connect = acquire::connect(&mut args, reporter);
+    let mut limit = TimeLimit::start(&args);
+    let connect = acquire::connect(&args, limit, reporter);
     let client = match select2(connect, termination_signal(&mut signals)).await {
         Either::First(client) => client?,
         Either::Second(signal) => return Ok(Exit::after_signal(signal)),
     };
     let nesting = Nesting::new(outer_program, &client);
-    let acquire = acquire::acquire(&client, &requested, &nesting, &args, started, reporter);
+    let acquire = acquire::acquire(&client, &requested, &nesting, &args, limit, reporter);
     let result = match select2(acquire, termination_signal(&mut signals)).await {
         Either::First(Ok(lease)) => {
+            limit.wait = None;
             run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await
         }
         // Not a failure: cron sends a mail for each one.
@@ -142,8 +145,8 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
         Either::Second(signal) => Ok(Exit::after_signal(signal)),
     };
     // A second signal ends the program at once.
-    match select2(client.close(), termination_signal(&mut signals)).await {
-        Either::First(()) => result,
+    match select2(limit.run(client.close()), termination_signal(&mut signals)).await {
+        Either::First(_) => result,
         Either::Second(signal) => result.map(|exit| interrupt(exit, signal)),
     }
 }

@@ -30,8 +30,10 @@ use std::{
 };
 
 use leasehold::{
-    Access, AccessError, Agent, Fence, FenceError, InProcessNetwork, RaftLease, Timing, Token, WriteGuard,
-    WriteLease,
+    Agent, Fence, Token,
+    errors::{AccessError, FenceError},
+    settings::{InProcessNetwork, Timing},
+    write_leases::{Access, RaftLease, WriteGuard, WriteLease},
 };
 
 type MainResult<T> = Result<T, Box<dyn Error>>;

@@ -6,6 +6,7 @@ use std::{
     error::Error,
     path::Path,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use axum::{
@@ -18,15 +19,23 @@ use axum::{
 use leasehold::{Agent, Lease, Token};
 use rusqlite::Connection;
 use tokio::{net::TcpListener, signal, task::block_in_place};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    prelude::*,
+};
 
 #[cfg(test)]
 mod tests;
 
 /// The holder of the lease with this name may write to the file.
 const LEASE: &str = "notes.db";
+/// How long a stop waits for the writes that have begun.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    let filter = Targets::new().with_target("leasehold", LevelFilter::INFO); // without the many lines of openraft
+    tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(filter).init();
     let number: usize = env::args().nth(1).ok_or("give the number of this replica: 0, 1 or 2")?.parse()?;
     let agents = [0, 1, 2].map(|number| format!("127.0.0.1:710{number}"));
     let agent = Agent::builder(format!("replica-{number}"))
@@ -39,14 +48,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let service = service(&agent, Path::new("data/notes.db"), format!("http://{http}/notes"))?;
     let stop = async { signal::ctrl_c().await.unwrap_or_default() };
     axum::serve(TcpListener::bind(http).await?, service).with_graceful_shutdown(stop).await?;
-    agent.shutdown().await; // releases the lease, so that another replica takes over at once
+    agent.shutdown().await; // another replica takes over as soon as the last write has ended
     Ok(())
 }
 
 #[derive(Clone)]
 struct Replica {
     agent: Agent,
-    /// The last lease of this replica. It may be lost, so check it before each use.
+    /// It may be lost, so check it before each use. Each write has a clone, and dropping the last one releases the lease.
     lease: Arc<Mutex<Option<Arc<Lease>>>>,
     db: Arc<Mutex<Connection>>,
 }
@@ -67,12 +76,16 @@ fn service(agent: &Agent, file: &Path, url: String) -> rusqlite::Result<Router> 
 /// Waits for the lease, and again whenever it is lost. Others see the URL as its metadata.
 async fn keep_acquiring(replica: Replica, url: String) {
     loop {
-        match replica.agent.lease(LEASE).metadata(url.clone()).acquire().await {
+        match replica.agent.lease(LEASE).metadata(url.clone()).grace_period(GRACE_PERIOD).acquire().await {
             Ok(lease) => {
                 let lease = Arc::new(lease);
                 *replica.lease.lock().unwrap() = Some(lease.clone());
                 println!("this replica writes, with token {}", lease.token());
-                println!("{}", lease.lost().await);
+                lease.recalled().await; // it is lost, or the agent stops
+                *replica.lease.lock().unwrap() = None;
+                if let Err(lost) = lease.check() {
+                    println!("{lost}");
+                }
             }
             Err(error) if error.is_retryable() => {}
             Err(error) => return eprintln!("this replica doesn't write any more: {error}"),

@@ -1,12 +1,10 @@
 //! Three replicas in one process, without sockets.
 
-use std::time::Duration;
-
 use axum::{
     body::{Body, to_bytes},
     http::Request,
 };
-use leasehold::{InProcessNetwork, Timing};
+use leasehold::settings::{InProcessNetwork, Timing};
 use tower::ServiceExt as _;
 
 use super::*;

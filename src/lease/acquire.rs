@@ -144,7 +144,10 @@ impl LeaseRequest {
     /// revoked, or the agent or client stops, it expires within its ttl instead.
     ///
     /// Use it for work that can't end at the moment of the loss, such as a child process that has to be stopped
-    /// first. Then the next holder gets the name only after this work has ended, or after the ttl: see [`Lease::leave_to_expire`].
+    /// first. Then the next holder gets the name only after this work has ended, or after the ttl.
+    ///
+    /// Hazard: after a stop, the next start on this machine ends the lease at once. If the work may still run, call
+    /// [`Lease::leave_to_expire`] before the stop.
     pub fn manual_release(mut self) -> Self {
         self.policy.auto_release = false;
         self

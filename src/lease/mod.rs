@@ -445,7 +445,7 @@ impl Drop for Lease {
         if self.policy.auto_release {
             self.begin_release(None);
         } else if self.needs_release.swap(false, Ordering::AcqRel) {
-            self.context.renewer.leave_to_expire(&self.grant.id, &self.state, None);
+            self.context.renewer.remove(&self.grant.id);
         }
     }
 }

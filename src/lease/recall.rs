@@ -37,7 +37,7 @@ impl Lease {
             self.context.renewer.leave_to_expire(
                 &self.grant.id,
                 &self.state,
-                Some(LossReason::Revoked { by, reason }),
+                LossReason::Revoked { by, reason },
             );
         }
     }

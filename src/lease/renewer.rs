@@ -201,8 +201,11 @@ impl RenewalEntry {
         matches!(self.subject, Subject::Lease { policy, .. } if !policy.auto_release || policy.has_grace_period)
     }
 
-    fn lease(&self) -> Option<Arc<LeaseState>> {
-        if let Subject::Lease { state, .. } = &self.subject { state.upgrade() } else { None }
+    fn lease_with_grace_period(&self) -> Option<Arc<LeaseState>> {
+        match &self.subject {
+            Subject::Lease { state, policy, .. } if policy.has_grace_period => state.upgrade(),
+            Subject::Lease { .. } | Subject::Waiter(_) => None,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! | lease | at a stop |
 //! | --- | --- |
 //! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
-//! | with a manual release | is left to expire |
+//! | with a manual release | is not released; it ends by its ttl, or with the next start on this machine |
 //! | any other | is released |
 //!
 //! The work under a lease that is left to expire may still run. So the file lock whose end would let a successor expire the lease at
@@ -37,21 +37,13 @@ impl Renewer {
         }
     }
 
-    /// Ends the renewals of a lease, and sends no release. With a reason, it also ends the lease in this process.
-    pub(in crate::lease) fn leave_to_expire(
-        &self,
-        id: &LeaseId,
-        lease: &LeaseState,
-        reason: Option<LossReason>,
-    ) {
+    /// Ends a lease in this process, and sends no release.
+    pub(in crate::lease) fn leave_to_expire(&self, id: &LeaseId, lease: &LeaseState, reason: LossReason) {
         // Locked until the end, so that a stop neither releases the lease nor frees the file lock in between.
         let mut state = self.lock();
-        if let Some(reason) = reason {
-            lease.end(reason);
-        }
-        if state.remove(id).is_some() {
-            self.keep_lock(lease);
-        }
+        lease.end(reason);
+        state.remove(id);
+        self.keep_lock(lease);
     }
 
     /// The grace period of a lease. Zero if it has none.
@@ -95,7 +87,7 @@ impl Renewer {
                 let is_held = self.lock().entries.get(id).is_some();
                 if is_held && began.elapsed() >= *grace_period {
                     tracing::warn!(?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
-                    self.leave_to_expire(id, lease, Some(reason.clone()));
+                    self.leave_to_expire(id, lease, reason.clone());
                     return false;
                 }
                 is_held
@@ -104,7 +96,7 @@ impl Renewer {
     }
 
     /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
-    /// leases, and cancel the acquires. Leases that their users release are left to expire.
+    /// leases, and cancel the acquires. Leases with a grace period are left to expire.
     pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
         let old = {
             let mut state = self.lock();
@@ -125,9 +117,9 @@ impl Renewer {
         let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
         for (id, entry) in old.entries.iter() {
             entry.end(reason.clone());
-            if entry.has_manual_release() {
-                entry.lease().inspect(|lease| self.keep_lock(lease));
-            } else if !old.requested.contains(id) {
+            if let Some(lease) = entry.lease_with_grace_period() {
+                self.keep_lock(&lease);
+            } else if !entry.has_manual_release() && !old.requested.contains(id) {
                 ids.push(*id);
             }
         }

@@ -30,25 +30,25 @@ fn is_locked(path: &Path) -> bool {
 enum Unfinished {
     PastGracePeriod,
     LeftToExpire,
-    ManualHeld,
-    ManualDropped,
+    ManualLeftToExpire,
 }
 
 impl Unfinished {
-    const ALL: [Self; 4] = [Self::PastGracePeriod, Self::LeftToExpire, Self::ManualHeld, Self::ManualDropped];
+    const ALL: [Self; 3] = [Self::PastGracePeriod, Self::LeftToExpire, Self::ManualLeftToExpire];
 
     async fn acquire(self, cluster: &ClusterHandle) -> Option<Lease> {
         let request = cluster.lease("job").ttl(LONG);
         let request = match self {
             Self::PastGracePeriod => request.grace_period(Duration::from_millis(1)),
             Self::LeftToExpire => request,
-            Self::ManualHeld | Self::ManualDropped => request.manual_release(),
+            Self::ManualLeftToExpire => request.manual_release(),
         };
         let lease = request.acquire().await.unwrap();
-        if let Self::LeftToExpire = self {
-            lease.leave_to_expire();
+        if let Self::PastGracePeriod = self {
+            return Some(lease);
         }
-        matches!(self, Self::PastGracePeriod | Self::ManualHeld).then_some(lease)
+        lease.leave_to_expire();
+        None
     }
 }
 

@@ -244,7 +244,7 @@ impl Sim {
         (0..cluster.founders()).for_each(|agent| cluster.start(agent));
         let all_ready = async {
             for agent in 0..cluster.founders() {
-                cluster.ready(agent).await;
+                let _ = cluster.ready(agent).await;
             }
         };
         if self.shared.executor.run(runtime::timeout(BOOTSTRAP_TIMEOUT, all_ready))?.is_ok() {

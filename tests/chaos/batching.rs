@@ -168,7 +168,7 @@ pub(crate) fn renew_in_a_minority(seed: u64, bug: Option<InjectedBug>) {
             *agent != leader && (role == leasehold::MemberRole::Learner) == (voters == 3)
         };
         for agent in 0..5 {
-            sim.ready(agent).await;
+            let _ = sim.ready(agent).await;
         }
         sim.sleep(5 * S).await;
         let holder = (0..5).find(is_suitable).unwrap();

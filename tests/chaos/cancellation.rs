@@ -80,7 +80,7 @@ fn timeout_is_certain_again_when_the_cluster_is_back() {
 fn job_does_not_take_its_own_earlier_attempt_for_a_run() {
     let script = async |sim: Sim| {
         let leader = find_leader(&sim).await;
-        job_with_lost_cancellation(&sim, leader, TIMEOUT / 2).await.unwrap();
+        let _ = job_with_lost_cancellation(&sim, leader, TIMEOUT / 2).await.unwrap();
     };
     Sim::builder().agents(3).run(script).unwrap();
 }

@@ -371,7 +371,7 @@ fn an_agent_with_a_full_disk_stops_and_can_be_restarted_later() {
         assert!(lease.check().is_ok() && other.check().is_ok());
         sim.nemesis(NemesisOp::Disk { agent: failing, fault: DiskFault::Repair });
         sim.nemesis(NemesisOp::Restart(failing));
-        sim.ready(failing).await.acquire("third.db").await.unwrap();
+        let _ = sim.ready(failing).await.acquire("third.db").await.unwrap();
     });
 }
 
@@ -444,7 +444,7 @@ fn founders_that_crash_found_one_cluster() {
             for agent in 0..3 {
                 clusters.push(sim.ready(agent).await.status().cluster);
             }
-            sim.ready(0).await.acquire("orders.db").await.unwrap();
+            let _ = sim.ready(0).await.acquire("orders.db").await.unwrap();
             clusters
         });
         let clusters = clusters.unwrap().value;

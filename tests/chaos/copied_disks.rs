@@ -190,7 +190,7 @@ fn answer_of_one_agent_is_not_enough_if_it_has_missed_the_last_start() {
             sim.nemesis(NemesisOp::CopyDisk(0));
             sim.nemesis(NemesisOp::Crash(1));
             sim.nemesis(NemesisOp::Restart(0));
-            ready(&sim, 0).await;
+            let _ = ready(&sim, 0).await;
             let links = || (0..2).flat_map(|one| (2..5).flat_map(move |other| [(one, other), (other, one)]));
             links().for_each(|(from, to)| sim.nemesis(NemesisOp::Cut { from, to }));
             sim.nemesis(NemesisOp::RestoreDisk { agent: 0, from: 0, method: CopyMethod::Volume });
@@ -213,7 +213,7 @@ fn agents_refuse_to_start_if_a_majority_has_old_copies() {
             for agent in 0..2 {
                 sim.nemesis(NemesisOp::CopyDisk(agent));
                 sim.nemesis(NemesisOp::Restart(agent));
-                ready(sim, agent).await;
+                let _ = ready(sim, agent).await;
             }
             // The last agent knows both starts.
             sim.sleep(S).await;
@@ -279,7 +279,7 @@ fn old_copy_of_an_agent_that_has_never_restarted_is_recognized() {
         let old = ready(&sim, agents[0]).await.status().node;
         sim.nemesis(NemesisOp::Crash(agents[0]));
         sim.nemesis(NemesisOp::Restart(leader));
-        ready(&sim, leader).await;
+        let _ = ready(&sim, leader).await;
         sim.nemesis(NemesisOp::RestoreDisk { agent: agents[0], from: agents[0], method: CopyMethod::Volume });
         assert_ne!(ready(&sim, agents[0]).await.status().node, old);
         wait_until_healthy(&sim, &[0, 1, 2]).await;

@@ -60,14 +60,14 @@ async fn in_time(sim: Sim, script: impl AsyncFn(&Sim, [usize; FOUNDERS])) -> boo
 async fn restart_a_majority(sim: &Sim, [a, b, _]: [usize; FOUNDERS]) {
     sim.nemesis(NemesisOp::Restart(a));
     sim.nemesis(NemesisOp::Restart(b));
-    sim.ready(a).await.acquire("orders.db").await.unwrap();
+    let _ = sim.ready(a).await.acquire("orders.db").await.unwrap();
 }
 
 async fn restart_in_turn(sim: &Sim, [a, b, holder]: [usize; FOUNDERS]) {
     let lease = sim.ready(holder).await.acquire("orders.db").await.unwrap();
     for agent in [a, b] {
         sim.nemesis(NemesisOp::Restart(agent));
-        sim.ready(agent).await;
+        let _ = sim.ready(agent).await;
     }
     lease.check().unwrap();
 }
@@ -90,7 +90,7 @@ async fn change_all_addresses(sim: &Sim, [a, b, c]: [usize; FOUNDERS]) {
         sim.sleep(sim.random_duration(MS, S)).await;
     }
     for agent in [a, b, c] {
-        sim.ready(agent).await.acquire("orders.db").await.unwrap();
+        let _ = sim.ready(agent).await.acquire("orders.db").await.unwrap();
     }
 }
 
@@ -98,7 +98,7 @@ async fn bring_back_a_replaced_machine(sim: &Sim, [old, other, _]: [usize; FOUND
     sim.nemesis(NemesisOp::Isolate(old));
     sim.copy_name(SPARE, old);
     sim.nemesis(NemesisOp::Join { agent: SPARE, learner_only: false });
-    sim.ready(SPARE).await;
+    let _ = sim.ready(SPARE).await;
     sim.sleep(sim.random_duration(15 * S, 20 * S)).await;
     let members = async || {
         let members = sim.ready(other).await.members().await.unwrap();
@@ -117,7 +117,7 @@ async fn start_without_a_founder(sim: &Sim, [a, b, missing]: [usize; FOUNDERS]) 
         sim.set_missing_founders(agent, [missing]);
         sim.nemesis(NemesisOp::Restart(agent));
     }
-    sim.ready(a).await.acquire("orders.db").await.unwrap();
+    let _ = sim.ready(a).await.acquire("orders.db").await.unwrap();
 }
 
 /// The budget also holds after changes of the leader, and in tables that were loaded from snapshots.
@@ -140,10 +140,10 @@ async fn fill_the_memory(sim: &Sim, agents: [usize; FOUNDERS]) {
         assert!(refusal.contains("memory budget"), "{refusal}");
         sim.nemesis(NemesisOp::PowerLoss(agent));
         sim.nemesis(NemesisOp::Restart(agent));
-        sim.ready(agent).await;
+        let _ = sim.ready(agent).await;
     }
     leases.pop().unwrap().release().await.unwrap();
-    client.lease("a").metadata(vec![0; METADATA]).acquire().await.unwrap();
+    let _ = client.lease("a").metadata(vec![0; METADATA]).acquire().await.unwrap();
 }
 
 #[test]

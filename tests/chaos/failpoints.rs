@@ -110,7 +110,7 @@ fn a_founder_can_end_at_every_failpoint() {
                 for agent in 0..3 {
                     let agent = sim.ready(agent).await;
                     clusters.insert(agent.status().cluster.to_string());
-                    agent.acquire(&format!("of.{}", agent.status().node)).await.unwrap();
+                    let _ = agent.acquire(&format!("of.{}", agent.status().node)).await.unwrap();
                 }
                 clusters.len()
             });

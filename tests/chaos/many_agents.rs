@@ -22,7 +22,7 @@ fn two_hundred_agents_join_use_leases_and_get_a_new_leader() {
             sim.sleep(5 * MS).await;
         }
         for agent in 0..AGENTS {
-            sim.ready(agent).await;
+            let _ = sim.ready(agent).await;
         }
         let joined = sim.now();
         let members = sim.ready(7).await.members().await.unwrap();
@@ -46,7 +46,7 @@ fn two_hundred_agents_join_use_leases_and_get_a_new_leader() {
         sim.sleep(3 * S).await;
         lease.check().unwrap();
         lease.release().await.unwrap();
-        sim.ready(AGENTS - 1).await.acquire("orders.db").await.unwrap();
+        let _ = sim.ready(AGENTS - 1).await.acquire("orders.db").await.unwrap();
         joined
     });
     let report = report.unwrap();

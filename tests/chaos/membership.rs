@@ -80,7 +80,7 @@ fn an_agent_that_left_ignores_a_deposed_leader() {
 fn leader_that_was_removed_during_its_transfer_joins_again() {
     let report = Sim::builder().agents(3).spares(1).run(|sim| async move {
         sim.nemesis(NemesisOp::Join { agent: 3, learner_only: false });
-        sim.ready(3).await;
+        let _ = sim.ready(3).await;
         let old = leader_except(&sim, &[]).unwrap();
         let node = sim.ready(old).await.status().node;
         // The leader reads its clock while a lease is held, and starts a transfer if the clock went back.

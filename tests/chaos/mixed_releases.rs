@@ -60,7 +60,7 @@ pub(crate) async fn restart_with(sim: &Sim, agent: usize, version: u8) {
     sim.set_format_version(agent, version);
     sim.nemesis(NemesisOp::Crash(agent));
     sim.nemesis(NemesisOp::Restart(agent));
-    sim.ready(agent).await;
+    let _ = sim.ready(agent).await;
     // The leader notes the version of the member in the log.
     sim.sleep(5 * S).await;
 }
@@ -90,7 +90,7 @@ fn sets_are_refused_until_the_last_agent_is_upgraded() {
             sim.set_format_version(agent, RELEASED_VERSION);
             sim.nemesis(NemesisOp::Restart(agent));
         }
-        sim.ready(2).await;
+        let _ = sim.ready(2).await;
         // Agent 1 goes back once. It could not, if a refused set had changed the format of its log.
         for (agent, version) in
             [(0, SETS_VERSION), (1, SETS_VERSION), (1, RELEASED_VERSION), (2, SETS_VERSION)]

@@ -168,7 +168,7 @@ fn repair_ends_the_stall_of_a_disk() {
         sim.sleep(S).await;
         assert_eq!(agent.status().applied, applied, "the disk isn't stalled");
         sim.nemesis(NemesisOp::Disk { agent: 0, fault: DiskFault::Repair });
-        acquire.await.unwrap().unwrap();
+        let _ = acquire.await.unwrap().unwrap();
     };
     Sim::builder().agents(1).run(script).unwrap();
 }
@@ -197,7 +197,7 @@ fn leader_is_elected_again_if_its_handover_fails_and_no_other_voter_has_its_log(
             "no handover has ended: {status:?}"
         );
         sim.nemesis(NemesisOp::Rejoin(successor));
-        sim.ready(successor).await.lease("later").wait_at_most(10 * S).acquire().await.unwrap();
+        let _ = sim.ready(successor).await.lease("later").wait_at_most(10 * S).acquire().await.unwrap();
     };
     Sim::builder().agents(3).run(script).unwrap();
 }

@@ -82,7 +82,7 @@ fn client_leaves_an_agent_that_is_full_because_it_is_cut_off() {
         flood(&sim, follower).await;
         sim.sleep(S / 10).await;
         let began = sim.now();
-        modest.acquire("free").await.unwrap();
+        let _ = modest.acquire("free").await.unwrap();
         assert!(sim.now() - began < 2 * S, "{:?}", sim.now() - began);
     };
     Sim::builder().agents(3).spares(1).run(script).unwrap();

@@ -229,7 +229,8 @@ async fn script(sim: Sim, fault_time: Duration) -> u64 {
                 let handle = give_up_after(&sim, 100 * S, sim.ready(agent)).await;
                 let handle = handle.unwrap_or_else(|| panic!("agent {agent} does not start"));
                 let lease = handle.lease("last").wait_at_most(100 * S).acquire().await;
-                lease.unwrap_or_else(|error| panic!("agent {agent} got no lease after the faults: {error}"));
+                let _ = lease
+                    .unwrap_or_else(|error| panic!("agent {agent} got no lease after the faults: {error}"));
             }
             Some(Ok(Err(error))) => panic!("agent {agent} got no lease after the faults: {error}"),
         }

@@ -43,7 +43,7 @@ async fn restart(sim: &Sim, agent: usize, is_gentle: bool) {
 /// Waits until all founders are ready, and the cluster grants a lease. Returns the time since `from`.
 async fn time_to_grant(sim: &Sim, from: Duration) -> Duration {
     for agent in 0..FOUNDERS {
-        sim.ready(agent).await;
+        let _ = sim.ready(agent).await;
     }
     sim.ready(0).await.acquire("after.db").await.unwrap().release().await.unwrap();
     sim.now() - from
@@ -114,7 +114,7 @@ async fn compete(sim: Sim, agent: usize, observer: LeaseObserver) {
 }
 
 async fn redeploy_at_random_pace(sim: Sim) -> Result<(), String> {
-    client(&sim).await;
+    let _ = client(&sim).await;
     let observer = LeaseObserver::default();
     let competing = (0..=FOUNDERS).map(|agent| Box::pin(compete(sim.clone(), agent, observer.clone())));
     let competing = futures_util::future::join_all(competing);

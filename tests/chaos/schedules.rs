@@ -77,7 +77,7 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
     }
     let script = async |sim: Sim| {
         for host in 0..HOSTS {
-            sim.ready(host).await;
+            let _ = sim.ready(host).await;
         }
         let (runs, mut attempts) = (Rc::new(RefCell::new(Runs::default())), Vec::new());
         for tick in 0..TICKS {

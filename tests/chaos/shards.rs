@@ -63,7 +63,7 @@ async fn crash(sim: &Sim, workers: &Rc<Workers>) {
     workers.forget(machine);
     workers.assert_fewest_moves(change, TTL + EVEN_WITHIN).await;
     sim.nemesis(NemesisOp::Restart(machine));
-    sim.ready(machine).await;
+    let _ = sim.ready(machine).await;
     workers.start(machine);
     workers.settle(EVEN_WITHIN).await;
 }
@@ -129,7 +129,7 @@ async fn assert_nothing_is_written(sim: &Sim, workers: &Workers) {
 async fn start_machines(sim: &Sim) {
     for agent in MACHINES {
         sim.nemesis(NemesisOp::Join { agent, learner_only: true });
-        sim.ready(agent).await;
+        let _ = sim.ready(agent).await;
     }
 }
 

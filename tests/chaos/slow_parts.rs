@@ -33,7 +33,7 @@ pub(crate) fn cut(sim: &Sim, one: usize, other: usize) {
 /// The leader, and then the two followers.
 pub(crate) async fn roles(sim: &Sim) -> [usize; 3] {
     for agent in 0..3 {
-        sim.ready(agent).await;
+        let _ = sim.ready(agent).await;
     }
     let leader = find_leader(sim).await;
     [leader, (leader + 1) % 3, (leader + 2) % 3]

@@ -72,7 +72,7 @@ fn violations_with_clock_rates(ppm: i64) -> usize {
         let lease = Arc::new(sim.ready(holder).await.acquire("orders.db").await.unwrap());
         sim.record_tenure(holder, &lease, Mode::Exclusive);
         sim.nemesis(NemesisOp::Isolate(holder));
-        sim.ready((holder + 1) % 3).await.acquire("orders.db").await.unwrap();
+        let _ = sim.ready((holder + 1) % 3).await.acquire("orders.db").await.unwrap();
     });
     check::all(&report.unwrap().history).len()
 }

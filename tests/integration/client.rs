@@ -452,7 +452,7 @@ async fn client_never_switches_to_another_cluster() {
     assert!(lease.is_err(), "granted by another cluster");
     assert_eq!(second.status().leases, 0);
     network.heal("c", "a:1");
-    client.try_acquire("x").await.unwrap();
+    let _ = client.try_acquire("x").await.unwrap();
     client.close().await;
     first.shutdown().await;
     second.shutdown().await;

@@ -52,7 +52,7 @@ async fn partitioned_leader_loses_its_lease_and_returns_after_the_heal() {
     assert!(matches!(cluster.leader().await, Err(TestClusterError::NoLeader { .. })));
     cluster.heal();
     cluster.leader().await.unwrap();
-    timeout(PATIENCE, cluster.agent(old).unwrap().acquire("b")).await.unwrap().unwrap();
+    let _ = timeout(PATIENCE, cluster.agent(old).unwrap().acquire("b")).await.unwrap().unwrap();
     cluster.shutdown().await;
 }
 
@@ -97,7 +97,7 @@ async fn lease_of_a_client_survives_the_kill_and_restart_of_all_agents() {
         cluster.kill(index).await.unwrap();
     }
     for index in 0..3 {
-        cluster.restart(index).await.unwrap();
+        let _ = cluster.restart(index).await.unwrap();
     }
     assert_eq!(cluster.agent(2).unwrap().holder("a").await.unwrap().unwrap().token, lease.token());
     assert!(lease.check().is_ok());
@@ -140,7 +140,7 @@ async fn pair() -> (TestCluster, usize, usize) {
 
 async fn time_of_an_acquire(cluster: &TestCluster, index: usize, name: &str) -> Duration {
     let begin = Instant::now();
-    timeout(PATIENCE, cluster.agent(index).unwrap().acquire(name)).await.unwrap().unwrap();
+    let _ = timeout(PATIENCE, cluster.agent(index).unwrap().acquire(name)).await.unwrap().unwrap();
     begin.elapsed()
 }
 
@@ -150,7 +150,7 @@ async fn assert_acquire_waits_for(cluster: &TestCluster, index: usize, heal: imp
     let mut acquire = pin!(agent.lease("waiting").ttl(LONG).acquire());
     assert!(timeout(SHORT, &mut acquire).await.is_err());
     heal();
-    timeout(PATIENCE, acquire).await.unwrap().unwrap();
+    let _ = timeout(PATIENCE, acquire).await.unwrap().unwrap();
 }
 
 #[tokio::test]

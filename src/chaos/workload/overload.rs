@@ -15,7 +15,7 @@ const TASKS: usize = 192;
 pub async fn overload(sim: Sim) {
     let start_floods = async {
         for agent in 0..sim.founders() {
-            sim.ready(agent).await;
+            let _ = sim.ready(agent).await;
             for number in 0..CLIENTS {
                 let task_sim = sim.clone();
                 drop(sim.spawn_on(agent, async move {

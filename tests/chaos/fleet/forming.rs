@@ -69,7 +69,7 @@ fn without_expect_only_init_forms_a_cluster_and_it_grants_at_once() {
         let handle = fleet.handle(1).unwrap();
         let cluster = fleet.spawn_on(1, async move { handle.init().await }).await.unwrap().unwrap();
         assert_eq!(fleet.settled_within(3 * S).await, cluster);
-        fleet.ready(0).await.lease("orders.db").ttl(60 * S).acquire().await.unwrap();
+        let _ = fleet.ready(0).await.lease("orders.db").ttl(60 * S).acquire().await.unwrap();
         let again = fleet.client(CLIENT, "operator").init().await;
         assert!(
             matches!(again, Err(InitError::AlreadyFormed { cluster: found }) if found == cluster),

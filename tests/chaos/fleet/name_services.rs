@@ -111,7 +111,7 @@ fn strangers_are_neither_joined_nor_followed_while_the_own_fleet_is_silent() {
             // The strangers get more than half of the listed addresses.
             fleet.partition(&[0, 1, 2], &[6, CLIENT]);
             fleet.start_strangers(vec![3, 4, 5, 7, 8], vec![3, 4, 5, 7, 8]);
-            fleet.ready(3).await;
+            let _ = fleet.ready(3).await;
             let result = client.lease("orders.db").wait_at_most(8 * S).acquire().await;
             assert!(result.is_err(), "the client has followed the strangers");
             fleet.start([6]);
@@ -136,7 +136,7 @@ fn fleets_with_different_cluster_names_stay_apart() {
                 fleet.configure(agent, move |builder| builder.ttl_max(TTL_MAX).cluster_name(name));
                 fleet.apply(NemesisOp::Restart(agent));
             }
-            fleet.ready(agents.start).await;
+            let _ = fleet.ready(agents.start).await;
         }
         let held = fleet.ready(0).await.acquire("orders.db").await.unwrap();
         hide(Vec::new());

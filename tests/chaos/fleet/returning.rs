@@ -41,8 +41,8 @@ async fn return_before_others_stop(fleet: &Fleet, leaves: bool, moves: bool) {
                 fleet.apply(NemesisOp::SwapAddresses(agent, agent + 2));
             }
             fleet.start(3..5);
-            fleet.ready(3).await;
-            fleet.ready(4).await;
+            let _ = fleet.ready(3).await;
+            let _ = fleet.ready(4).await;
         };
         fleet.within(remembered_for - 200 * MS, "the agents return", returned).await;
     }
@@ -93,7 +93,7 @@ fn late_request_to_step_down_leaves_the_next_start_its_vote() {
         fleet.apply(NemesisOp::PowerLoss(3));
         set_link(LinkConditions::default());
         fleet.start([3]);
-        fleet.ready(3).await;
+        let _ = fleet.ready(3).await;
         assert!(fleet.now() < arrival, "the agent returned after its request had arrived");
         while fleet.now() < arrival + S {
             assert_eq!(fleet.voters(leader), [0, 1, 2, 3, 4]);

@@ -151,7 +151,7 @@ fn lease_is_renewed_while_a_synchronous_program_does_something_else() {
     of_client.check().unwrap();
     // A drop needs no runtime either.
     drop(of_agent);
-    runtime.block_on(client.acquire("a")).unwrap();
+    let _ = runtime.block_on(client.acquire("a")).unwrap();
     runtime.block_on(client.close());
     runtime.block_on(agent.shutdown());
 }

@@ -133,7 +133,7 @@ async fn recovered_agent_keeps_its_leases_and_other_agents_join_it() {
     assert!(next.token() > lease.token());
     // The three voters tolerate one failure.
     one.shutdown().await;
-    with_timeout("a grant by the other two", three.acquire("newer")).await.unwrap();
+    let _ = with_timeout("a grant by the other two", three.acquire("newer")).await.unwrap();
     lease.check().unwrap();
     drop((lease, next));
     for agent in [two, three] {
@@ -175,7 +175,7 @@ async fn recovered_cluster_and_old_majority_stay_separate() {
     again[1].shutdown().await;
     let addresses = [&cluster.addresses[old[0]], &cluster.addresses[survivor]];
     let client = Client::builder("d").agents(addresses).connect().await.unwrap();
-    client.lease("y").wait_at_most(Duration::from_secs(10)).acquire().await.unwrap();
+    let _ = client.lease("y").wait_at_most(Duration::from_secs(10)).acquire().await.unwrap();
     assert_eq!(client.status().await.unwrap().cluster, recovered.cluster);
     client.close().await;
     drop((old_lease, new_lease));
@@ -187,7 +187,7 @@ async fn recovered_cluster_and_old_majority_stay_separate() {
     std::fs::rename(&dir, dir.with_extension("recovered")).unwrap();
     std::fs::rename(&backup, &dir).unwrap();
     cluster.start_all().await;
-    with_timeout("a grant by all three", cluster.agents[survivor].acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant by all three", cluster.agents[survivor].acquire("x")).await.unwrap();
     cluster.stop_all().await;
 }
 

@@ -139,7 +139,7 @@ async fn unreachable_waiter_leaves_the_queue_until_it_returns() {
     cluster.rejoin(followers[0]);
     cluster.wait_for_waiters(leader, "x", 1).await;
     held.release().await.unwrap();
-    with_timeout("the waiter's grant", waiting).await.unwrap().unwrap();
+    let _ = with_timeout("the waiter's grant", waiting).await.unwrap().unwrap();
     cluster.stop_all().await;
 }
 
@@ -253,7 +253,9 @@ async fn shutdown_releases_leases_and_transfers_leadership() {
     let stopped = cluster.agents[leader].acquire("y").await.unwrap_err();
     assert!(matches!(stopped, AcquireError::Stopped { .. }), "{stopped}");
     cluster.leader_among(&followers).await;
-    with_timeout("the name of the dropped lease", cluster.agents[followers[1]].acquire("z")).await.unwrap();
+    let _ = with_timeout("the name of the dropped lease", cluster.agents[followers[1]].acquire("z"))
+        .await
+        .unwrap();
     drop(next);
     cluster.stop_all().await;
 }

@@ -135,7 +135,7 @@ async fn lease_over_http_is_the_same_at_every_agent_until_it_is_released() {
         assert_eq!(status, 410, "{problem}");
         assert!(problem["detail"].as_str().unwrap().contains("released"), "{problem}");
     }
-    cluster.agents[2].try_acquire("orders").await.unwrap();
+    let _ = cluster.agents[2].try_acquire("orders").await.unwrap();
     drop(http);
     cluster.stop_all().await;
 }

@@ -185,7 +185,7 @@ async fn waiter_leaves_the_queue_when_it_is_dropped_or_times_out() {
         assert!(matches!(refused, Err(AcquireError::Held { .. })), "{refused:?}");
     }
     request("free").acquire().await.unwrap().release().await.unwrap();
-    request("free").try_acquire().await.unwrap();
+    let _ = request("free").try_acquire().await.unwrap();
     held.check().unwrap();
     cluster.stop_all().await;
 }

@@ -88,7 +88,7 @@ async fn joining_agents_become_voters_in_twos() {
     cluster.agents.remove(0).shutdown().await;
     lease.check().unwrap();
     with_timeout("the release", lease.release()).await.unwrap();
-    with_timeout("a grant by the remaining agents", two.acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant by the remaining agents", two.acquire("x")).await.unwrap();
     for agent in [one, two] {
         agent.shutdown().await;
     }
@@ -183,13 +183,13 @@ async fn leaving_members_release_their_leases_and_transfer_leadership() {
     with_timeout("the learner to leave", learner.leave()).await.unwrap();
     assert!(learner.has_left() && learner.status().stopped.is_some());
     assert_eq!(learner_lease.lost().await.reason, LossReason::AgentStopped);
-    with_timeout("the learner's lease", learner_waiter).await.unwrap();
+    let _ = with_timeout("the learner's lease", learner_waiter).await.unwrap();
     wait_for_members(follower, "three members", |members| members.len() == 3).await;
 
     let node = leader.status().node;
     with_timeout("the leader to leave", leader.leave()).await.unwrap();
     assert_eq!(leader_lease.lost().await.reason, LossReason::AgentStopped);
-    with_timeout("the leader's lease", leader_waiter).await.unwrap();
+    let _ = with_timeout("the leader's lease", leader_waiter).await.unwrap();
     let members = wait_for_members(follower, "two members", |members| members.len() == 2).await;
     assert!(!nodes(&members).contains(&node));
     // One more member can leave. The last one can't, because it is the only voter.
@@ -201,7 +201,7 @@ async fn leaving_members_release_their_leases_and_transfer_leadership() {
         matches!(&refused, MemberError::Refused { detail } if detail.contains("only voter")),
         "{refused}"
     );
-    with_timeout("a grant after the refusal", last.acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant after the refusal", last.acquire("x")).await.unwrap();
     last.shutdown().await;
 }
 
@@ -231,10 +231,11 @@ async fn dead_voter_does_not_prevent_a_leave_and_a_reachable_member_is_not_remov
     cluster.isolate(isolated);
     with_timeout("the leave", cluster.agents[leaving].leave()).await.unwrap();
     // With the dead voter, the last one would have no majority.
-    with_timeout("a grant by the last voter", cluster.agents[other].acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant by the last voter", cluster.agents[other].acquire("x")).await.unwrap();
     let node = cluster.agents[isolated].status().node;
     cluster.rejoin(isolated);
-    with_timeout("a grant to the returning agent", cluster.agents[isolated].acquire("y")).await.unwrap();
+    let _ =
+        with_timeout("a grant to the returning agent", cluster.agents[isolated].acquire("y")).await.unwrap();
     // A reachable member can't be removed. It must leave by itself.
     wait_for_members(&cluster.agents[other], "a recent response of the member", |members| {
         let is_recent = |ago| ago < Duration::from_millis(100);
@@ -258,7 +259,7 @@ async fn removed_learner_becomes_a_member_again_when_it_returns() {
     let members =
         wait_for_members(&cluster.agents[0], "the learner to return", |members| members.len() == 2).await;
     assert!(nodes(&members).contains(&node));
-    with_timeout("a grant", learner.acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant", learner.acquire("x")).await.unwrap();
     learner.shutdown().await;
     cluster.stop_all().await;
 }
@@ -284,7 +285,7 @@ async fn restarted_agent_keeps_its_node_id_at_another_address() {
     let stopped = cluster.followers().await.into_iter().find(|n| *n != moved).unwrap();
     let stopped = cluster.agents.remove(stopped);
     stopped.shutdown().await;
-    with_timeout("a grant by the remaining agents", cluster.agents[0].acquire("x")).await.unwrap();
+    let _ = with_timeout("a grant by the remaining agents", cluster.agents[0].acquire("x")).await.unwrap();
     cluster.stop_all().await;
 }
 

@@ -66,7 +66,7 @@ async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
     cluster.wait_for_waiters(0, "x", 1).await;
     cluster.agents[2].revoke("x", "maintenance").await.unwrap();
     provider.release(guard).await.unwrap();
-    with_timeout("the next waiter's grant", next).await.unwrap().unwrap();
+    let _ = with_timeout("the next waiter's grant", next).await.unwrap().unwrap();
     cluster.stop_all().await;
 }
 

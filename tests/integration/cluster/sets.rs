@@ -142,7 +142,7 @@ async fn options_that_make_no_sense_on_a_set_are_refused_with_the_reason() {
     assert!(lease.check().is_ok());
     // The release of a dropped set comes before the next request.
     drop(lease);
-    agent.try_acquire("b").await.unwrap();
+    let _ = agent.try_acquire("b").await.unwrap();
     cluster.stop_all().await;
 }
 
@@ -156,6 +156,6 @@ async fn each_name_of_a_set_counts_for_the_quotas() {
     let _held = agent.lease_all(["a", "b"]).acquire().await.unwrap();
     let error = agent.lease_all(["c", "d"]).acquire().await.unwrap_err();
     assert!(error.to_string().contains("leases_per_agent"), "{error}");
-    agent.acquire("c").await.unwrap();
+    let _ = agent.acquire("c").await.unwrap();
     agent.shutdown().await;
 }

@@ -212,7 +212,7 @@ async fn request_of_a_workers_program_passes_a_subtree_that_waits_for_the_worker
     let _worker = agent.shards("orders", 1).program("job").join().await.unwrap();
     let subtree = tokio::spawn(agent.lease_subtree("orders").acquire());
     ask_until("the waiter", async || agent.inspect("orders").await.unwrap().waiter_count > 0).await;
-    agent.lease("orders/row/7").program("job").try_acquire().await.unwrap();
+    let _ = agent.lease("orders/row/7").program("job").try_acquire().await.unwrap();
     subtree.abort();
     cluster.stop_all().await;
 }

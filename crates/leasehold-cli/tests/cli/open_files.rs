@@ -137,7 +137,7 @@ fn clients_leave_files_for_storage_members_and_operators() {
     drop(joiner);
     agent.write_until_a_new_log_file(&clients[0], || ());
     drop(clients);
-    wait_for("room for a client", || agent.connect("late").ok());
+    let _ = wait_for("room for a client", || agent.connect("late").ok());
 }
 
 /// As in a program that embeds an agent.

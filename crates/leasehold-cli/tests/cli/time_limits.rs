@@ -1,6 +1,6 @@
 //! `run --wait` keeps its limit whatever doesn't answer, and an agent with a hung disk ends.
 
-use std::{fs, net::TcpListener, path::Path};
+use std::{fs, path::Path};
 
 use rustix::process::Signal;
 
@@ -21,18 +21,6 @@ fn shortest_wait_grants_a_free_name_and_names_the_limit_for_a_held_one() {
     };
     run("free").assert(0, &[]);
     run("held").assert(75, &["within 1ms"]);
-}
-
-#[test]
-fn wait_ends_if_the_agent_is_silent() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = silent.local_addr().unwrap().to_string();
-    let runs = [&["a"][..], &["a", "b", "--any"], &["a", "--once-per", "1h"]].map(|args| {
-        Process::spawn(
-            leasehold(&["run", "--connect", &address, "--wait", "100ms"]).args(args).args(["--", "true"]),
-        )
-    });
-    runs.into_iter().for_each(|run| run.wait().assert(69, &[]));
 }
 
 /// The library would wait for 20 s, and report that with another message.

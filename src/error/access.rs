@@ -46,6 +46,20 @@ pub enum AccessError {
         /// How long the response took.
         elapsed: Duration,
     },
+    /// The time of [`write_within`](crate::Access::write_within) has ended. *No effect*, unless `has_unknown_effect` is
+    /// set: then a lease may have been granted, and expires.
+    #[error("{lease} was not granted within {within:?} ({detail}); wait longer, or check who holds it")]
+    #[non_exhaustive]
+    TimedOut {
+        /// The write lease.
+        lease: String,
+        /// The time that was allowed.
+        within: Duration,
+        /// Why the last attempt failed.
+        detail: String,
+        /// Whether the last attempt may have had an effect.
+        has_unknown_effect: bool,
+    },
     /// *Unknown effect*: the guard is not valid any more, but its release was not confirmed.
     #[error("it is unknown whether {lease} was released ({detail}); it expires within {ttl:?} at the latest")]
     ReleaseUnknown {
@@ -65,13 +79,13 @@ impl AccessError {
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::AlreadyWriting | Self::TooLate { .. })
+        matches!(self, Self::AlreadyWriting | Self::TooLate { .. } | Self::TimedOut { .. })
     }
 
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::ReleaseUnknown { .. })
+        matches!(self, Self::ReleaseUnknown { .. } | Self::TimedOut { has_unknown_effect: true, .. })
     }
 }
 
@@ -87,6 +101,8 @@ pub struct WriteLost {
     pub reason: LossReason,
     /// The provider's error for the last heartbeat, if this may be the cause.
     pub last_failure: Option<Box<str>>,
+    /// Whether the deadline passed because the program's runtime didn't run the heartbeats.
+    pub(crate) has_runtime_stood_still: bool,
 }
 
 impl fmt::Display for WriteLost {
@@ -95,7 +111,15 @@ impl fmt::Display for WriteLost {
         if let Some(token) = self.token {
             write!(f, " (token {token})")?;
         }
-        write!(f, " is lost: {}", self.reason)?;
+        if self.has_runtime_stood_still {
+            f.write_str(
+                " is lost: its heartbeats were not sent in time, because the tokio runtime that acquired it stood still \
+                 (a current-thread runtime runs only inside block_on), was blocked or dropped, or this process was \
+                 suspended; acquire it again on a multi-thread runtime, and keep blocking work off its threads",
+            )?;
+        } else {
+            write!(f, " is lost: {}", self.reason)?;
+        }
         match &self.last_failure {
             Some(failure) => write!(f, " (the last heartbeat failed: {failure})"),
             None => Ok(()),

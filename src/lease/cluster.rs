@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::Timing,
     error::{AcquireError, ReadError},
-    rpc::{Call, Filter, RenewResult, RequestError},
+    rpc::{Call, Filter, QueueStatus, RenewResult, RequestError},
     state_machine::{HolderInfo, WaiterInfo},
     types::{AgentName, LeaseId, Name, NameError, NodeId, Token},
 };
@@ -238,6 +238,20 @@ impl ClusterHandle {
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.requester().timing()
+    }
+
+    /// The holder of the name, if this lease id is its id. The agent answers for the id from its replica, so this waits
+    /// a moment for one that doesn't know the id yet.
+    pub(crate) async fn holder_with_id(
+        &self,
+        name: &Name,
+        id: LeaseId,
+    ) -> Result<Option<HolderInfo>, ReadError> {
+        const CATCH_UP_MS: u64 = 250;
+        let Some(holder) = self.read(Call::holder(name.clone())).await? else { return Ok(None) };
+        let status = self.read(Call::await_grant(id, CATCH_UP_MS)).await?;
+        // No two grants of a cluster have the same token.
+        Ok((status == QueueStatus::Holding(holder.token)).then_some(holder))
     }
 
     /// Renews a lease by its id alone. False if it isn't held any more.

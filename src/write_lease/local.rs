@@ -23,7 +23,7 @@ use std::{
 
 use async_trait::async_trait;
 
-use super::{LeaseGuard, WriteLeaseProvider, not_held};
+use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
 use crate::{
     error::AcquireError,
     lease::Result,
@@ -167,6 +167,10 @@ impl WriteLeaseProvider for LocalLease {
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
         self.registry.release(&self.name, guard.id()?);
         Ok(())
+    }
+
+    fn is_built_in(&self, _: BuiltIn) -> bool {
+        true
     }
 }
 

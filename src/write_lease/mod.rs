@@ -19,6 +19,7 @@ mod local;
 mod local_expiry;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod provider_errors;
 mod raft;
 #[cfg(feature = "redis")]
 mod redis;
@@ -31,6 +32,7 @@ use std::fmt;
 
 use async_trait::async_trait;
 
+use self::sealed::BuiltIn;
 pub use self::{local::LocalLease, raft::RaftLease, store::StoreLease};
 use crate::{
     lease::{Error, Result},
@@ -41,6 +43,7 @@ use crate::{
 ///
 /// Dropping a guard releases nothing: a lease that is neither renewed nor released expires.
 #[derive(Clone, PartialEq, Eq)]
+#[must_use = "without its guard, the lease can't be renewed or released, and expires"]
 pub struct LeaseGuard {
     /// Identifies the lease to its provider. Anyone who knows it can release the lease: keep it out of logs.
     pub lease_id: String,
@@ -76,11 +79,40 @@ fn not_held(id: LeaseId, name: &Name) -> Error {
     Error::ForeignGuard { detail: format!("{id} doesn't hold {name:?} any more; acquire it again") }
 }
 
+mod sealed {
+    /// Other crates can't name this type, so they can't override a method that takes it.
+    pub struct BuiltIn;
+}
+
 /// Grants a write lease to one writer at a time.
 ///
 /// A provider must guarantee that after `acquire` succeeded, no other `acquire` of the same resource succeeds before
 /// the lease expires or is released. Callers may drop its futures at any await; a lease that was granted to a dropped
 /// future expires.
+///
+/// `?` turns a message, a boxed error and the common errors of `std` and chrono into [`Error::Provider`]. For an error
+/// type of your own, implement `From` once. For that of another crate, use `.map_err(Error::provider)?`.
+///
+/// ```
+/// #[derive(Debug, thiserror::Error)]
+/// #[error("{0} is writing")]
+/// struct Busy(String);
+///
+/// impl From<Busy> for leasehold::Error {
+///     fn from(busy: Busy) -> Self {
+///         Self::provider(busy)
+///     }
+/// }
+///
+/// fn last_grant() -> leasehold::Result<u64> {
+///     let text = std::fs::read_to_string("grants.txt")?;
+///     let (grant, writer) = text.split_once(' ').ok_or("grants.txt is damaged")?;
+///     if !writer.is_empty() {
+///         Err(Busy(writer.to_owned()))?;
+///     }
+///     Ok(grant.parse()?)
+/// }
+/// ```
 #[async_trait]
 pub trait WriteLeaseProvider: Send + Sync {
     /// Acquires the lease, without waiting for another writer.
@@ -105,6 +137,13 @@ pub trait WriteLeaseProvider: Send + Sync {
     /// # Errors
     /// If the lease may not be released: then it expires.
     async fn release(&self, guard: LeaseGuard) -> Result<()>;
+
+    /// Whether this library has written the provider, so that its calls may run on the library's thread. Not part of
+    /// the interface: it recognizes such a provider in [`WriteLease::Custom`].
+    #[doc(hidden)]
+    fn is_built_in(&self, _: BuiltIn) -> bool {
+        false
+    }
 }
 
 /// Where a write lease comes from.
@@ -124,7 +163,7 @@ pub enum WriteLease {
     },
     /// Any other provider.
     Custom(Box<dyn WriteLeaseProvider>),
-    /// A cluster of agents that this process belongs to.
+    /// A cluster of agents, through an agent or a client in this process.
     Raft(RaftLease),
     /// Another system, such as a file or a database.
     Store(StoreLease),
@@ -191,6 +230,10 @@ impl WriteLeaseProvider for WriteLease {
 
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
         self.provider()?.release(guard).await
+    }
+
+    fn is_built_in(&self, _: BuiltIn) -> bool {
+        self.provider().is_ok_and(|provider| provider.is_built_in(BuiltIn))
     }
 }
 

@@ -9,16 +9,99 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 
-use super::{LeaseGuard, WriteLeaseProvider, not_held};
+use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
 use crate::{
     agent::Agent,
-    lease::{Error, Lease, LeaseRequest, Result},
-    runtime::BoxFuture,
-    types::{LeaseId, Name, Token},
+    client::Client,
+    lease::{ClusterHandle, Error, Lease, LeaseRequest, Result},
+    runtime::{
+        BoxFuture,
+        clock::{Clock as _, SystemClock},
+        lock,
+    },
+    types::{LeaseId, Moment, Name, Token},
 };
 
-/// The write lease on one name, granted by an agent's cluster.
+/// An [`Agent`], a [`Client`], or a pointer to one of them.
+#[diagnostic::on_unimplemented(message = "`{Self}` is neither an `Agent` nor a `Client`")]
+pub trait AgentOrClient {
+    /// A clone, which keeps the agent or client running.
+    fn participant(&self) -> Participant;
+}
+
+impl AgentOrClient for Agent {
+    fn participant(&self) -> Participant {
+        Participant(Arc::new(self.clone()))
+    }
+}
+
+impl AgentOrClient for Client {
+    fn participant(&self) -> Participant {
+        Participant(Arc::new(self.clone()))
+    }
+}
+
+impl<P: Deref<Target: AgentOrClient>> AgentOrClient for P {
+    fn participant(&self) -> Participant {
+        (**self).participant()
+    }
+}
+
+/// An agent or a client. A trait object, because otherwise the compiler examines every type of an agent for each
+/// `async_trait` method that uses a write lease. That takes more than a second for each, also in the embedding program.
+#[derive(Clone)]
+pub struct Participant(Arc<dyn FindLease>);
+
+/// Finds a lease that was granted elsewhere by its id.
+trait FindLease: Deref<Target = ClusterHandle> + Send + Sync {
+    /// The token, if the id holds the name as far as this process knows. `renewed` is the token from its last
+    /// heartbeat. No network traffic.
+    fn find_here(&self, name: &Name, id: LeaseId, renewed: Option<Token>) -> Option<Token>;
+
+    /// The token and the ttl, if the id holds the name. Asks the cluster.
+    fn find_in_cluster<'a>(
+        &'a self,
+        name: &'a Name,
+        id: LeaseId,
+    ) -> BoxFuture<'a, Result<Option<(Token, Duration)>>>;
+}
+
+impl FindLease for Agent {
+    fn find_here(&self, name: &Name, id: LeaseId, _: Option<Token>) -> Option<Token> {
+        self.find_local(id).filter(|(held, _)| held == name).map(|(_, holder)| holder.token)
+    }
+
+    fn find_in_cluster<'a>(
+        &'a self,
+        name: &'a Name,
+        id: LeaseId,
+    ) -> BoxFuture<'a, Result<Option<(Token, Duration)>>> {
+        Box::pin(async move {
+            let found = self.find(id).await?.filter(|(held, _)| held == name);
+            Ok(found.map(|(_, holder)| (holder.token, holder.ttl)))
+        })
+    }
+}
+
+impl FindLease for Client {
+    fn find_here(&self, _: &Name, _: LeaseId, renewed: Option<Token>) -> Option<Token> {
+        renewed
+    }
+
+    fn find_in_cluster<'a>(
+        &'a self,
+        name: &'a Name,
+        id: LeaseId,
+    ) -> BoxFuture<'a, Result<Option<(Token, Duration)>>> {
+        Box::pin(
+            async move { Ok(self.holder_with_id(name, id).await?.map(|holder| (holder.token, holder.ttl))) },
+        )
+    }
+}
+
+/// The write lease on one name, granted by the cluster of an [`Agent`] or a [`Client`].
 ///
 /// - [`acquire`](WriteLeaseProvider::acquire) fails if another writer holds the name; it doesn't wait.
 /// - [`heartbeat`](WriteLeaseProvider::heartbeat) renews the lease. There is no renewal in the background, and after
@@ -39,29 +122,47 @@ use crate::{
 /// ```
 #[derive(Clone)]
 pub struct RaftLease {
-    /// A trait object, because otherwise the compiler examines every type of an agent for each `async_trait` method that
-    /// uses a write lease. That takes more than a second for each, also in the embedding program.
-    agent: Arc<dyn Deref<Target = Agent> + Send + Sync>,
+    participant: Participant,
     name: Name,
     ttl: Option<Duration>,
+    metadata: Bytes,
     /// The leases granted through this value and its clones.
     granted: Arc<Mutex<BTreeMap<LeaseId, Arc<Lease>>>>,
+    /// The last lease that was granted elsewhere and renewed here.
+    adopted: Arc<Mutex<Option<AdoptedLease>>>,
+}
+
+#[derive(Clone, Copy)]
+struct AdoptedLease {
+    id: LeaseId,
+    token: Token,
+    deadline: Moment,
 }
 
 impl RaftLease {
-    /// The write lease on this name.
+    /// The write lease on this name. The first argument is an [`Agent`] or a [`Client`], which this value keeps running.
     ///
     /// # Errors
     /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
-    pub fn new(agent: &Agent, name: &str) -> Result<Self> {
+    pub fn new(agent: &impl AgentOrClient, name: &str) -> Result<Self> {
         let name = Name::new(name).map_err(crate::AcquireError::Name)?;
-        Ok(Self { agent: Arc::new(Box::new(agent.clone())), name, ttl: None, granted: Arc::default() })
+        let (metadata, granted, adopted) = Default::default();
+        Ok(Self { participant: agent.participant(), name, ttl: None, metadata, granted, adopted })
     }
 
-    /// Sets the ttl. Default: the agent's.
+    /// Sets the ttl. Default: the cluster's.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets up to 4 KiB of data that others see beside the writer's name, such as its address. With more, `acquire` fails.
+    ///
+    /// A reader finds it with [`ClusterHandle::holder`], and learns of a new writer with [`ClusterHandle::watch`].
+    #[must_use]
+    pub fn metadata(mut self, metadata: impl Into<Bytes>) -> Self {
+        self.metadata = metadata.into();
         self
     }
 
@@ -72,31 +173,30 @@ impl RaftLease {
     }
 
     /// The fencing token of a guard on this name, while it is held. For a guard that was granted elsewhere, the
-    /// answer comes from the agent's replica, which may be behind.
+    /// answer comes from the agent's replica, which may be behind. A client has no replica, and knows such a guard after
+    /// a heartbeat.
     #[must_use]
     pub fn token(&self, guard: &LeaseGuard) -> Option<Token> {
         let id = guard.id().ok()?;
-        match self.granted_here(id) {
-            Some(lease) => lease.check().ok().map(|()| lease.token()),
-            None => self
-                .agent
-                .find_local(id)
-                .filter(|(name, _)| *name == self.name)
-                .map(|(_, holder)| holder.token),
+        if let Some(lease) = self.granted_here(id) {
+            return lease.check().ok().map(|()| lease.token());
         }
+        let adopted =
+            lock(&self.adopted).filter(|lease| lease.id == id && SystemClock.now() < lease.deadline);
+        self.participant.0.find_here(&self.name, id, adopted.map(|lease| lease.token))
     }
 
-    /// Acquires a lease that the agent renews in the background.
-    pub(crate) async fn acquire_renewed(&self) -> Result<Lease> {
-        Ok(self.request().try_acquire().await?)
-    }
-
-    fn request(&self) -> LeaseRequest {
-        let request = self.agent.lease(self.name.as_str());
+    /// A request for a lease that the agent or client renews in the background.
+    pub(super) fn request(&self) -> LeaseRequest {
+        let request = self.cluster().lease(self.name.as_str()).metadata(self.metadata.clone());
         match self.ttl {
             Some(ttl) => request.ttl(ttl),
             None => request,
         }
+    }
+
+    fn cluster(&self) -> &ClusterHandle {
+        &self.participant.0
     }
 
     fn granted(&self) -> MutexGuard<'_, BTreeMap<LeaseId, Arc<Lease>>> {
@@ -105,12 +205,6 @@ impl RaftLease {
 
     fn granted_here(&self, id: LeaseId) -> Option<Arc<Lease>> {
         self.granted().get(&id).cloned()
-    }
-
-    /// Whether the lease id holds this name. Needed for a guard that another value has granted, or this process
-    /// before a restart.
-    fn is_held(&self, id: LeaseId) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move { Ok(self.agent.find(id).await?.is_some_and(|(name, _)| name == self.name)) })
     }
 }
 
@@ -132,9 +226,15 @@ impl WriteLeaseProvider for RaftLease {
         if let Some(lease) = self.granted_here(id) {
             return Ok(lease.renew().await?);
         }
-        if self.is_held(id).await? && self.agent.renew_by_id(id).await? {
+        // Another value has granted the guard, or this process before a restart.
+        let sent = SystemClock.now();
+        if let Some((token, ttl)) = self.participant.0.find_in_cluster(&self.name, id).await?
+            && self.cluster().renew_by_id(id).await?
+        {
+            *lock(&self.adopted) = Some(AdoptedLease { id, token, deadline: sent + ttl });
             return Ok(());
         }
+        lock(&self.adopted).take_if(|lease| lease.id == id);
         Err(not_held(id, &self.name))
     }
 
@@ -144,10 +244,15 @@ impl WriteLeaseProvider for RaftLease {
         if let Some(lease) = granted {
             return lease.release_boxed().await.map(drop).map_err(Error::from);
         }
-        if self.is_held(id).await? {
-            self.agent.release_by_id(id).await?;
+        lock(&self.adopted).take_if(|lease| lease.id == id);
+        if self.participant.0.find_in_cluster(&self.name, id).await?.is_some() {
+            self.cluster().release_by_id(id).await?;
         }
         Ok(())
+    }
+
+    fn is_built_in(&self, _: BuiltIn) -> bool {
+        true
     }
 }
 

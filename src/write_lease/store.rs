@@ -6,6 +6,9 @@
 //! Each system has a constructor of `StoreLease`. Rejected: a type for each system. With one type, a system needs only three
 //! functions.
 //!
+//! Requests run on the library's thread, and so do the tasks of their connections. So a connection or a session stays alive
+//! while the program's runtime stands still.
+//!
 //! # Why there is only one holder
 //!
 //! The system grants a lease to one id at a time, and compares the id in the same step that changes the lease. This
@@ -23,12 +26,12 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 
-use super::{LeaseGuard, WriteLeaseProvider, not_held};
+use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
 use crate::{
     error::{AcquireError, StoreError},
     lease::{Error, Result},
     runtime::{
-        self,
+        self, BoxFuture, HostSettings,
         clock::{self, Clock as _, SystemClock},
     },
     types::{LeaseId, Name, Token, limits::TTL_MAX},
@@ -188,6 +191,11 @@ impl StoreLease {
     }
 }
 
+/// Runs a call on the library's thread. Dropping the future ends the call.
+async fn on_own_thread<T: Send + 'static>(call: BoxFuture<'static, T>) -> T {
+    runtime::run_start(HostSettings::default(), call).await
+}
+
 #[async_trait]
 impl WriteLeaseProvider for StoreLease {
     async fn acquire(&self) -> Result<LeaseGuard> {
@@ -198,24 +206,34 @@ impl WriteLeaseProvider for StoreLease {
         }
         let request = self.request(LeaseId::from_bits(runtime::random_u128()));
         let sent = SystemClock.now();
-        let granted = self.send("acquire", || self.store.acquire(&request)).await?;
+        let (this, id) = (self.clone(), request.id);
+        let call = async move { this.send("acquire", || this.store.acquire(&request)).await };
+        let granted = on_own_thread(Box::pin(call)).await?;
         let token = granted.ok_or_else(|| StoreError::Held { lease: lease() })?;
         let remaining = self.ttl.saturating_sub(SystemClock.now().since(sent));
-        let lease_id = format!("{}-{token}", request.id.reveal());
+        let lease_id = format!("{}-{token}", id.reveal());
         Ok(LeaseGuard { lease_id, expires_at: clock::wall_after(remaining) })
     }
 
     async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()> {
         let (request, token) = self.parse_guard(guard)?;
-        match self.send("renew", || self.store.renew(&request, token)).await? {
+        let (this, id) = (self.clone(), request.id);
+        let call = async move { this.send("renew", || this.store.renew(&request, token)).await };
+        match on_own_thread(Box::pin(call)).await? {
             true => Ok(()),
-            false => Err(not_held(request.id, &request.name)),
+            false => Err(not_held(id, &self.name)),
         }
     }
 
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
         let (request, token) = self.parse_guard(&guard)?;
-        self.send("release", || self.store.release(&request, token)).await
+        let this = self.clone();
+        let call = async move { this.send("release", || this.store.release(&request, token)).await };
+        on_own_thread(Box::pin(call)).await
+    }
+
+    fn is_built_in(&self, _: BuiltIn) -> bool {
+        true
     }
 }
 
@@ -247,7 +265,7 @@ pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// Whether the text of an error says that one side of a TLS connection doesn't accept the other. The clients wrap the
 /// errors of rustls in different ways, and some keep only the text.
-#[cfg(any(feature = "dynamodb", feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "dynamodb", feature = "etcd", feature = "postgres", feature = "redis"))]
 pub(super) fn is_tls_refusal(text: &str) -> bool {
     const ALERTS: [&str; 8] = [
         "AccessDenied",

@@ -16,11 +16,18 @@ use std::{
 };
 
 use leasehold::{
-    Agent, Error, InProcessNetwork, LeaseGuard, LocalLease, RaftLease, Result, Timing, WriteLease,
-    WriteLeaseProvider, conformance::Conformance,
+    Access, Agent, Client, Error, InProcessNetwork, LeaseGuard, LocalLease, RaftLease, Result, Timing,
+    WriteLease, WriteLeaseProvider, conformance::Conformance,
 };
 
+use crate::cluster::fixture::simulate_time;
+
 const TTL: Duration = Duration::from_secs(2);
+/// The lock table's dates differ from the library's by the real time between the starts of their clocks. This is far more.
+const TABLE_TTL: Duration = Duration::from_secs(200);
+
+/// For each test with a `LocalLease`. All of them expire by one clock, but each test in simulated time has its own.
+pub(crate) static LOCAL_LEASES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// A provider as another project would write it. It uses nothing but the interface for write leases.
 mod third_party {
@@ -30,8 +37,23 @@ mod third_party {
     };
 
     use async_trait::async_trait;
-    use chrono::Utc;
+    use chrono::{DateTime, Utc};
     use leasehold::{Error, LeaseGuard, Result, Token, WriteLeaseProvider};
+    use tokio::time::Instant;
+
+    /// A wall clock that advances with tokio's time.
+    #[derive(Clone, Copy)]
+    pub(crate) struct WallClock(DateTime<Utc>, Instant);
+
+    impl WallClock {
+        pub(crate) fn start() -> Self {
+            Self(Utc::now(), Instant::now())
+        }
+
+        fn now(self) -> DateTime<Utc> {
+            self.0 + self.1.elapsed()
+        }
+    }
 
     /// A lock table in memory: the lease, and the number of grants.
     pub(crate) type LockTable = Mutex<(Option<LeaseGuard>, u64)>;
@@ -40,6 +62,7 @@ mod third_party {
     pub(crate) struct LockTableLease {
         pub(crate) table: Arc<LockTable>,
         pub(crate) ttl: Duration,
+        pub(crate) clock: WallClock,
     }
 
     /// The number of the grant is in the lease id.
@@ -51,20 +74,20 @@ mod third_party {
     impl WriteLeaseProvider for LockTableLease {
         async fn acquire(&self) -> Result<LeaseGuard> {
             let mut table = self.table.lock().unwrap();
-            if let Some(other) = table.0.as_ref().filter(|other| other.expires_at > Utc::now()) {
+            if let Some(other) = table.0.as_ref().filter(|other| other.expires_at > self.clock.now()) {
                 return Err(Error::provider(format!("{} is writing", other.lease_id)));
             }
             table.1 += 1;
             let lease_id = format!("grant-{}", table.1);
-            let expires_at = Utc::now() + self.ttl;
+            let expires_at = self.clock.now() + self.ttl;
             table.0 = Some(LeaseGuard { lease_id: lease_id.clone(), expires_at });
             Ok(LeaseGuard { lease_id, expires_at })
         }
 
         async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()> {
             match self.table.lock().unwrap().0.as_mut() {
-                Some(lease) if lease.lease_id == guard.lease_id && lease.expires_at > Utc::now() => {
-                    lease.expires_at = Utc::now() + self.ttl;
+                Some(lease) if lease.lease_id == guard.lease_id && lease.expires_at > self.clock.now() => {
+                    lease.expires_at = self.clock.now() + self.ttl;
                     Ok(())
                 }
                 _ => Err(Error::provider("the lease has ended")),
@@ -82,23 +105,32 @@ mod third_party {
 }
 
 /// The writers of one process share a registry, so a new `LocalLease` stands for another writer.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn local_lease_conforms() {
+    let _alone = LOCAL_LEASES.lock().await;
+    simulate_time();
     let connect = |resource: &str| WriteLease::Custom(Box::new(LocalLease::new(resource).unwrap().ttl(TTL)));
     Conformance::new(TTL, connect).run().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn third_party_provider_conforms() {
+    lock_table_suite(|lease| Box::new(lease)).run().await.unwrap();
+}
+
+/// The suite in simulated time, for a provider that is built on the lock table.
+fn lock_table_suite(provider: fn(third_party::LockTableLease) -> Box<dyn WriteLeaseProvider>) -> Conformance {
+    simulate_time();
+    let clock = third_party::WallClock::start();
     let tables = Mutex::new(BTreeMap::<String, Arc<third_party::LockTable>>::new());
     let connect = move |resource: &str| {
         let table = tables.lock().unwrap().entry(resource.to_owned()).or_default().clone();
-        WriteLease::Custom(Box::new(third_party::LockTableLease { table, ttl: TTL }))
+        WriteLease::Custom(provider(third_party::LockTableLease { table, ttl: TABLE_TTL, clock }))
     };
-    Conformance::new(TTL, connect).tokens_from(third_party::token).run().await.unwrap();
+    Conformance::new(TABLE_TTL, connect).contention(TABLE_TTL * 5).tokens_from(third_party::token)
 }
 
-/// A cluster of three agents. Two of them write.
+/// A cluster of three agents in simulated time. Two of them write.
 pub(crate) struct RaftSetup {
     pub(crate) network: InProcessNetwork,
     pub(crate) agents: Vec<Agent>,
@@ -106,31 +138,37 @@ pub(crate) struct RaftSetup {
 
 impl RaftSetup {
     pub(crate) const TTL: Duration = TTL;
-    /// Long enough for a busy machine.
-    const START_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Returns two write leases for the same resource.
     pub(crate) async fn start() -> (Self, WriteLease, WriteLease) {
+        let setup = Self::start_agents(&["a:1", "b:1", "c:1"]).await;
+        let writer = |agent| WriteLease::Raft(RaftLease::new(agent, "graph.db").unwrap().ttl(Self::TTL));
+        let (a, b) = (writer(&setup.agents[0]), writer(&setup.agents[1]));
+        (setup, a, b)
+    }
+
+    async fn start_agents(founders: &[&str]) -> Self {
         let network = InProcessNetwork::new(1);
-        let founders = ["a:1", "b:1", "c:1"];
         let start = |at: &&str| {
             Agent::builder(*at)
                 .listen(*at)
-                .founders(founders)
+                .founders(founders.iter().copied())
                 .network(&network)
                 .timing(Timing::fast_lan())
-                .start_within(Self::START_TIMEOUT)
                 .start()
         };
         let agents = futures_util::future::try_join_all(founders.iter().map(start)).await.unwrap();
-        let writer = |agent| WriteLease::Raft(RaftLease::new(agent, "graph.db").unwrap().ttl(Self::TTL));
-        let (a, b) = (writer(&agents[0]), writer(&agents[1]));
-        (Self { network, agents }, a, b)
+        Self { network, agents }
+    }
+
+    pub(crate) async fn client(&self, name: &str) -> Client {
+        Client::builder(name).agents(["a:1"]).network(&self.network).connect().await.unwrap()
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn raft_lease_conforms() {
+    simulate_time();
     let (setup, _, _) = RaftSetup::start().await;
     let (agents, next) = (setup.agents.clone(), AtomicUsize::new(0));
     let connect = move |resource: &str| {
@@ -140,16 +178,44 @@ async fn raft_lease_conforms() {
     Conformance::new(TTL, connect).run().await.unwrap();
 }
 
-/// The suite must notice a provider that breaks the rules.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conformance_suite_finds_a_heartbeat_that_acquires_the_lease_again() {
-    let tables = Mutex::new(BTreeMap::<String, Arc<third_party::LockTable>>::new());
+#[tokio::test]
+async fn raft_lease_of_a_client_conforms() {
+    simulate_time();
+    let setup = RaftSetup::start_agents(&["a:1"]).await;
+    let (clients, next) = ([setup.client("one").await, setup.client("two").await], AtomicUsize::new(0));
     let connect = move |resource: &str| {
-        let table = tables.lock().unwrap().entry(resource.to_owned()).or_default().clone();
-        WriteLease::Custom(Box::new(ReacquiringLease(third_party::LockTableLease { table, ttl: TTL })))
+        let client = &clients[next.fetch_add(1, Ordering::Relaxed) % clients.len()];
+        WriteLease::Raft(RaftLease::new(client, resource).unwrap().ttl(TTL))
     };
-    let suite = Conformance::new(TTL, connect).contention(Duration::from_secs(2));
-    let error = suite.tokens_from(third_party::token).run().await.unwrap_err();
+    Conformance::new(TTL, connect).run().await.unwrap();
+}
+
+#[tokio::test]
+async fn reader_finds_the_metadata_of_a_writer_that_is_only_a_client() {
+    simulate_time();
+    let setup = RaftSetup::start_agents(&["a:1"]).await;
+    // Only the lease keeps this client running.
+    let lease = RaftLease::new(&Arc::new(setup.client("writer").await), "orders").unwrap().ttl(TTL);
+    let reader = setup.client("reader").await;
+    let writer = async || {
+        reader.holder("orders").await.unwrap().map(|writer| (writer.agent.to_string(), writer.metadata))
+    };
+
+    let guard = lease.clone().metadata("first:80").acquire().await.unwrap();
+    assert_eq!(writer().await, Some(("writer".to_owned(), "first:80".into())));
+    lease.release(guard).await.unwrap();
+    let error = lease.clone().metadata(vec![0; 4097]).acquire().await.unwrap_err();
+    assert!(matches!(error, Error::Acquire(leasehold::errors::AcquireError::Metadata { .. })), "{error}");
+
+    let guard = Access::read_write(WriteLease::Raft(lease.metadata("second:80"))).write().await.unwrap();
+    guard.guard(tokio::time::sleep(TTL * 2)).await.unwrap();
+    assert_eq!(writer().await, Some(("writer".to_owned(), "second:80".into())));
+}
+
+/// The suite must notice a provider that breaks the rules.
+#[tokio::test]
+async fn conformance_suite_finds_a_heartbeat_that_acquires_the_lease_again() {
+    let error = lock_table_suite(|lease| Box::new(ReacquiringLease(lease))).run().await.unwrap_err();
     let failed: Vec<_> = error.names().collect();
     assert!(failed.contains(&"expired_lease_is_not_renewed"), "{error}");
     assert!(failed.contains(&"released_lease_is_not_renewed"), "{error}");
@@ -180,6 +246,7 @@ impl WriteLeaseProvider for ReacquiringLease {
 /// [`LeaseGuard`] has no field for a token, so the provider finds the token by the lease id.
 #[tokio::test]
 async fn tokens_of_raft_guards_are_found_by_lease_id_and_increase() {
+    simulate_time();
     let (setup, a, _) = RaftSetup::start().await;
     let WriteLease::Raft(lease) = &a else { panic!("{a:?}") };
     assert_eq!(format!("{a:?}"), "WriteLease::Raft { name: graph.db }");
@@ -200,6 +267,34 @@ async fn tokens_of_raft_guards_are_found_by_lease_id_and_increase() {
     assert!(lease.token(&second).unwrap() > first);
 }
 
+/// A client has no replica in which it could find the name of a lease id.
+#[tokio::test]
+async fn client_renews_and_releases_a_guard_from_elsewhere_only_on_its_own_name() {
+    simulate_time();
+    let (setup, a, b) = RaftSetup::start().await;
+    let client = setup.client("successor").await;
+    let guard = a.acquire().await.unwrap();
+    let token = a.token(&guard);
+
+    let elsewhere = RaftLease::new(&client, "another.db").unwrap();
+    let _held = elsewhere.acquire().await.unwrap();
+    assert!(matches!(elsewhere.heartbeat(&guard).await, Err(Error::ForeignGuard { .. })));
+    elsewhere.release(guard.clone()).await.unwrap();
+    assert_eq!(elsewhere.token(&guard), None);
+
+    let lease = RaftLease::new(&client, "graph.db").unwrap();
+    for _ in 0..4 {
+        tokio::time::sleep(TTL / 2).await;
+        lease.heartbeat(&guard).await.unwrap();
+    }
+    assert!(token.is_some() && lease.token(&guard) == token);
+    b.acquire().await.unwrap_err();
+    lease.release(guard.clone()).await.unwrap();
+    assert_eq!(lease.token(&guard), None);
+    let _next = b.acquire().await.unwrap();
+    lease.heartbeat(&guard).await.unwrap_err();
+}
+
 #[tokio::test]
 async fn write_lease_can_be_used_as_a_custom_provider() {
     let nested = WriteLease::Custom(Box::new(WriteLease::Custom(Box::new(lock_table_lease()))));
@@ -208,7 +303,7 @@ async fn write_lease_can_be_used_as_a_custom_provider() {
 }
 
 fn lock_table_lease() -> third_party::LockTableLease {
-    third_party::LockTableLease { table: Arc::default(), ttl: TTL }
+    third_party::LockTableLease { table: Arc::default(), ttl: TTL, clock: third_party::WallClock::start() }
 }
 
 #[cfg(not(feature = "dynamodb"))]
@@ -249,6 +344,22 @@ fn errors_of_providers_keep_their_text() {
         parsed?;
         Ok(())
     }
+    fn number(bytes: &[u8]) -> Result<u8> {
+        std::io::Read::read_exact(&mut &*bytes, &mut [0])?;
+        let text = std::str::from_utf8(bytes)?.strip_prefix('#').ok_or("no number")?;
+        Ok(u8::try_from(text.parse::<u64>()?)?)
+    }
+    for (bytes, text) in [
+        (&b""[..], "failed to fill whole buffer"),
+        (b"\xff", "invalid utf-8"),
+        (b"7", "no number"),
+        (b"#x", "invalid digit"),
+        (b"#256", "out of range"),
+    ] {
+        let error = number(bytes).unwrap_err();
+        assert!(matches!(error, Error::Provider(_)) && error.to_string().contains(text), "{error}");
+    }
+    assert!(matches!(number(b""), Err(Error::Provider(error)) if error.is::<std::io::Error>()));
     assert!(io().unwrap_err().to_string().starts_with("No such file"));
     assert_eq!(boxed().unwrap_err().to_string(), "invalid digit found in string");
     assert_eq!(Error::provider("held").to_string(), "held");

@@ -3,7 +3,10 @@
 use std::{
     fmt,
     future::Future,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -21,6 +24,9 @@ use crate::{
 /// sends another one, until the deadline. Then the guard is lost: [`check`](Self::check) fails and
 /// [`lost`](Self::lost) resolves. That needs no answer from the provider, and happens before the provider may grant
 /// the lease to another writer.
+///
+/// For a provider of this library, the task runs on the library's thread, so the guard also stays valid in a synchronous
+/// program. For any other provider, it runs on the runtime that acquired the guard, which must keep running.
 ///
 /// *Dropping* a guard ends it at once, and releases the lease in the background, best effort; [`close`](Self::close)
 /// waits for the release. A lost guard isn't released: its lease expires. A guard is not `Clone`, so one owner
@@ -123,6 +129,8 @@ pub(super) struct GuardState {
     token: Option<Token>,
     /// The error of the last heartbeat, if it failed.
     last_failure: Mutex<Option<String>>,
+    /// Whether the program's runtime is the cause if the deadline passes before the heartbeat task runs again.
+    depends_on_runtime: AtomicBool,
     /// Set once, so that every caller gets the same.
     loss: OnceLock<WriteLost>,
     /// The error of the release, if it failed.
@@ -143,6 +151,7 @@ impl GuardState {
             description,
             token,
             last_failure: Mutex::default(),
+            depends_on_runtime: AtomicBool::new(false),
             loss: OnceLock::new(),
             release_error: Mutex::default(),
             done,
@@ -166,6 +175,10 @@ impl GuardState {
         self.lease_state.end(reason);
     }
 
+    pub(super) fn set_depends_on_runtime(&self, depends: bool) {
+        self.depends_on_runtime.store(depends, Ordering::Release);
+    }
+
     /// A heartbeat succeeded that was sent at `sent`.
     pub(super) fn heartbeat_succeeded(&self, sent: Moment) {
         // An answer after the deadline has no effect.
@@ -183,7 +196,7 @@ impl GuardState {
         }
     }
 
-    fn loss(&self, reason: LossReason) -> WriteLost {
+    pub(super) fn loss(&self, reason: LossReason) -> WriteLost {
         let loss = self.loss.get_or_init(|| {
             let from_heartbeats =
                 matches!(reason, LossReason::RenewalTimeout { .. } | LossReason::RenewalRejected);
@@ -191,6 +204,8 @@ impl GuardState {
             WriteLost {
                 lease: self.description.clone(),
                 token: self.token,
+                has_runtime_stood_still: matches!(reason, LossReason::RenewalTimeout { .. })
+                    && self.depends_on_runtime.load(Ordering::Acquire),
                 reason,
                 last_failure: last_failure.map(String::into_boxed_str),
             }

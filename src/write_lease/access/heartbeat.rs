@@ -11,16 +11,21 @@
 //! other providers. That would make a wall clock part of the argument.
 //!
 //! A lost guard is not released, because a late release could hit the next holder. The provider's own expiry ends it.
+//!
+//! For a provider of this library, the task runs on the library's thread. Like the `Renewer`, it then sends no heartbeats
+//! while the program's runtime hangs. Any other provider may block, or use connections that belong to the program's
+//! runtime, so its task runs there.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, thread, time::Duration};
 
 use super::guard::GuardState;
 use crate::{
     error::{AccessError, RenewError},
     expiry::holder::LossReason,
-    lease::{Error, Lease, Result},
-    runtime::{self, Either, watch},
-    write_lease::{LeaseGuard, WriteLease, WriteLeaseProvider as _},
+    lease::{Error, Lease, LeaseState, Result},
+    runtime::{self, Either, Host, HostSettings, Spawner, watch},
+    types::Moment,
+    write_lease::{BuiltIn, LeaseGuard, WriteLease, WriteLeaseProvider as _},
 };
 
 /// The timeout of a heartbeat is this fraction of the ttl. The first heartbeat is sent after a third of the ttl. So
@@ -28,6 +33,28 @@ use crate::{
 const TIMEOUTS_PER_TTL: u32 = 4;
 /// The timeout of a release. After it, the outcome is unknown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the task looks whether the program's runtime hangs.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A task that runs later than this fraction of the ttl has stood still.
+const DELAYS_PER_TTL: u32 = 8;
+
+/// Where the task of a guard runs.
+pub(super) struct TaskRuntime {
+    pub(super) spawner: Spawner,
+    /// The program's runtime, if the task runs beside it. `None` if the task runs on it.
+    host: Option<Host>,
+}
+
+impl TaskRuntime {
+    /// The runtime for the guards of this lease.
+    pub(super) async fn of(lease: &WriteLease, settings: HostSettings) -> Self {
+        if !lease.is_built_in(BuiltIn) {
+            return Self { spawner: Spawner::current(), host: None };
+        }
+        let find = async move { Self { spawner: Spawner::current(), host: Some(Host::current(settings)) } };
+        runtime::run_start(settings, find).await
+    }
+}
 
 /// The lease behind a write guard.
 pub(super) enum Backing {
@@ -46,12 +73,21 @@ pub(super) struct HeartbeatTask {
 }
 
 impl HeartbeatTask {
+    pub(super) fn spawn(self, runtime: TaskRuntime, done: watch::Sender<bool>) {
+        // The runtime may never start the task.
+        self.guard.set_depends_on_runtime(runtime.host.is_none());
+        let spawned = self.guard.lease_state().clock().now();
+        runtime.spawner.spawn(self.run(runtime.host, spawned, done));
+    }
+
     /// Runs until the lease is lost or released. Then it sets `done`.
-    pub(super) async fn run(self, done: watch::Sender<bool>) {
+    async fn run(self, host: Option<Host>, spawned: Moment, done: watch::Sender<bool>) {
         let Self { lease, guard, backing } = self;
         let reason = match &backing {
             Backing::Agent(_) => guard.lease_state().lost().await,
-            Backing::Provider(granted) => send_heartbeats(&lease, &guard, granted).await,
+            Backing::Provider(granted) => {
+                send_heartbeats(&lease, &guard, granted, host.as_ref(), spawned).await
+            }
         };
         // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
         if reason.is_voluntary() {
@@ -64,23 +100,89 @@ impl HeartbeatTask {
                 guard.release_failed(error);
             }
         } else {
+            let reason = guard.loss(reason);
             tracing::warn!(lease = guard.description(), %reason, "a write guard is lost");
         }
         done.send_replace(true);
     }
 }
 
+/// Tells a guard whether the program's runtime is the cause of a loss.
+struct Punctuality<'a> {
+    guard: &'a GuardState,
+    is_on_program_runtime: bool,
+    /// When the task should run again at the latest.
+    due: Option<Moment>,
+    /// Whether the task has stood still since the last successful heartbeat.
+    has_stood_still: bool,
+}
+
+impl Punctuality<'_> {
+    /// The task runs now, and should run again at `due`. `None` if it has nothing more to do before the deadline.
+    fn expect(&mut self, due: Option<Moment>) {
+        let state = self.guard.lease_state();
+        let (now, delay_max) = (state.clock().now(), state.ttl() / DELAYS_PER_TTL);
+        self.has_stood_still |= self.due.is_some_and(|due| now.since(due) > delay_max);
+        self.due = due.map(|due| due.max(now));
+        let is_due_in_time = self.due.is_some_and(|due| state.deadline().since(due) > delay_max);
+        self.guard
+            .set_depends_on_runtime(self.is_on_program_runtime && (self.has_stood_still || is_due_in_time));
+    }
+}
+
+impl Drop for Punctuality<'_> {
+    fn drop(&mut self) {
+        // Then the provider has ended the task.
+        if thread::panicking() {
+            self.guard.set_depends_on_runtime(false);
+        }
+    }
+}
+
+/// Resolves when a heartbeat is due, and the program's runtime doesn't hang.
+async fn wait_for_turn(state: &LeaseState, host: Option<&Host>) {
+    let Some(host) = host else { return state.wait_for_next_renewal().await };
+    loop {
+        let is_due = runtime::timeout(LOOK_INTERVAL, state.wait_for_next_renewal()).await.is_ok();
+        let is_hung = host.is_hung();
+        state.set_hung(is_hung);
+        match (is_due, is_hung) {
+            (true, false) => return,
+            (true, true) => runtime::sleep(LOOK_INTERVAL / 4).await,
+            (false, _) => {}
+        }
+    }
+}
+
 /// Sends heartbeats until the guard has ended. Returns the reason.
-async fn send_heartbeats(lease: &WriteLease, guard: &GuardState, granted: &LeaseGuard) -> LossReason {
+async fn send_heartbeats(
+    lease: &WriteLease,
+    guard: &GuardState,
+    granted: &LeaseGuard,
+    host: Option<&Host>,
+    spawned: Moment,
+) -> LossReason {
     let state = guard.lease_state();
     let timeout = state.ttl() / TIMEOUTS_PER_TTL;
     let mut lost = state.lost();
+    let mut punctuality = Punctuality {
+        guard,
+        is_on_program_runtime: host.is_none(),
+        due: Some(spawned),
+        has_stood_still: false,
+    };
     loop {
-        if let Either::First(reason) = runtime::select2(&mut lost, state.wait_for_next_renewal()).await {
+        // After the end, the guard must keep the cause that it had then.
+        if let Err(reason) = state.check() {
+            return reason;
+        }
+        punctuality.expect(state.next_renewal());
+        if let Either::First(reason) = runtime::select2(&mut lost, wait_for_turn(state, host)).await {
             return reason;
         }
         // The deadline counts from before the heartbeat is sent, so it comes before the provider's.
         let sent = state.clock().now();
+        punctuality.expect(Some(sent + timeout));
         let mut heartbeat = pin!(runtime::timeout(timeout, lease.heartbeat(granted)));
         let answer = match runtime::select2(&mut lost, heartbeat.as_mut()).await {
             Either::Second(answer) => answer,
@@ -93,7 +195,10 @@ async fn send_heartbeats(lease: &WriteLease, guard: &GuardState, granted: &Lease
             }
         };
         match answer {
-            Ok(Ok(())) => guard.heartbeat_succeeded(sent),
+            Ok(Ok(())) => {
+                (punctuality.has_stood_still, punctuality.due) = (false, None);
+                guard.heartbeat_succeeded(sent);
+            }
             Ok(Err(error)) => guard.heartbeat_failed(error.to_string(), loss_reason(&error)),
             Err(runtime::TimedOut) => {
                 guard.heartbeat_failed(format!("no answer within {timeout:?}"), None);

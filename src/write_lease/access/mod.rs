@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `guard.rs` | the write guard |
 //! | `heartbeat.rs` | the task behind a guard: heartbeats, and the release |
+//! | `waiting.rs` | waiting for the turn to write |
 //!
 //! # The problem
 //!
@@ -49,6 +50,10 @@
 
 mod guard;
 mod heartbeat;
+#[cfg(test)]
+#[path = "../tests/access.rs"]
+mod tests;
+mod waiting;
 
 use std::{
     fmt,
@@ -56,18 +61,20 @@ use std::{
     time::Duration,
 };
 
+use tokio_util::sync::CancellationToken;
+
 pub use self::guard::WriteGuard;
 use self::{
     guard::GuardState,
-    heartbeat::{Backing, HeartbeatTask, release},
+    heartbeat::{Backing, HeartbeatTask, TaskRuntime, release},
 };
 use crate::{
     config::Timing,
     error::{AccessError, WriteLost},
     expiry::holder::{HolderExpiry, LossReason},
-    lease::{LeaseState, Result},
+    lease::{Lease, LeaseState, Result},
     runtime::{
-        BoxFuture, Spawner,
+        BoxFuture, HostSettings, Spawner,
         clock::{self, Clock, SystemClock},
         watch,
     },
@@ -78,7 +85,8 @@ use crate::{
 /// Access to a resource with many readers and one writer: read-only, or read-write with a [`WriteLease`].
 ///
 /// [`write`](Self::write) returns a [`WriteGuard`], which is kept alive in the background, reports its loss, and is
-/// released when dropped. Readers need no guard and never wait.
+/// released when dropped. [`write_when_free`](Self::write_when_free) waits for another writer first. Readers need no guard
+/// and never wait.
 ///
 /// Cheap to clone. All clones together have at most one guard at a time. Dropping the last clone doesn't end that
 /// guard; [`close`](Self::close) does.
@@ -88,7 +96,7 @@ use crate::{
 /// use leasehold::{Access, AccessError, Error, WriteLease};
 ///
 /// let access = Access::read_write(WriteLease::Local);
-/// let guard = access.write().await?; // fails if another writer holds the lease: there is no queue
+/// let guard = access.write().await?; // fails if another writer holds the lease
 /// guard.check()?;                    // before each write; pass guard.token() to the resource
 /// guard.close().await?;              // or drop it, to release it in the background
 ///
@@ -104,7 +112,10 @@ pub struct Access {
     clock_drift_max: Drift,
     ttl_at_most: Duration,
     find_token: Option<Arc<FindToken>>,
+    host: HostSettings,
     writer: Arc<Mutex<Writer>>,
+    /// The queue of the calls that wait to write.
+    turns: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Finds the fencing token of a provider's guard.
@@ -113,7 +124,7 @@ pub(super) type FindToken = dyn Fn(&LeaseGuard) -> Option<Token> + Send + Sync;
 /// The state of the writer. All clones of an access share it.
 #[derive(Default)]
 struct Writer {
-    closed: bool,
+    closed: CancellationToken,
     acquiring: bool,
     /// The last guard. It may be valid, lost, or released.
     guard: Option<Arc<GuardState>>,
@@ -140,7 +151,9 @@ impl Access {
             clock_drift_max: Timing::default().clock_drift_max,
             ttl_at_most: TTL_MAX,
             find_token: None,
+            host: HostSettings::default(),
             writer: Arc::default(),
+            turns: Arc::default(),
         }
     }
 
@@ -200,7 +213,8 @@ impl Access {
         self.lease.is_none()
     }
 
-    /// Acquires the right to write, without waiting for another writer. It does wait for the release of this access's
+    /// Acquires the right to write. Unlike [`write_when_free`](Self::write_when_free), it doesn't wait for another
+    /// writer. It does wait for the release of this access's
     /// previous guard (at most a quarter of the ttl and 10 s), and for the provider's answer (`Raft`: at most 10 s).
     ///
     /// Cancel-safe: after dropping the future, a lease that was granted in the meantime is cancelled (`Raft`) or
@@ -216,27 +230,28 @@ impl Access {
 
     fn write_boxed(&self) -> BoxFuture<'_, Result<WriteGuard>> {
         Box::pin(async {
-            let lease = self.lease.as_ref().ok_or(AccessError::ReadOnly)?;
-            let spawner = Spawner::try_current().ok_or(AccessError::NoRuntime)?;
-            let attempt = WriteAttempt::begin(&self.writer)?;
-            if let Some(previous) = &attempt.previous {
-                // Before that guard is released, the provider would refuse a second writer.
-                previous.wait_for_task().await;
-            }
-            let granted = self.acquire(lease, &spawner).await?;
-            attempt.finish(granted, lease, &spawner)
+            let attempt = self.begin_attempt().await?;
+            let granted = self.acquire(attempt.lease, &attempt.runtime.spawner).await?;
+            attempt.finish(granted)
         })
+    }
+
+    async fn begin_attempt(&self) -> Result<WriteAttempt<'_>, AccessError> {
+        let lease = self.lease.as_ref().ok_or(AccessError::ReadOnly)?;
+        Spawner::try_current().ok_or(AccessError::NoRuntime)?;
+        let (acquiring, previous) = Acquiring::begin(&self.writer)?;
+        if let Some(previous) = previous {
+            // Before that guard is released, the provider would refuse a second writer.
+            previous.wait_for_task().await;
+        }
+        Ok(WriteAttempt { acquiring, lease, runtime: TaskRuntime::of(lease, self.host).await })
     }
 
     /// Acquires the lease from its provider, and calculates its deadline. A lease that can't be used is released in
     /// the background.
     async fn acquire(&self, lease: &Arc<WriteLease>, spawner: &Spawner) -> Result<Granted> {
         let (clock, ttl) = match lease.as_ref() {
-            WriteLease::Raft(raft) => {
-                let lease = raft.acquire_renewed().await?;
-                let (lease_state, token) = (lease.state().clone(), Some(lease.token()));
-                return Ok(Granted { lease_state, token, backing: Backing::Agent(lease) });
-            }
+            WriteLease::Raft(raft) => return Ok(raft.request().try_acquire().await?.into()),
             WriteLease::Local => {
                 let local = LocalLease::default();
                 (local.clock().clone(), Some(local.granted_ttl()))
@@ -269,14 +284,20 @@ impl Access {
                 AccessError::ClocksDisagree { lease: name, expires_at, now }
             }
             LossReason::RenewalTimeout { .. } => AccessError::TooLate { lease: name, remaining, elapsed },
-            reason => AccessError::Lost(WriteLost { lease: name, token, reason, last_failure: None }),
+            reason => AccessError::Lost(WriteLost {
+                lease: name,
+                token,
+                reason,
+                last_failure: None,
+                has_runtime_stood_still: false,
+            }),
         }
         .into())
     }
 
     /// Closes this access and all its clones for writing. The present guard is lost ([`LossReason::AccessClosed`]),
     /// and this call waits until its lease is released. A call of [`write`](Self::write) that is under way fails, and
-    /// releases its lease. Readers aren't affected. May be called more than once.
+    /// releases its lease. So does a call that waits. Readers aren't affected. May be called more than once.
     ///
     /// Cancel-safe: after dropping the future, the release continues in the background.
     ///
@@ -284,8 +305,8 @@ impl Access {
     /// The same as for [`WriteGuard::close`], if the lease may not be released. The access is closed anyway.
     pub async fn close(&self) -> Result<()> {
         let guard = {
-            let mut writer = lock(&self.writer);
-            writer.closed = true;
+            let writer = lock(&self.writer);
+            writer.closed.cancel();
             writer.guard.clone()
         };
         match guard {
@@ -319,16 +340,24 @@ struct Granted {
     backing: Backing,
 }
 
-/// A call of [`Access::write`]. There is only one at a time, until this value is dropped.
-struct WriteAttempt<'a> {
-    writer: &'a Mutex<Writer>,
-    previous: Option<Arc<GuardState>>,
+impl From<Lease> for Granted {
+    fn from(lease: Lease) -> Self {
+        Self {
+            lease_state: lease.state().clone(),
+            token: Some(lease.token()),
+            backing: Backing::Agent(lease),
+        }
+    }
 }
 
-impl<'a> WriteAttempt<'a> {
-    fn begin(writer: &'a Mutex<Writer>) -> Result<Self, AccessError> {
+/// Keeps all other calls of an access from acquiring the lease, until it is dropped.
+struct Acquiring<'a>(&'a Mutex<Writer>);
+
+impl<'a> Acquiring<'a> {
+    /// Also returns the previous guard.
+    fn begin(writer: &'a Mutex<Writer>) -> Result<(Self, Option<Arc<GuardState>>), AccessError> {
         let mut locked = lock(writer);
-        if locked.closed {
+        if locked.closed.is_cancelled() {
             return Err(AccessError::Closed);
         }
         // A lost guard doesn't count, even if its owner has not dropped it yet.
@@ -337,31 +366,40 @@ impl<'a> WriteAttempt<'a> {
             return Err(AccessError::AlreadyWriting);
         }
         locked.acquiring = true;
-        Ok(Self { writer, previous: locked.guard.clone() })
+        Ok((Self(writer), locked.guard.clone()))
     }
+}
 
+impl Drop for Acquiring<'_> {
+    fn drop(&mut self) {
+        lock(self.0).acquiring = false;
+    }
+}
+
+/// A call that acquires the lease. There is only one at a time.
+struct WriteAttempt<'a> {
+    acquiring: Acquiring<'a>,
+    lease: &'a Arc<WriteLease>,
+    runtime: TaskRuntime,
+}
+
+impl WriteAttempt<'_> {
     /// Starts the heartbeat task. From now on, that task releases the lease when the guard ends.
-    fn finish(self, granted: Granted, lease: &Arc<WriteLease>, spawner: &Spawner) -> Result<WriteGuard> {
+    fn finish(self, granted: Granted) -> Result<WriteGuard> {
+        let Self { acquiring, lease, runtime } = self;
         let Granted { lease_state, token, backing } = granted;
         let (done, is_done) = watch::channel(false);
         let guard = Arc::new(GuardState::new(lease_state, format!("{lease:?}"), token, is_done));
         let closed = {
-            let mut writer = lock(self.writer);
+            let mut writer = lock(acquiring.0);
             writer.guard = Some(guard.clone());
-            writer.closed
+            writer.closed.is_cancelled()
         };
         if closed {
             guard.end(LossReason::AccessClosed);
         }
-        let task = HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing };
-        spawner.spawn(task.run(done));
+        HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing }.spawn(runtime, done);
         let guard = WriteGuard::new(guard);
         if closed { Err(AccessError::Closed.into()) } else { Ok(guard) }
-    }
-}
-
-impl Drop for WriteAttempt<'_> {
-    fn drop(&mut self) {
-        lock(self.writer).acquiring = false;
     }
 }

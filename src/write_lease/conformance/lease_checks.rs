@@ -75,7 +75,7 @@ pub(super) async fn released_lease_is_not_renewed(setup: &Setup<'_>) -> Outcome 
     let released = copy(&guard);
     a.release(guard).await.map_err(text)?;
     ensure!(a.heartbeat(&released).await.is_err(), "a heartbeat has renewed a released lease");
-    b.acquire().await.map_err(text)?;
+    let _next = b.acquire().await.map_err(text)?;
     ensure!(a.heartbeat(&released).await.is_err(), "a heartbeat has renewed the lease of another writer");
     Ok(())
 }

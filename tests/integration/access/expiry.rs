@@ -16,7 +16,8 @@ use leasehold::{Access, AccessError, Clock as _, Error, LossReason, ManualClock,
 use super::faulty_provider::{
     Call,
     CallOutcome::{self, *},
-    FaultyProvider, SECOND, TTL, is_near, new_access, sleep_until, wait_for_loss, with_timeout,
+    FaultyProvider, SECOND, TTL, access_by_dates, is_near, new_access, sleep_until, wait_for_loss,
+    with_timeout,
 };
 
 #[tokio::test(start_paused = true)]
@@ -184,21 +185,27 @@ async fn expiry_date_in_the_past_is_reported_as_a_clock_difference() {
     assert!(error.to_string().contains("this clock and the provider's are different"), "{error}");
     provider.wait_for_calls(Call::Release, 1).await;
     assert!(!provider.is_held(), "an unusable lease must be released");
-    provider.set_expiry_offset(TimeDelta::zero());
+    provider.set_expiry_offset(TimeDelta::hours(1));
     with_timeout(access.write()).await.unwrap().check().unwrap();
 }
 
 /// The guard is renewed earlier too.
 #[tokio::test(start_paused = true)]
 async fn guard_expires_earlier_when_the_local_wall_clock_is_ahead() {
-    let provider = FaultyProvider::new();
-    provider.set_expiry_offset(TimeDelta::seconds(-6));
-    let guard = with_timeout(new_access(&provider).write()).await.unwrap();
-    provider.wait_for_calls(Call::Heartbeat, 3).await;
-    assert!(is_near(provider.age(), SECOND * 3), "{:?}", provider.age());
+    let (provider, ttl) = (FaultyProvider::with_ttl(SECOND * 900), SECOND * 300);
+    provider.set_expiry_offset(TimeDelta::seconds(-600));
+    let began = std::time::Instant::now();
+    let guard = with_timeout(access_by_dates(&provider).write()).await.unwrap();
+    // The real wall clock has gone on meanwhile.
+    let valid_for = guard.remaining();
+    assert!(((ttl - began.elapsed()) * 98 / 100..=ttl * 99 / 100).contains(&valid_for), "{valid_for:?}");
+    let third = valid_for * 100 / 99 / 3;
+    sleep_until(&provider, third + SECOND).await;
+    assert!(matches!(provider.times_of(Call::Heartbeat)[..], [beat] if is_near(beat, third)));
     provider.set_heartbeat(Failure);
+    sleep_until(&provider, third + valid_for - SECOND).await;
     wait_for_loss(&guard, &provider).await;
-    assert!(is_near(provider.age(), SECOND * 3 + SECOND * 3 * 99 / 100), "{:?}", provider.age());
+    assert!(is_near(provider.age(), third + valid_for), "{:?}", provider.age());
 }
 
 /// The documentation assumes that the wall clocks agree. `ttl_at_most` makes this assumption unnecessary.
@@ -207,7 +214,7 @@ async fn expiry_date_far_in_the_future_is_limited_to_the_longest_ttl() {
     let provider = FaultyProvider::new();
     provider.set_expiry_offset(TimeDelta::MAX);
     provider.set_heartbeat(Failure);
-    let guard = with_timeout(new_access(&provider).write()).await.unwrap();
+    let guard = with_timeout(access_by_dates(&provider).write()).await.unwrap();
     let day = Duration::from_secs(24 * 60 * 60);
     assert!(is_near(guard.remaining(), day * 99 / 100), "{:?}", guard.remaining());
     with_timeout(guard.close()).await.unwrap();
@@ -215,7 +222,7 @@ async fn expiry_date_far_in_the_future_is_limited_to_the_longest_ttl() {
     let provider = FaultyProvider::new();
     provider.set_expiry_offset(TimeDelta::MAX);
     provider.set_heartbeat(Failure);
-    let guard = new_access(&provider).ttl_at_most(TTL).write().await.unwrap();
+    let guard = access_by_dates(&provider).ttl_at_most(TTL).write().await.unwrap();
     wait_for_loss(&guard, &provider).await;
 }
 

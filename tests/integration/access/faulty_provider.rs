@@ -2,7 +2,8 @@
 //! guard.
 //!
 //! It uses tokio's time, which may be paused. Its expiry dates come from the real wall clock, which paused time
-//! doesn't move.
+//! doesn't move. That clock may advance by any time between the provider's reading and the access's. So by default the dates are
+//! far too late, and [`new_access`] limits them to the ttl.
 
 use std::{
     future::{Future, pending},
@@ -88,7 +89,7 @@ impl FaultyProvider {
             acquire: CallOutcome::Success,
             heartbeat: CallOutcome::Success,
             release: CallOutcome::Success,
-            expiry_offset: TimeDelta::zero(),
+            expiry_offset: TimeDelta::hours(1),
             accepts_every_heartbeat: false,
             calls: Vec::new(),
             guard: None,
@@ -268,8 +269,8 @@ impl Clock for TokioClock {
 }
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-/// Expiry dates are this inexact, because the real wall clock goes on between two readings.
-const TOLERANCE: Duration = Duration::from_millis(200);
+/// tokio rounds each timer up to a millisecond.
+const TOLERANCE: Duration = Duration::from_millis(50);
 
 /// Awaits the future. Fails the test if this takes too long.
 pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
@@ -278,6 +279,11 @@ pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 
 /// An `Access` to this provider, with tokio's time as its clock.
 pub(crate) fn new_access(provider: &FaultyProvider) -> Access {
+    access_by_dates(provider).ttl_at_most(provider.0.ttl)
+}
+
+/// The same without a limit for the provider's dates.
+pub(crate) fn access_by_dates(provider: &FaultyProvider) -> Access {
     Access::read_write(provider.write_lease()).clock(TokioClock::new())
 }
 

@@ -2,12 +2,16 @@
 //!
 //! | file | tests |
 //! | --- | --- |
-//! | `providers.rs` | guards from `Local`, `Raft` and `Custom` providers, in real time |
+//! | `providers.rs` | guards from `Local`, `Raft` and `Custom` providers |
 //! | `expiry.rs` | when a guard expires if its provider fails |
 //! | `release.rs` | how a guard is released |
-//! | `faulty_provider.rs` | the provider of the last two, which fails in every possible way |
+//! | `waiting.rs` | waiting for the turn to write |
+//! | `synchronous.rs` | guards of a program whose runtime stands still; the only ones in real time |
+//! | `faulty_provider.rs` | a provider that fails in every possible way |
 
 mod expiry;
 mod faulty_provider;
 mod providers;
 mod release;
+mod synchronous;
+mod waiting;

@@ -6,45 +6,33 @@ use leasehold::{
     Access, AccessError, AcquireError, Agent, Error, LocalLease, LossReason, WriteGuard, WriteLease,
 };
 
-use super::faulty_provider::{Call, CallOutcome, FaultyProvider, with_timeout};
-use crate::write_lease_provider::RaftSetup;
+use super::faulty_provider::{Call, CallOutcome, FaultyProvider, new_access, with_timeout};
+use crate::{
+    cluster::fixture::simulate_time,
+    write_lease_provider::{LOCAL_LEASES, RaftSetup},
+};
 
 const TTL: Duration = Duration::from_secs(2);
 
-/// Returns a provider that can fail, and two write leases for it.
-fn set_up_faulty() -> (FaultyProvider, WriteLease, WriteLease) {
-    let provider = FaultyProvider::with_ttl(TTL);
-    let (a, b) = (provider.write_lease(), provider.write_lease());
-    (provider, a, b)
-}
-
-/// Retries until the lease is granted.
-async fn acquire_with_retry(access: &Access) -> WriteGuard {
-    with_timeout(async {
-        loop {
-            match access.write().await {
-                Ok(guard) => return guard,
-                Err(Error::Access(error)) => panic!("{error}"),
-                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
-        }
-    })
-    .await
+async fn write_when_free(access: &Access) -> WriteGuard {
+    with_timeout(access.write_when_free()).await.unwrap()
 }
 
 /// All users of this kind of lease in the process share one name.
 #[tokio::test]
 async fn local_write_lease_has_one_guard_in_the_process() {
+    let _alone = LOCAL_LEASES.lock().await;
+    simulate_time();
     let (a, b) = (Access::read_write(WriteLease::Local), Access::read_write(WriteLease::default()));
-    let guard = acquire_with_retry(&a).await;
+    let guard = a.write().await.unwrap();
     assert!(guard.token().is_some());
     with_timeout(b.write()).await.unwrap_err();
     with_timeout(guard.close()).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_only_access_works_beside_a_writer_and_gives_no_guard() {
-    let writer = Access::read_write(set_up_faulty().1);
+    let writer = new_access(&FaultyProvider::new());
     let guard = with_timeout(writer.write()).await.unwrap();
     let reader = Access::read_only();
     assert!(reader.is_read_only() && !writer.is_read_only());
@@ -55,14 +43,15 @@ async fn read_only_access_works_beside_a_writer_and_gives_no_guard() {
 }
 
 /// The guard has the token of the agent's lease, and reports the agent's reason for the loss.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn isolated_writer_loses_its_guard_before_the_next_grant() {
+    simulate_time();
     let (setup, a, b) = RaftSetup::start().await;
     let (a, b) = (Access::read_write(a), Access::read_write(b));
     let old = with_timeout(a.write()).await.unwrap();
     setup.network.isolate("a:1");
     old.check().unwrap();
-    let new = acquire_with_retry(&b).await;
+    let new = write_when_free(&b).await;
     let lost = old.check().unwrap_err();
     assert_eq!(lost.reason, LossReason::RenewalTimeout { ttl: RaftSetup::TTL });
     assert_eq!(lost, old.lost().await);
@@ -70,13 +59,13 @@ async fn isolated_writer_loses_its_guard_before_the_next_grant() {
     assert!(new.token() > old.token());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn writer_with_an_unreachable_provider_loses_its_guard_before_the_next_grant() {
-    let (setup, a, b) = set_up_faulty();
-    let (a, b) = (Access::read_write(a), Access::read_write(b));
+    let setup = FaultyProvider::with_ttl(TTL);
+    let (a, b) = (new_access(&setup), new_access(&setup));
     let old = with_timeout(a.write()).await.unwrap();
     setup.set_heartbeat(CallOutcome::Failure);
-    let new = acquire_with_retry(&b).await;
+    let new = write_when_free(&b).await;
     let lost = old.check().unwrap_err();
     assert!(matches!(lost.reason, LossReason::RenewalTimeout { .. }), "{lost}");
     new.check().unwrap();
@@ -84,12 +73,12 @@ async fn writer_with_an_unreachable_provider_loses_its_guard_before_the_next_gra
 
 /// The access reads the remaining time from the expiry date when the response arrives, but counts it from before the
 /// request. This is shorter than necessary, and always safe.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn time_of_a_slow_acquire_is_subtracted_from_the_ttl() {
-    let (setup, a, _) = set_up_faulty();
+    let setup = FaultyProvider::with_ttl(TTL);
     let delay = Duration::from_millis(600);
     setup.set_acquire(CallOutcome::DelayThenSuccess(delay));
-    let guard = Access::read_write(a).write().await.unwrap();
+    let guard = new_access(&setup).write().await.unwrap();
     assert!(guard.remaining() <= TTL - delay, "{:?}", guard.remaining());
     // A fast heartbeat doesn't make the ttl longer again.
     setup.set_heartbeat(CallOutcome::SuccessThenDelay(Duration::ZERO));
@@ -105,8 +94,9 @@ async fn time_of_a_slow_acquire_is_subtracted_from_the_ttl() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn guard_reports_the_holder_and_the_reason_from_its_agent() {
+    simulate_time();
     let (setup, a, b) = RaftSetup::start().await;
     let guard = with_timeout(Access::read_write(a).write()).await.unwrap();
     let Err(Error::Acquire(AcquireError::Held { holder, .. })) = Access::read_write(b).write().await else {
@@ -117,8 +107,9 @@ async fn guard_reports_the_holder_and_the_reason_from_its_agent() {
     assert_eq!(with_timeout(guard.lost()).await.reason, LossReason::AgentStopped);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn guard_keeps_its_agent_running_after_all_other_handles_are_dropped() {
+    simulate_time();
     let (setup, a, b) = RaftSetup::start().await;
     let (a, b) = (Access::read_write(a), Access::read_write(b));
     let guard = with_timeout(a.write()).await.unwrap();
@@ -127,7 +118,7 @@ async fn guard_keeps_its_agent_running_after_all_other_handles_are_dropped() {
     let others = agents.into_iter().skip(1).collect::<Vec<_>>();
     guard.guard(tokio::time::sleep(RaftSetup::TTL * 5 / 4)).await.unwrap();
     drop(guard);
-    acquire_with_retry(&b).await.check().unwrap();
+    write_when_free(&b).await.check().unwrap();
     futures_util::future::join_all(others.iter().map(Agent::shutdown)).await;
 }
 
@@ -154,6 +145,7 @@ fn public_types_and_futures_are_send() {
     fn assert_send<T: Send>(_: T) {}
     let access = Access::read_only();
     assert_send(access.write());
+    assert_send(access.write_when_free());
     assert_send(access.close());
     assert_send(WriteGuard::close);
 }

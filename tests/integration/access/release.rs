@@ -111,7 +111,8 @@ async fn panicking_provider_ends_only_the_guard() {
     provider.wait_for_calls(Call::Heartbeat, 1).await;
     tokio::task::yield_now().await;
     guard.check().unwrap();
-    wait_for_loss(&guard, &provider).await;
+    let lost = wait_for_loss(&guard, &provider).await;
+    assert!(!lost.to_string().contains("runtime"), "{lost}");
     sleep_until(&provider, TTL).await;
     provider.set_heartbeat(Success);
     let guard = with_timeout(access.write()).await.unwrap();

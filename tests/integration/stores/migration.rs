@@ -5,7 +5,7 @@ use std::path::Path;
 use leasehold::{Access, RaftLease, Result, Token, WriteGuard, WriteLease};
 
 use super::{connect, ttl};
-use crate::write_lease_provider::RaftSetup;
+use crate::{cluster::fixture::simulate_time, write_lease_provider::RaftSetup};
 
 /// A process, with the leases that it needs in its step of the migration.
 struct Writer {
@@ -41,8 +41,9 @@ fn token(guards: &[WriteGuard]) -> Token {
     guards[0].token().unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn writers_of_neighbouring_steps_exclude_each_other() {
+    simulate_time();
     let folder = tempfile::tempdir().unwrap();
     let (setup, _, _) = RaftSetup::start().await;
     let old = |path: &Path| Some(Access::read_write(connect("FILE", path.to_str().unwrap(), "write.lock")));

@@ -76,6 +76,13 @@ impl Writer {
     pub(super) fn signal(&self, signal: &str) {
         let status = Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap();
         assert!(status.success());
+        // A signal arrives a little later than it is sent.
+        #[cfg(target_os = "linux")]
+        while signal == "-STOP"
+            && !fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap().contains(") T ")
+        {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
     }
 
     /// From now on, the writer releases each lease after a few writes.

@@ -6,6 +6,10 @@
 pub(crate) mod access;
 #[cfg(any(feature = "dynamodb", feature = "zookeeper"))]
 mod background_load;
+#[cfg(all(feature = "tls", any(feature = "etcd", feature = "postgres")))]
+mod certificate_files;
+#[cfg(all(feature = "tls", any(feature = "etcd", feature = "postgres")))]
+mod certificate_verifier;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(feature = "dynamodb")]
@@ -13,6 +17,16 @@ mod dynamodb;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
+mod host_choice;
+#[cfg(any(
+    feature = "dynamodb",
+    feature = "etcd",
+    feature = "postgres",
+    feature = "redis",
+    feature = "zookeeper"
+))]
+mod host_names;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
 mod idle_connection;
 mod local;

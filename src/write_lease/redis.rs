@@ -15,15 +15,22 @@
 //! This file follows the redirections itself. A lease has one slot, and the same address then works for a single server and a
 //! cluster.
 
-use std::sync::{LazyLock, Mutex};
+use std::{
+    iter,
+    net::SocketAddr,
+    sync::{LazyLock, Mutex},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, FromRedisValue, RedisError, RedisResult,
-    Script, ScriptInvocation, ServerErrorKind, aio::MultiplexedConnection,
+    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, FromRedisValue, RedisError, RedisFuture,
+    RedisResult, Script, ScriptInvocation, ServerErrorKind, aio::MultiplexedConnection, io::AsyncDNSResolver,
 };
 
 use super::{
+    host_choice::{Candidate, Chosen, Endpoint, connect_to_any},
+    host_names::{Age, HostNames},
     idle_connection::IdleConnection,
     store::{BoxError, Store, StoreLease, StoreRequest, describe, is_tls_refusal, refusal},
 };
@@ -113,7 +120,7 @@ static RELEASE: LazyLock<Script> =
 impl StoreLease {
     /// The write lease on this name in a Redis or Valkey server, such as `redis://127.0.0.1/`. Needs the cargo feature `redis`.
     ///
-    /// `rediss://` uses TLS 1.3, and needs the cargo feature `tls`, too. The certificate of the server is verified with the
+    /// `rediss://` uses TLS 1.2 or 1.3, and needs the cargo feature `tls`, too. The certificate of the server is verified with the
     /// authorities of the system, or those in the file `SSL_CERT_FILE`.
     ///
     /// The keys are `leasehold:{name}` and `leasehold:{name}:token`. Don't delete them while a writer may be active. For a
@@ -156,11 +163,8 @@ impl StoreLease {
         }
         let client = Client::open(url).map_err(|error| invalid(error.to_string()))?;
         let nodes = Mutex::new(vec![client.get_connection_info().addr().clone()]);
-        Self::new(
-            "redis",
-            name,
-            RedisStore { client, nodes, allows_eviction, idle: IdleConnection::default() },
-        )
+        let (names, idle) = Default::default();
+        Self::new("redis", name, RedisStore { client, nodes, allows_eviction, names, idle })
     }
 }
 
@@ -176,10 +180,11 @@ fn install_crypto_provider() {
 struct RedisStore {
     /// Has the configured address, and the settings for all nodes.
     client: Client,
-    /// The configured node, and those that requests were redirected to. A new connection goes to the first one.
+    /// The configured node, and those that requests were redirected to. A new connection tries them in this order.
     nodes: Mutex<Vec<ConnectionAddr>>,
     allows_eviction: bool,
-    idle: IdleConnection<Connection>,
+    names: HostNames,
+    idle: IdleConnection<Chosen<Connection>>,
 }
 
 struct Connection {
@@ -187,19 +192,69 @@ struct Connection {
     commands: MultiplexedConnection,
 }
 
+impl Endpoint for ConnectionAddr {
+    fn host_and_port(&self) -> Option<(&str, u16)> {
+        match self {
+            Self::Tcp(host, port) | Self::TcpTls { host, port, .. } => Some((host, *port)),
+            _ => None,
+        }
+    }
+}
+
+/// Gives the client the address that was chosen. The name stays in the check of the certificate.
+struct ChosenAddress(SocketAddr);
+
+impl AsyncDNSResolver for ChosenAddress {
+    fn resolve<'a, 'b: 'a>(
+        &'a self,
+        _: &'b str,
+        _: u16,
+    ) -> RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
+        Box::pin(async { Ok(Box::new(iter::once(self.0)) as Box<_>) })
+    }
+}
+
 impl RedisStore {
-    async fn connect(&self, node: ConnectionAddr) -> RedisResult<Connection> {
-        let client = Client::open(self.client.get_connection_info().clone().set_addr(node.clone()))?;
-        // `StoreLease` has a timeout for the whole request.
-        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        Ok(Connection { node, commands: client.get_multiplexed_async_connection_with_config(&config).await? })
+    async fn connect(
+        &self,
+        nodes: &[ConnectionAddr],
+        age: Age,
+        ttl: Duration,
+    ) -> Result<Chosen<Connection>, BoxError> {
+        connect_to_any(&self.names, nodes, age, ttl, |node| self.connect_to(node)).await
     }
 
-    /// The node for a new connection. It goes to the end of the list until it has answered, because it may be dead.
-    fn next_node(&self) -> ConnectionAddr {
+    async fn connect_to(&self, candidate: Candidate<'_, ConnectionAddr>) -> Result<Connection, BoxError> {
+        let node = candidate.endpoint.clone();
+        let client = Client::open(self.client.get_connection_info().clone().set_addr(node.clone()))
+            .map_err(classify)?;
+        // `StoreLease` has a timeout for the whole request.
+        let mut config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        if let Some(address) = candidate.address {
+            config = config.set_dns_resolver(ChosenAddress(address));
+        }
+        let mut commands =
+            client.get_multiplexed_async_connection_with_config(&config).await.map_err(classify)?;
+        if candidate.has_alternatives {
+            match redis::cmd("INFO").query_async::<String>(&mut commands).await {
+                // A replica in a cluster redirects the request.
+                Ok(info) if info.contains("\nrole:slave") && !info.contains("\ncluster_enabled:1") => {
+                    return Err("the server is a read-only replica".into());
+                }
+                Err(error) if error.is_io_error() => return Err(classify(error)),
+                // A server that refuses has answered, too. The request itself will report it.
+                _ => {}
+            }
+        }
+        Ok(Connection { node, commands })
+    }
+
+    /// The nodes for a new connection. The first one goes to the end of the list, because it may fail every request.
+    fn next_nodes(&self) -> Vec<ConnectionAddr> {
         let mut nodes = lock(&self.nodes);
+        let order = nodes.clone();
         nodes.rotate_left(1);
-        nodes.last().unwrap_or(self.client.get_connection_info().addr()).clone()
+        order
     }
 
     /// Remembers a node that has answered. If its connection breaks, the other known nodes are asked before it.
@@ -222,24 +277,30 @@ impl RedisStore {
         script: &Script,
         keys: &[String],
         holder: String,
+        age: Age,
     ) -> Result<T, BoxError> {
         let mut invocation = script.key(keys);
         invocation.arg(holder).arg(floor_ms(request.ttl)).arg(u8::from(self.allows_eviction));
-        let connect = async { self.connect(self.next_node()).await };
-        let mut connection = self.idle.take_or_connect(request.ttl, connect).await.map_err(classify)?;
+        let connect = async { self.connect(&self.next_nodes(), age, request.ttl).await };
+        let mut chosen = self.idle.take_or_connect(request.ttl, connect).await?;
         let mut is_asking = false;
         for _ in 0..=REDIRECTIONS_MAX {
-            let error = match invoke(&mut connection.commands, &invocation, is_asking).await {
+            let error = match invoke(&mut chosen.connection.commands, &invocation, is_asking).await {
                 Ok(answer) => {
-                    self.remember(&connection.node);
-                    self.idle.put(connection);
+                    if chosen.is_reusable {
+                        self.remember(&chosen.connection.node);
+                        self.idle.put(chosen);
+                    }
                     return Ok(answer);
                 }
                 Err(error) => error,
             };
-            let Some(node) = redirection(&error, &connection.node) else { return Err(classify(error)) };
+            let Some(node) = redirection(&error, &chosen.connection.node) else {
+                return Err(classify(error));
+            };
             is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
-            connection = self.connect(node).await.map_err(classify)?;
+            let redirected = self.connect(&[node], age, request.ttl).await?;
+            chosen = Chosen { is_reusable: chosen.is_reusable && redirected.is_reusable, ..redirected };
         }
         Err(format!("the nodes of the cluster redirected the request more than {REDIRECTIONS_MAX} times")
             .into())
@@ -305,7 +366,7 @@ fn classify(error: RedisError) -> BoxError {
         "CROSSSLOT" => "in a Redis Cluster, a name must not begin with `}`".to_owned(),
         "DENIED" => "give the server a password".to_owned(),
         _ if is_tls_refusal(&text) => {
-            "the server needs TLS 1.3, and a certificate for this host from an authority of the system or in SSL_CERT_FILE".to_owned()
+            "the server needs TLS 1.2 or 1.3, and a certificate for this host from an authority of the system or in SSL_CERT_FILE".to_owned()
         }
         _ if error.kind() == ErrorKind::InvalidClientConfig => "correct the URL".to_owned(),
         _ => return error.into(),
@@ -327,16 +388,17 @@ fn holder(request: &StoreRequest, token: Token) -> String {
 impl Store for RedisStore {
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
         let keys = [key(request), format!("{}:token", key(request))];
-        let token: String = self.run(request, &ACQUIRE, &keys, request.id.reveal()).await?;
+        let token: String = self.run(request, &ACQUIRE, &keys, request.id.reveal(), Age::Recent).await?;
         Ok(if token.is_empty() { None } else { Some(Token::new(token.parse()?)) })
     }
 
     async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError> {
-        let renewed: i64 = self.run(request, &RENEW, &[key(request)], holder(request, token)).await?;
+        let renewed: i64 =
+            self.run(request, &RENEW, &[key(request)], holder(request, token), Age::Any).await?;
         Ok(renewed == 1)
     }
 
     async fn release(&self, request: &StoreRequest, token: Token) -> Result<(), BoxError> {
-        self.run::<i64>(request, &RELEASE, &[key(request)], holder(request, token)).await.map(drop)
+        self.run::<i64>(request, &RELEASE, &[key(request)], holder(request, token), Age::Any).await.map(drop)
     }
 }

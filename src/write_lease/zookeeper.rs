@@ -20,19 +20,28 @@
 //! By default the client gives a silent server up after two fifths of the session timeout. That is too late for a guard,
 //! which ends after half of it. So the client waits a fifth of the ttl. Then the next heartbeat is in time even if the
 //! client, which chooses servers at random, tries the silent one once more.
+//!
+//! # Names
+//!
+//! The client looks a name up for each connection, gives a slow lookup up like a silent server, and tries only one address.
+//! So it gets the addresses of each name. It also gets the name itself, unless the lookup is slow: a session can't get new
+//! addresses, and may outlive those of its servers.
 
-use std::time::Duration;
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use zookeeper_client::{Acls, Client, CreateMode, Error as ZooKeeperError};
 
 use super::{
     background_load::BackgroundLoad,
+    host_names::{Age, HostNames},
     idle_connection::IdleConnection,
     local_expiry::LocalExpiry,
     store::{BoxError, Store, StoreLease, StoreRequest, refusal},
 };
 use crate::{
+    config::split_address,
     lease::Result,
     runtime::{
         self,
@@ -49,6 +58,9 @@ const TTLS_PER_SESSION: u32 = 2;
 const SILENCES_PER_TTL: u32 = 5;
 /// The search for a server begins anew after this fraction of the ttl. That is enough for two silent servers.
 const CONNECTS_PER_TTL: u32 = 2;
+/// When one server has an address, the lookups of the others get this fraction of the ttl.
+const LOOKUPS_PER_TTL: u32 = 10;
+const DEFAULT_PORT: u16 = 2181;
 
 impl StoreLease {
     /// The write lease on this name in a ZooKeeper ensemble, such as `10.0.0.1:2181,10.0.0.2:2181/app`. Needs the cargo feature `zookeeper`.
@@ -59,12 +71,16 @@ impl StoreLease {
     /// If a writer dies, its lease is free after twice the ttl. The servers must allow such a session timeout (setting
     /// `maxSessionTimeout`, by default 40 s). Don't delete the nodes.
     ///
+    /// Each lease has a session, and by default a server allows 60 from each host (`maxClientCnxns`). A leader that is paused
+    /// costs a lease with the default ttl: see [the guide](crate::guide::write_leases#zookeeper).
+    ///
     /// # Errors
     /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
     pub fn zookeeper(servers: &str, name: &str) -> Result<Self> {
         let servers: Vec<&str> = servers.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
         let store = ZooKeeperStore {
             servers: servers.join(",").trim_end_matches('/').to_owned(),
+            names: Arc::default(),
             idle: IdleConnection::default(),
             new_session: BackgroundLoad::default(),
             held: LocalExpiry::default(),
@@ -75,10 +91,11 @@ impl StoreLease {
 
 struct ZooKeeperStore {
     servers: String,
+    names: Arc<HostNames>,
     /// A session without a node.
     idle: IdleConnection<Client>,
     /// If the client meets a silent server first, it may need longer than one attempt has.
-    new_session: BackgroundLoad<Result<Client, ZooKeeperError>>,
+    new_session: BackgroundLoad<Result<Client, BoxError>>,
     held: LocalExpiry<HeldNode>,
 }
 
@@ -119,16 +136,16 @@ impl ZooKeeperStore {
                 let connector = Client::connector()
                     .with_session_timeout(timeout)
                     .with_connection_timeout(request.ttl / SILENCES_PER_TTL);
-                let servers = self.servers.clone();
+                let (servers, names, ttl) = (self.servers.clone(), self.names.clone(), request.ttl);
                 // The client's pauses between its rounds grow, so it would notice late that a server is back.
                 let limit = request.ttl / CONNECTS_PER_TTL;
                 async move {
-                    runtime::timeout(limit, connector.connect(&servers))
-                        .await
-                        .unwrap_or(Err(ZooKeeperError::Timeout))
+                    let servers = with_addresses(&servers, &names, ttl).await?;
+                    let connected = runtime::timeout(limit, connector.connect(&servers)).await;
+                    connected.unwrap_or(Err(ZooKeeperError::Timeout)).map_err(classify)
                 }
             });
-            let connect = async { connect.await?.map_err(classify) };
+            let connect = async { connect.await? };
             let client = self.idle.take_or_connect(request.ttl, connect).await?;
             allowed = client.session_timeout();
             // The protocol has whole milliseconds.
@@ -139,6 +156,45 @@ impl ZooKeeperStore {
         let advice = "increase maxSessionTimeout, or use a shorter ttl";
         Err(refusal(format!("the servers allow a session of {allowed:?}, not {timeout:?}; {advice}")))
     }
+}
+
+/// The same servers and chroot, with the addresses of each name. A server whose name has no address yet keeps its name.
+async fn with_addresses(servers: &str, names: &HostNames, ttl: Duration) -> Result<String, BoxError> {
+    let plain = servers.replace("tcp://", "");
+    let (servers, chroot) = plain.split_at(plain.find('/').unwrap_or(plain.len()));
+    let mut entries: Vec<String> = servers.split(',').map(str::to_owned).collect();
+    let mut lookups: FuturesUnordered<_> = servers
+        .split(',')
+        .enumerate()
+        .map(|(index, server)| async move { (index, entries_for(server, names, ttl).await) })
+        .collect();
+    let (mut failure, mut has_address) = (None, false);
+    loop {
+        let limit = if has_address { ttl / LOOKUPS_PER_TTL } else { Duration::MAX };
+        match runtime::timeout(limit, lookups.next()).await {
+            Ok(Some((index, Ok(found)))) => (entries[index], has_address) = (found, true),
+            Ok(Some((_, Err(error)))) => failure = Some(error),
+            Ok(None) | Err(runtime::TimedOut) => break,
+        }
+    }
+    match failure {
+        Some(error) if !has_address => Err(error),
+        _ => Ok(entries.join(",") + chroot),
+    }
+}
+
+/// The entries for one server, separated by commas. An invalid one stays as it is, so that the client reports it.
+async fn entries_for(server: &str, names: &HostNames, ttl: Duration) -> Result<String, BoxError> {
+    let host_and_port =
+        if server.contains(':') { split_address(server) } else { Some((server, DEFAULT_PORT)) };
+    let is_name = |host: &str| !host.is_empty() && host.parse::<IpAddr>().is_err();
+    let Some((host, port)) = host_and_port.filter(|(host, _)| is_name(host)) else {
+        return Ok(server.to_owned());
+    };
+    // A new session is always for an acquire.
+    let answer = names.resolve(host, port, Age::Recent, ttl).await?;
+    let addresses = answer.addresses.iter().map(ToString::to_string);
+    Ok(addresses.chain(answer.is_prompt.then(|| server.to_owned())).collect::<Vec<_>>().join(","))
 }
 
 /// Turns an error that stays into a refusal.

@@ -15,6 +15,7 @@
 //!
 //! It follows that a writer must ask for at least a ttl before it can take over from one that has died.
 
+mod resolver;
 mod sdk;
 
 use std::{

@@ -14,6 +14,7 @@ use aws_sdk_dynamodb::{
 use aws_smithy_http_client::{Connector, proxy::ProxyConfig, tls};
 use aws_smithy_runtime_api::client::http::{SharedHttpConnector, http_client_fn};
 
+use super::resolver::{ReportingConnector, Resolver};
 use crate::{
     runtime::{clock, lock},
     write_lease::{
@@ -41,7 +42,7 @@ pub(super) async fn client() -> Result<Client, BoxError> {
 /// An HTTP client with ring, and with the proxy of the environment. The SDK's builder of clients can't set a proxy.
 fn http_client() -> SharedHttpClient {
     // The SDK asks for a connector with each request. A connector keeps its connections, and has fixed timeouts.
-    let connectors = Mutex::new(BTreeMap::new());
+    let (connectors, resolver) = (Mutex::new(BTreeMap::new()), Resolver::default());
     http_client_fn(move |settings, components| {
         let mut connectors = lock(&connectors);
         let connector =
@@ -51,7 +52,8 @@ fn http_client() -> SharedHttpClient {
                     .proxy_config(ProxyConfig::from_env())
                     .connector_settings(settings.clone());
                 builder.set_sleep_impl(components.sleep_impl());
-                SharedHttpConnector::new(builder.build())
+                let connector = builder.build_with_resolver(resolver.clone());
+                SharedHttpConnector::new(ReportingConnector { connector, resolver: resolver.clone() })
             });
         connector.clone()
     })

@@ -3,9 +3,9 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `settings.rs` | the connection string |
+//! | `hosts.rs` | its hosts, one by one |
 //! | `tables.rs` | which tables have the lease, and why |
 //! | `tls.rs` | TLS and channel binding |
-//! | `certificate_verifier.rs` | which certificates of a server are accepted |
 //!
 //! The lease is a row with holder, expiry and epoch. The clock of the server decides whether the lease has expired. The
 //! epoch is the fencing token, and the row is never deleted.
@@ -20,23 +20,40 @@
 //!
 //! The expiry in a statement may be computed before the statement has waited for a lock on the row. That is safe: the
 //! holder counts from a moment that is earlier still.
+//!
+//! # Commits that wait
+//!
+//! A commit waits for the disk and for a synchronous standby, and keeps the row locked meanwhile. The server doesn't notice
+//! that the writer has closed a connection that waits. So each transaction has a `lock_timeout`, and only one connection for
+//! each lease can stay behind: the one whose commit waits. Rejected: cancelling that commit, also by a `statement_timeout`.
+//! The server then reports a success, although no standby has the change.
+//!
+//! An acquire first reads whether another writer holds the lease. Otherwise each refusal would be a commit too, and the
+//! holder's heartbeat would wait for those of all other writers.
 
-#[cfg(feature = "tls")]
-mod certificate_verifier;
+mod hosts;
 mod settings;
 mod tables;
 #[cfg(feature = "tls")]
 mod tls;
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use tokio::sync::oneshot;
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Socket, error::SqlState, tls::MakeTlsConnect};
+use tokio_postgres::{
+    Client, Config, NoTls, SimpleQueryMessage, Socket, config::LoadBalanceHosts, error::SqlState,
+    tls::MakeTlsConnect,
+};
 
 use self::{
+    hosts::PostgresHost,
     settings::Settings,
     tables::{TableName, Tables},
 };
 use super::{
+    host_choice::{Chosen, connect_to_any},
+    host_names::{Age, HostNames},
     idle_connection::IdleConnection,
     store::{BoxError, Store, StoreLease, StoreRequest, describe, is_tls_refusal, refusal},
 };
@@ -47,15 +64,24 @@ use crate::{
     types::Token,
 };
 
+/// A statement waits for a lock for this fraction of the ttl. That is a little less than the writer waits for its answer.
+const LOCK_TIMEOUTS_PER_TTL: u32 = 5;
+
 /// The start of each transaction. With stricter isolation, concurrent writers get errors. A commit that waits neither for the
 /// disk nor for a synchronous replica could be forgotten.
-const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local');";
+fn settings_for(ttl: Duration) -> String {
+    // Zero would mean no limit.
+    let lock_timeout_ms = (ttl / LOCK_TIMEOUTS_PER_TTL).as_millis().max(1);
+    format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {lock_timeout_ms};
+        SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local');"
+    )
+}
 
 impl StoreLease {
     /// The write lease on this name in a PostgreSQL database, such as `host=localhost user=app dbname=app` or
     /// `postgresql://app@localhost/app`. Needs the cargo feature `postgres`. The address may be that of a pooler in
-    /// transaction mode, such as PgBouncer.
+    /// transaction mode, such as PgBouncer. Of several hosts, the lease uses the first one that answers and accepts writes.
     ///
     /// The lease is a row of the table `leasehold_leases`, which is created when it doesn't exist. All roles of a database
     /// share the first table of that name, in whichever schema it is. A role that can't use or create it is
@@ -63,7 +89,7 @@ impl StoreLease {
     /// table.
     ///
     /// With the cargo feature `tls`, the settings `sslmode`, `sslrootcert`, `sslcert`, `sslkey` and `channel_binding` give a
-    /// connection with TLS 1.3. The certificate of the server is always verified: with the authorities in `sslrootcert`, or
+    /// connection with TLS 1.2 or 1.3. The certificate of the server is always verified: with the authorities in `sslrootcert`, or
     /// else with those of the system or in the file `SSL_CERT_FILE`. This call reads the files. Each file in the settings may
     /// have 1 MiB. Without these settings, the connection has no TLS.
     ///
@@ -93,7 +119,8 @@ impl StoreLease {
         };
         let settings = Settings::parse(config).map_err(invalid)?;
         let table = table.map(TableName::parse).transpose().map_err(invalid)?;
-        Self::new("postgres", name, PostgresStore { settings, table, idle: IdleConnection::default() })
+        let (names, idle) = Default::default();
+        Self::new("postgres", name, PostgresStore { settings, table, names, idle })
     }
 }
 
@@ -101,7 +128,8 @@ struct PostgresStore {
     settings: Settings,
     /// The table, if the caller has chosen one.
     table: Option<TableName>,
-    idle: IdleConnection<Connection>,
+    names: HostNames,
+    idle: IdleConnection<Chosen<Connection>>,
 }
 
 struct Connection {
@@ -110,53 +138,87 @@ struct Connection {
     _open: oneshot::Sender<()>,
 }
 
-/// The result of a transaction.
-struct Answer {
-    /// The column `epoch` of all returned rows.
-    epochs: Vec<u64>,
-    /// The number of tables that have the lease.
-    tables: usize,
+/// A connection that one request uses, and the tables of the lease.
+struct Session<'a> {
+    store: &'a PostgresStore,
+    connection: Chosen<Connection>,
+    tables: Tables,
+    ttl: Duration,
 }
 
 impl PostgresStore {
-    async fn connect(&self) -> Result<Connection, BoxError> {
+    async fn connect(&self, age: Age, ttl: Duration) -> Result<Chosen<Connection>, BoxError> {
+        let all = &self.settings.config;
+        let mut hosts = PostgresHost::all(all).map_err(|fault| {
+            refusal(format!("invalid configuration: {fault}; correct the connection string"))
+        })?;
+        if all.get_load_balance_hosts() == LoadBalanceHosts::Random {
+            hosts.sort_by_cached_key(|_| runtime::random_u64());
+        }
+        connect_to_any(&self.names, &hosts, age, ttl, |host| self.connect_to(hosts::config_for(&host, all)))
+            .await
+    }
+
+    async fn connect_to(&self, config: Config) -> Result<Connection, BoxError> {
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.settings.tls {
-            return self.connect_with(tls.clone()).await;
+            return connect_with(config, tls.clone()).await;
         }
-        self.connect_with(NoTls).await
+        connect_with(config, NoTls).await
     }
 
-    async fn connect_with<T>(&self, tls: T) -> Result<Connection, BoxError>
-    where
-        T: MakeTlsConnect<Socket, Stream: Send + 'static>,
-    {
-        let (client, connection) = self.settings.config.connect(tls).await.map_err(classify)?;
-        let (open, closed) = oneshot::channel();
-        Spawner::current().spawn(async move {
-            runtime::select2(connection, closed).await;
-        });
-        Ok(Connection { client, _open: open })
+    async fn session(&self, request: &StoreRequest, age: Age) -> Result<Session<'_>, BoxError> {
+        let ttl = request.ttl;
+        let connection = self.idle.take_or_connect(ttl, self.connect(age, ttl)).await?;
+        let tables = Tables::find_or_create(&connection.connection.client, self.table.as_ref(), ttl).await?;
+        Ok(Session { store: self, connection, tables, ttl })
     }
+}
 
-    /// Runs the statements for the tables of the lease, as one transaction.
-    async fn run(
-        &self,
-        request: &StoreRequest,
-        statements: impl FnOnce(&[String]) -> String,
-    ) -> Result<Answer, BoxError> {
-        let connection = self.idle.take_or_connect(request.ttl, self.connect()).await?;
-        let tables = Tables::find_or_create(&connection.client, self.table.as_ref()).await?;
-        let names = tables.names();
-        let transaction = format!("{SETTINGS} {}", statements(&names));
-        let answer =
-            connection.client.simple_query(&transaction).await.map_err(|error| tables.classify(error))?;
-        self.idle.put(connection);
+async fn connect_with<T>(config: Config, tls: T) -> Result<Connection, BoxError>
+where
+    T: MakeTlsConnect<Socket, Stream: Send + 'static>,
+{
+    let (client, connection) = config.connect(tls).await.map_err(classify)?;
+    let (open, closed) = oneshot::channel();
+    Spawner::current().spawn(async move {
+        runtime::select2(connection, closed).await;
+    });
+    Ok(Connection { client, _open: open })
+}
+
+impl Session<'_> {
+    /// Runs the statements as one transaction. Returns the column `epoch` of all returned rows.
+    async fn run(self, statements: &str) -> Result<(Self, Vec<u64>), BoxError> {
+        let transaction = format!("{} {statements}", settings_for(self.ttl));
+        let answer = match self.connection.connection.client.simple_query(&transaction).await {
+            Ok(answer) => answer,
+            Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                self.end();
+                let cause = "another transaction locks the lease, such as a commit that waits for a synchronous standby";
+                return Err(format!("{cause} ({})", describe(&error)).into());
+            }
+            Err(error) => return Err(self.tables.classify(error)),
+        };
         let epochs = answer.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.try_get("epoch").ok().flatten(),
             _ => None,
         });
-        Ok(Answer { epochs: epochs.map(str::parse).collect::<Result<_, _>>()?, tables: names.len() })
+        Ok((self, epochs.map(str::parse).collect::<Result<_, _>>()?))
+    }
+
+    /// Runs the last transaction of the request.
+    async fn finish(self, statements: &str) -> Result<Vec<u64>, BoxError> {
+        let (session, epochs) = self.run(statements).await?;
+        session.end();
+        Ok(epochs)
+    }
+
+    /// Keeps the connection for the next request.
+    fn end(self) {
+        if self.connection.is_reusable {
+            self.store.idle.put(self.connection);
+        }
     }
 }
 
@@ -185,13 +247,16 @@ fn classify(error: tokio_postgres::Error) -> BoxError {
             "check the user, the password, the database and the other settings for the pooler"
         }
         // The client tells its own errors apart only by their texts.
+        "" if says(&["does not allow writes"]) => {
+            return format!("{text}: it is read-only, as a replica is").into();
+        }
         "" if says(&["channel binding"]) => {
             "channel_binding=require needs TLS, and the method scram-sha-256 in the server's pg_hba.conf"
         }
         "" if says(&["authentication error", "invalid configuration"]) => "correct the connection string",
         "" if says(&["server does not support TLS"]) => "set ssl=on on the server, or change sslmode",
         "" if is_tls_refusal(&text) => {
-            "the server needs TLS 1.3, and a certificate (X.509 version 3) from an authority in sslrootcert, with the host as a subject alternative name; also check sslcert"
+            "the server needs TLS 1.2 or 1.3, and a certificate (X.509 version 3) from an authority in sslrootcert, with the host as a subject alternative name; also check sslcert"
         }
         _ => return error.into(),
     };
@@ -212,6 +277,15 @@ fn expiry(request: &StoreRequest) -> String {
 /// The condition that the row belongs to this id and token.
 fn is_held(request: &StoreRequest, token: Token) -> String {
     format!("name = {} AND holder = '{}' AND epoch = {token}", name(request), request.id.reveal())
+}
+
+/// Returns the epoch if another id holds the lease. Locks no row and writes nothing.
+fn other_holder(request: &StoreRequest, table: &str) -> String {
+    format!(
+        "SELECT epoch FROM {table} WHERE name = {} AND holder <> '{}' AND expires_at > clock_timestamp();",
+        name(request),
+        request.id.reveal()
+    )
 }
 
 /// Locks the row in each table, and takes all rows or none. Returns the epoch, or no row if another id holds the lease.
@@ -261,20 +335,28 @@ fn release(request: &StoreRequest, token: Token, table: &str) -> String {
 #[async_trait]
 impl Store for PostgresStore {
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
-        let answer = self.run(request, |tables| acquire(request, tables)).await?;
-        Ok(answer.epochs.first().copied().map(Token::new))
+        let session = self.session(request, Age::Recent).await?;
+        let tables = session.tables.names();
+        let reads: String = tables.iter().map(|table| other_holder(request, table)).collect();
+        let (session, other_holders) = session.run(&reads).await?;
+        if !other_holders.is_empty() {
+            session.end();
+            return Ok(None);
+        }
+        Ok(session.finish(&acquire(request, &tables)).await?.first().copied().map(Token::new))
     }
 
     async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError> {
-        let statements =
-            |tables: &[String]| tables.iter().map(|table| renew(request, token, table)).collect();
-        let answer = self.run(request, statements).await?;
-        Ok(answer.epochs.len() == answer.tables)
+        let session = self.session(request, Age::Any).await?;
+        let tables = session.tables.names();
+        let statements: String = tables.iter().map(|table| renew(request, token, table)).collect();
+        Ok(session.finish(&statements).await?.len() == tables.len())
     }
 
     async fn release(&self, request: &StoreRequest, token: Token) -> Result<(), BoxError> {
-        let statements =
-            |tables: &[String]| tables.iter().map(|table| release(request, token, table)).collect();
-        self.run(request, statements).await.map(drop)
+        let session = self.session(request, Age::Any).await?;
+        let statements: String =
+            session.tables.names().iter().map(|table| release(request, token, table)).collect();
+        session.finish(&statements).await.map(drop)
     }
 }

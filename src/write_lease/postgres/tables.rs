@@ -25,9 +25,11 @@
 //! The owner of a table can attach a trigger, which runs with the privileges of the writer. So a writer uses a table outside
 //! its search path only if the owner has these privileges anyway, or owns the database. Otherwise it is refused.
 
+use std::time::Duration;
+
 use tokio_postgres::{Client, Error, Row, error::SqlState, types::Type};
 
-use super::classify;
+use super::{classify, settings_for};
 use crate::write_lease::store::{BoxError, describe, refusal};
 
 /// The name of the table, unless the caller chooses one.
@@ -110,12 +112,13 @@ impl Tables {
     pub(super) async fn find_or_create(
         client: &Client,
         chosen: Option<&TableName>,
+        ttl: Duration,
     ) -> Result<Self, BoxError> {
         let before = Self::find(client, chosen).await?;
         if !before.lacks_table() {
             return Ok(before);
         }
-        let created = client.batch_execute(&before.create()).await;
+        let created = client.batch_execute(&format!("{} {}", settings_for(ttl), before.create())).await;
         let after = Self::find(client, chosen).await?;
         match created {
             // Another writer may have created it at the same moment.

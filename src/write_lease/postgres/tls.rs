@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    path::Path,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -10,7 +9,7 @@ use std::{
 
 use rustls::{
     ClientConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, alg_id, pem::PemObject as _},
+    pki_types::{ServerName, alg_id},
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -20,8 +19,14 @@ use tokio_postgres::{
 };
 use tokio_rustls::{TlsConnector, client};
 
-use super::{certificate_verifier::CertificateVerifier, settings::TlsSettings};
-use crate::{runtime::BoxFuture, types::limits::TLS_FILE_BYTES_MAX, write_lease::small_file};
+use super::settings::TlsSettings;
+use crate::{
+    runtime::BoxFuture,
+    write_lease::{
+        certificate_files::{read_certificates, read_key, system_authorities},
+        certificate_verifier::CertificateVerifier,
+    },
+};
 
 /// The protocol that PostgreSQL expects in a handshake without a preceding request for TLS.
 const ALPN: &[u8] = b"postgresql";
@@ -36,13 +41,17 @@ impl PostgresTls {
         let provider = Arc::new(crate::transport::crypto_provider());
         let (authorities, checks_host) = match settings.sslrootcert.as_deref() {
             // Anybody can get a certificate for some host from a public authority.
-            None | Some("system") => (system_authorities()?, true),
+            None | Some("system") => (system_authorities("sslrootcert")?, true),
             Some(path) => {
                 (read_certificates("sslrootcert", path)?, settings.sslmode.as_deref() == Some("verify-full"))
             }
         };
-        let verifier =
-            CertificateVerifier::new(authorities, checks_host, provider.signature_verification_algorithms)?;
+        let verifier = CertificateVerifier::new(
+            "sslrootcert",
+            authorities,
+            checks_host,
+            provider.signature_verification_algorithms,
+        )?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -51,7 +60,7 @@ impl PostgresTls {
         let mut config = match (&settings.sslcert, &settings.sslkey) {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(key)) => builder
-                .with_client_auth_cert(read_certificates("sslcert", certificate)?, read_key(key)?)
+                .with_client_auth_cert(read_certificates("sslcert", certificate)?, read_key("sslkey", key)?)
                 .map_err(|error| {
                     format!("sslcert {certificate:?} and sslkey {key:?} can't be used together: {error}")
                 })?,
@@ -60,39 +69,6 @@ impl PostgresTls {
         config.alpn_protocols = vec![ALPN.to_vec()];
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
-}
-
-fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = rustls_native_certs::load_native_certs();
-    if found.certs.is_empty() {
-        return Err(format!(
-            "the system has no certificate authorities ({:?}); set sslrootcert",
-            found.errors
-        ));
-    }
-    Ok(found.certs)
-}
-
-fn read(setting: &str, path: &str) -> Result<Vec<u8>, String> {
-    small_file::read(Path::new(path), TLS_FILE_BYTES_MAX)
-        .map_err(|error| format!("can't read {setting} {path:?}: {error}"))
-}
-
-fn read_certificates(setting: &str, path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(setting, path)?).collect();
-    match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(format!(
-            "{setting} {path:?} contains no certificate; it must be PEM text in UTF-8, not DER or UTF-16"
-        )),
-        Err(error) => Err(format!("{setting} {path:?} is not valid PEM text: {error}")),
-    }
-}
-
-fn read_key(path: &str) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(&read("sslkey", path)?).map_err(|_| {
-        format!("sslkey {path:?} contains no private key; it must be PEM text in UTF-8, without a password")
-    })
 }
 
 /// The hash of a certificate for the channel binding `tls-server-end-point` (RFC 5929). It uses the hash function of the

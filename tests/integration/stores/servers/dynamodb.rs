@@ -192,7 +192,7 @@ async fn missing_or_unsuitable_table_is_not_retryable() {
 
     let suitable = || lease("leases", &format!("{name}-free"));
     use_once(&suitable()).await;
-    acquire(&suitable()).await;
+    let _held = acquire(&suitable()).await;
     assert_held(&suitable()).await;
 }
 

@@ -7,11 +7,13 @@
 //!
 //! | system | tested with |
 //! | --- | --- |
-//! | Redis | each eviction policy, passwords, ACLs, and a cluster that moves a lease between two nodes |
-//! | PostgreSQL | roles with their own schemas, the statements of release 0.1.0 as a second writer, PgBouncer, each TLS mode, channel binding |
-//! | etcd | three members, of which one falls silent or is killed; authentication |
+//! | Redis | each eviction policy, passwords, ACLs, TLS 1.2, and a cluster that moves a lease between two nodes |
+//! | PostgreSQL | roles with their own schemas, the statements of release 0.1.0 as a second writer, PgBouncer, each TLS mode, channel binding, a missing standby, a frozen host |
+//! | etcd | three members, of which one falls silent or is killed; passwords, TLS, client certificates |
 //! | ZooKeeper | a missing chroot, ACLs, and two addresses of one server, of which one falls silent |
 //! | DynamoDB | a proxy, `credential_process`, and missing settings and tables |
+//!
+//! `names.rs` gives each system a name, with a silent name server and a frozen host.
 //!
 //! DynamoDB is moto, which `.ci/dynamodb_server.py` gives one request at a time. Moto checks no keys, so a small server in the
 //! test gives DynamoDB's answers for wrong keys and for throttling. Each client has an endpoint on this machine, and none asks
@@ -20,14 +22,20 @@
 //! In the test with processes, 8 of them share a lease and write to one file, while they are killed, paused and cut off. No process may
 //! write after a later holder while its own guard is valid.
 
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+mod certificates;
 #[cfg(feature = "dynamodb")]
 pub(super) mod dynamodb;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(target_os = "linux")]
+mod names;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 mod own_server;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod postgres_slowness;
 #[cfg(feature = "postgres")]
 mod postgres_tls;
 #[cfg(feature = "redis")]

@@ -270,7 +270,7 @@ async fn chosen_table_is_separate_from_all_others() {
     let database = Database::create(OWN_SCHEMAS).await;
     let in_table = |user, table| StoreLease::postgres_with_table(&database.url(user), table, NAME);
     let lease = |user, table| in_table(user, table).unwrap().ttl(TTL);
-    acquire(&database.lease("alice")).await;
+    let _held = acquire(&database.lease("alice")).await;
     assert_held(&lease("alice", "Alice.Leasehold_Leases")).await;
     use_once(&lease("bob", "bob.leasehold_leases")).await;
 

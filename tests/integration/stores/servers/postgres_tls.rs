@@ -1,36 +1,26 @@
 //! PostgreSQL's settings for TLS, with certificates from openssl.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, process::Command};
 
 use leasehold::{Error, StoreError, StoreLease};
 
 use super::{
-    acquire, assert_refused, eventually,
+    acquire, assert_refused,
+    certificates::{EC_KEY, HOST, SIGNED, certify},
+    eventually,
     own_server::{OwnServer, Port},
     postgres::{TTL, connect, without_root},
     use_once, variable,
 };
 
-const EC_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1";
-const HOST: &str = "-addext subjectAltName=IP:127.0.0.1";
-const SIGNED: &str = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE";
 /// Roles other than `test` need TLS, and a password or a certificate.
 const ACCESS: &str = "host all test 127.0.0.1/32 trust
     hostssl all certified 127.0.0.1/32 cert
     hostssl all trusted 127.0.0.1/32 trust
     hostssl all all 127.0.0.1/32 scram-sha-256";
 
-/// Creates `<name>.crt` and `<name>.key`.
-fn certify(folder: &Path, name: &str, arguments: &str) {
-    let arguments =
-        format!("req -x509 -nodes -subj /CN={name} -out {name}.crt -keyout {name}.key {arguments}");
-    let output =
-        Command::new("openssl").args(arguments.split_whitespace()).current_dir(folder).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
-
 /// A server whose certificate is signed by `ca.crt` in its folder.
-async fn start() -> OwnServer {
+pub(super) async fn start(arguments: &[&str]) -> OwnServer {
     let (folder, port, bin) = (tempfile::tempdir().unwrap(), Port::reserve(), variable("POSTGRES_BIN"));
     certify(folder.path(), "ca", EC_KEY);
     certify(folder.path(), "server", &format!("{EC_KEY} {SIGNED} {HOST}"));
@@ -49,7 +39,7 @@ async fn start() -> OwnServer {
     ] {
         command.arg(format!("--{setting}={}", folder.path().join(file).display()));
     }
-    let server = OwnServer::start(&mut command, folder, port).await;
+    let server = OwnServer::start(command.args(arguments), folder, port).await;
     let roles = "CREATE ROLE app SUPERUSER LOGIN PASSWORD 'se?cret'; CREATE ROLE certified SUPERUSER LOGIN;
         CREATE ROLE trusted SUPERUSER LOGIN";
     connect(&format!("postgresql://test@{}/postgres", server.address()))
@@ -82,7 +72,7 @@ async fn reload(server: &OwnServer) {
 
 #[tokio::test]
 async fn each_mode_verifies_what_it_promises() {
-    let server = start().await;
+    let server = start(&[]).await;
     let folder = server.folder.path();
     certify(folder, "stranger", EC_KEY);
     certify(folder, "certified", &format!("{EC_KEY} {SIGNED}"));
@@ -129,12 +119,12 @@ async fn each_mode_verifies_what_it_promises() {
     assert_refused(&lease(&server, &format!("{verified} user=certified")), "client certificate").await;
     let certified =
         format!("{verified} user=certified sslcert=FOLDER/certified.crt sslkey=FOLDER/certified.key");
-    acquire(&lease(&server, &certified)).await;
+    let _held = acquire(&lease(&server, &certified)).await;
 }
 
 #[tokio::test]
 async fn channel_binding_works_with_each_signature_and_with_a_self_signed_certificate() {
-    let server = start().await;
+    let server = start(&[]).await;
     let folder = server.folder.path();
     let lease = |root: &str| {
         let settings =
@@ -160,6 +150,16 @@ async fn channel_binding_works_with_each_signature_and_with_a_self_signed_certif
     fs::write(folder.join("server.key"), key.serialize_pem()).unwrap();
     reload(&server).await;
     assert_refused(&lease("server.crt"), "expired").await;
+}
+
+#[tokio::test]
+async fn server_with_only_tls_1_2_is_accepted() {
+    let server = start(&["--ssl_max_protocol_version=TLSv1.2"]).await;
+    use_once(&lease(
+        &server,
+        "host=127.0.0.1 sslmode=verify-full channel_binding=require sslrootcert=FOLDER/ca.crt",
+    ))
+    .await;
 }
 
 #[test]

@@ -8,7 +8,8 @@ use redis::{FromRedisValue, RedisResult};
 use super::{
     acquire, assert_held, assert_refused, eventually,
     own_server::{OwnServer, Port},
-    ttl, use_once,
+    processes::Writer,
+    ttl, use_once, variable,
 };
 
 /// For a lease that must not expire during a test. A server grants it only after it has run for so long, so it is set by a
@@ -125,6 +126,23 @@ async fn server_that_starts_or_is_down_is_retryable() {
     assert!(error.is_retryable() && error.to_string().contains("started less than a ttl ago"), "{error}");
     server.signal("-KILL");
     assert!(lease.acquire().await.unwrap_err().is_retryable());
+}
+
+/// The child process trusts the certificate of `.ci/with-stores`.
+#[tokio::test]
+async fn server_with_only_tls_1_2_is_accepted() {
+    let (port, certificate) = (Port::reserve(), variable("CERTIFICATE"));
+    let (number, key) = (port.number.to_string(), certificate.replace(".pem", ".key"));
+    let files = ["--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-auth-clients", "no"];
+    let server = start(&[&["--tls-port", &number, "--tls-protocols", "TLSv1.2"], &files[..]].concat()).await;
+    let address = format!("127.0.0.1:{number}");
+    // The handshake gets as far as the certificate, which this process doesn't trust.
+    assert_refused(
+        &StoreLease::redis(&format!("rediss://{address}"), "a").unwrap(),
+        "invalid peer certificate",
+    )
+    .await;
+    Writer::start_trusting("REDIS_TLS", &address, server.folder.path(), &certificate).wait_for("granted ");
 }
 
 #[tokio::test]

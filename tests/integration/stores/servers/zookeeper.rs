@@ -72,7 +72,8 @@ async fn silent_server_costs_neither_a_guard_nor_an_acquire() {
         silent.set("", "server", ProxyRule::block());
         let acquires = async {
             for _ in 0..3 {
-                lease(&servers, &format!("silent-{}", rand::random::<u32>())).acquire().await.unwrap();
+                let _ =
+                    lease(&servers, &format!("silent-{}", rand::random::<u32>())).acquire().await.unwrap();
             }
         };
         tokio::join!(acquires, tokio::time::sleep(TTL));

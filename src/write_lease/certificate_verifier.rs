@@ -1,7 +1,8 @@
-//! [`CertificateVerifier`]: verifies the certificate of a PostgreSQL server.
+//! [`CertificateVerifier`]: verifies the certificate of a server of PostgreSQL or etcd.
 //!
-//! It differs from the verifier of rustls in two points, as PostgreSQL's own client does. `sslmode=verify-ca` doesn't check
-//! the host. And a server may present a trusted authority as its own certificate, which is what `openssl req -x509` makes.
+//! It differs from the verifier of rustls in two points, as the clients of these systems do. PostgreSQL's `sslmode=verify-ca`
+//! doesn't check the host. And a server may present a trusted authority as its own certificate, which is what
+//! `openssl req -x509` makes.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -25,6 +26,7 @@ pub(super) struct CertificateVerifier {
 
 impl CertificateVerifier {
     pub(super) fn new(
+        setting: &str,
         authorities: Vec<CertificateDer<'static>>,
         checks_host: bool,
         algorithms: WebPkiSupportedAlgorithms,
@@ -32,7 +34,7 @@ impl CertificateVerifier {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities.iter().cloned());
         if roots.is_empty() {
-            return Err("none of the certificate authorities is valid; check sslrootcert".to_owned());
+            return Err(format!("none of the certificate authorities is valid; check {setting}"));
         }
         Ok(Self { authorities, roots, checks_host, algorithms })
     }

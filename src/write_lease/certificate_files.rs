@@ -1,0 +1,41 @@
+//! Reads the certificates and keys for a connection to another system. Each function blocks on the disk, and its errors
+//! name the setting.
+
+use std::path::Path;
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+
+use super::small_file;
+use crate::types::limits::TLS_FILE_BYTES_MAX;
+
+pub(super) fn system_authorities(setting: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = rustls_native_certs::load_native_certs();
+    if found.certs.is_empty() {
+        return Err(format!("the system has no certificate authorities ({:?}); set {setting}", found.errors));
+    }
+    Ok(found.certs)
+}
+
+pub(super) fn read(setting: &str, path: &str) -> Result<Vec<u8>, String> {
+    small_file::read(Path::new(path), TLS_FILE_BYTES_MAX)
+        .map_err(|error| format!("can't read {setting} {path:?}: {error}"))
+}
+
+pub(super) fn read_certificates(setting: &str, path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(setting, path)?).collect();
+    match certificates {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) => Err(format!(
+            "{setting} {path:?} contains no certificate; it must be PEM text in UTF-8, not DER or UTF-16"
+        )),
+        Err(error) => Err(format!("{setting} {path:?} is not valid PEM text: {error}")),
+    }
+}
+
+pub(super) fn read_key(setting: &str, path: &str) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(&read(setting, path)?).map_err(|_| {
+        format!(
+            "{setting} {path:?} contains no private key; it must be PEM text in UTF-8, without a password"
+        )
+    })
+}

@@ -25,7 +25,7 @@ async fn lease_expires_exactly_at_its_deadline() {
     clock.advance(NS);
     assert_eq!(graph.token(&first), None);
     graph.heartbeat(&first).await.unwrap_err();
-    graph.acquire().await.unwrap();
+    let _ = graph.acquire().await.unwrap();
 }
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn heartbeat_renews_the_lease_for_the_whole_ttl() {
     clock.set(at(24_000) - NS - NS);
     graph.acquire().await.unwrap_err();
     clock.advance(NS);
-    graph.acquire().await.unwrap();
+    let _ = graph.acquire().await.unwrap();
 }
 
 #[tokio::test]

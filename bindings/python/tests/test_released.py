@@ -10,6 +10,7 @@ import dataclasses
 import datetime
 import inspect
 import json
+from functools import cache
 from inspect import Parameter
 from pathlib import Path
 from typing import Any
@@ -115,14 +116,16 @@ SUBCLASSES = {
 DATACLASSES = ["Change", "Holder", "Leader", "Member", "Tls"]
 
 RECORDINGS = {
-    release: json.loads((Path(__file__).parents[3] / f"tests/released/{release}/python.json").read_text())
-    for release in ["0.1.1"]
+    file.parent.name: json.loads(file.read_text())
+    for file in sorted(Path(__file__).parents[3].glob("tests/released/*/python.json"))
 }
+assert "0.1.1" in RECORDINGS, "the recordings have moved"
 SOURCES = {"0.1.0": CALLS} | {release: "\n".join(one["calls"]) for release, one in RECORDINGS.items()}
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
+@cache
 def released_calls(release: str) -> dict[str, Function]:
     calls = {}
     for node in ast.parse(SOURCES[release]).body:

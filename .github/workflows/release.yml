@@ -9,8 +9,8 @@ permissions:
 
 jobs:
   build:
-    # The oldest runner, because the release needs the glibc that it was built with.
-    runs-on: ubuntu-22.04
+    # Any image will do, because `.ci/release` brings its own glibc.
+    runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -29,7 +29,7 @@ jobs:
   # A job of its own, so that no build script has the right to write.
   draft:
     needs: build
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-latest
     permissions:
       contents: write
     steps:

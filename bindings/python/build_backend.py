@@ -3,26 +3,33 @@
 maturin builds either a module or a program. This backend builds the program, and gives it to maturin as a script of the
 wheel. So pip installs the executable itself: it starts without Python, and `leasehold run` can execute it again.
 
+The README is the description of the package, and `portable_links.py` adapts its links.
+
 `pip install --config-settings program=PATH` takes a program that is already built.
 """
 
 from __future__ import annotations
 
 import argparse
+import base64
+import hashlib
 import io
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
+import zipfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import maturin
+from portable_links import with_portable_links
 
 Settings = Mapping[str, Any] | None
 
@@ -41,7 +48,7 @@ def build_wheel(
 ) -> str:
     wheels, metadata = os.path.abspath(wheel_directory), metadata_directory and os.path.abspath(metadata_directory)
     with _program_in_wheel(config_settings) as settings, _in_package():
-        return maturin.build_wheel(wheels, settings, metadata)
+        return _with_description(wheels, maturin.build_wheel(wheels, settings, metadata))
 
 
 def build_editable(
@@ -49,13 +56,16 @@ def build_editable(
 ) -> str:
     wheels, metadata = os.path.abspath(wheel_directory), metadata_directory and os.path.abspath(metadata_directory)
     with _program_in_wheel(config_settings) as settings, _in_package():
-        return maturin.build_editable(wheels, settings, metadata)
+        return _with_description(wheels, maturin.build_editable(wheels, settings, metadata))
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Settings = None) -> str:
     folder = os.path.abspath(metadata_directory)
     with _in_package():
-        return maturin.prepare_metadata_for_build_wheel(folder, config_settings)
+        dist_info: str = maturin.prepare_metadata_for_build_wheel(folder, config_settings)
+    metadata = Path(folder, dist_info, "METADATA")
+    metadata.write_bytes(_portable_metadata(metadata.read_bytes()))
+    return dist_info
 
 
 prepare_metadata_for_build_editable = prepare_metadata_for_build_wheel
@@ -71,7 +81,7 @@ def build_sdist(sdist_directory: str, config_settings: Settings = None) -> str:
     project = project.replace('backend-path = ["."]', 'backend-path = ["bindings/python"]')
     project = project.replace('readme = "README.md"', 'readme = "bindings/python/README.md"')
     files = subprocess.check_output(["git", "ls-files", "-z"], cwd=REPOSITORY).split(b"\0")[:-1]
-    with tarfile.open(Path(sdist_directory, f"{name}.tar.gz"), "w:gz") as archive:
+    with tarfile.open(Path(sdist_directory, f"{name}.tar.gz"), "w:gz", dereference=True) as archive:
         for file in map(os.fsdecode, files):
             archive.add(REPOSITORY / file, f"{name}/{file}")
         for file, content in (("PKG-INFO", metadata), ("pyproject.toml", project.encode())):
@@ -79,6 +89,27 @@ def build_sdist(sdist_directory: str, config_settings: Settings = None) -> str:
             entry.size = len(content)
             archive.addfile(entry, io.BytesIO(content))
     return f"{name}.tar.gz"
+
+
+def _portable_metadata(metadata: bytes) -> bytes:
+    fields, separator, description = metadata.decode().partition("\n\n")
+    return (fields + separator + with_portable_links(description, "bindings/python")).encode()
+
+
+def _with_description(folder: str, wheel: str) -> str:
+    """Rewrites the metadata in the wheel, and its checksum. maturin can only take the README as it is."""
+    with zipfile.ZipFile(Path(folder, wheel)) as archive:
+        entries = archive.infolist()
+        files = {entry.filename: archive.read(entry) for entry in entries}
+    (name,) = (name for name in files if name.endswith(".dist-info/METADATA"))
+    files[name] = _portable_metadata(files[name])
+    digest = base64.urlsafe_b64encode(hashlib.sha256(files[name]).digest()).rstrip(b"=").decode()
+    record, row = name.replace("METADATA", "RECORD"), f"{name},sha256={digest},{len(files[name])}"
+    files[record] = re.sub(rf"(?m)^{re.escape(name)},[^\r\n]*", row, files[record].decode()).encode()
+    with zipfile.ZipFile(Path(folder, wheel), "w") as archive:
+        for entry in entries:
+            archive.writestr(entry, files[entry.filename])
+    return wheel
 
 
 @contextmanager

@@ -1,13 +1,16 @@
 """The files that `.ci/release` has built are complete, and run the first examples of the READMEs."""
 
 import re
+import subprocess
+import tarfile
 import zipfile
 from pathlib import Path
 
-from user import README, TARGET, User, block
+from user import README, ROOT, TARGET, User, block
 
 DIST = TARGET / "dist"
 LICENCES = {"LICENSE-APACHE", "LICENSE-MIT", "LICENSE-THIRD-PARTY"}
+ARCHIVE, WHEEL, SOURCE_DISTRIBUTION = "*-linux-gnu.tar.gz", "*-abi3-*manylinux_2_17_*.whl", "*[0-9].tar.gz"
 
 
 def released(pattern: str) -> Path:
@@ -19,12 +22,12 @@ def released(pattern: str) -> Path:
 def test_every_file_has_its_checksum(tmp_path: Path) -> None:
     checked = User(tmp_path, has_rust=False).run(f"cd '{DIST}'; LC_ALL=C sha256sum --check SHA256SUMS").splitlines()
     assert sorted(checked) == sorted(f"{file.name}: OK" for file in DIST.iterdir() if file.name != "SHA256SUMS")
-    assert len(checked) == 4
+    assert len(checked) == 5
 
 
 def test_archive_works_without_rust(tmp_path: Path) -> None:
     user = User(tmp_path, has_rust=False)
-    user.run(f"tar -xf '{released('*.tar.gz')}' --strip-components 1 -C prefix")
+    user.run(f"tar -xf '{released(ARCHIVE)}' --strip-components 1 -C prefix")
     user.run_shell_example()
 
     share = user.prefix / "share"
@@ -41,7 +44,7 @@ def test_archive_works_without_rust(tmp_path: Path) -> None:
 
 
 def test_wheel_works_without_rust(tmp_path: Path) -> None:
-    wheel = released("*-abi3-manylinux*.whl")
+    wheel = released(WHEEL)
     user = User(tmp_path, has_rust=False)
     user.create_python_environment()
     user.run(f"pip install --no-index '{wheel}'")
@@ -54,6 +57,52 @@ def test_wheel_works_without_rust(tmp_path: Path) -> None:
     assert "Permission is hereby granted" in licences["LICENSE-MIT"]
     # One crate of the library, of the program, and of the module.
     assert all(f"\n{crate} " in licences["LICENSE-THIRD-PARTY"] for crate in ["ring", "clap", "pyo3"])
+
+
+def test_program_and_module_need_nothing_of_the_machine_that_has_built_them(tmp_path: Path) -> None:
+    with zipfile.ZipFile(released(WHEEL)) as wheel:
+        files = [wheel.extract(name, tmp_path) for name in wheel.namelist() if name.endswith((".so", "/leasehold"))]
+    assert len(files) == 2
+    for file in files:
+        needs = subprocess.check_output(["readelf", "--dynamic", "--version-info", file], text=True)
+        assert max(int(minor) for minor in re.findall(r"GLIBC_2\.(\d+)", needs)) <= 17
+        assert "RPATH" not in needs and "RUNPATH" not in needs
+
+
+def test_source_distribution_works_outside_of_the_checkout(tmp_path: Path) -> None:
+    user = User(tmp_path, has_rust=True)
+    user.create_python_environment()
+    user.run(f"pip install --no-cache-dir '{released(SOURCE_DISTRIBUTION)}'")
+    user.run_python_example()
+
+
+def packed(pattern: str, path: str) -> str:
+    """The text of a file in the one folder of a tar archive."""
+    with tarfile.open(released(pattern)) as archive:
+        file = archive.extractfile(f"{archive.getnames()[0].split('/')[0]}/{path}")
+        assert file is not None
+        return file.read().decode()
+
+
+def relative_links(text: str) -> list[str]:
+    prose = re.sub(r"(?ms)^```.*?^```", "", text)
+    targets = re.findall(r"\]\(([^)]+)\)", prose) + re.findall(r"(?m)^\[[^]]+\]: (\S+)", prose)
+    return [target for target in targets if "://" not in target and not target.startswith("#")]
+
+
+def test_no_readme_has_a_link_that_needs_the_checkout() -> None:
+    with zipfile.ZipFile(released(WHEEL)) as wheel:
+        (metadata,) = (wheel.read(name).decode() for name in wheel.namelist() if name.endswith("/METADATA"))
+    for text, page in [
+        (metadata, "docs/fencing.md"),
+        (packed(SOURCE_DISTRIBUTION, "PKG-INFO"), "docs/fencing.md"),
+        (packed(ARCHIVE, "share/doc/leasehold/README.md"), "docs/install.md"),
+        (packed("leasehold-cli-*.crate", "README.md"), "docs/run.md"),
+    ]:
+        assert relative_links(text) == [] and page in text
+    # crates.io resolves these from the folder of the package in the repository.
+    links = relative_links(packed("leasehold-[0-9]*.crate", "README.md"))
+    assert links and all((ROOT / link.partition("#")[0]).exists() for link in links)
 
 
 def test_crates_work_outside_of_the_checkout(tmp_path: Path) -> None:

@@ -27,6 +27,7 @@ jobs:
           - .ci/run
           - .ci/full oldest-rust
           - .ci/full newest-dependencies
+          - .ci/full python-versions
           - .ci/tool cargo-deny --workspace --locked check advisories
     steps:
       - uses: actions/checkout@v4

@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 
 use crate::{
     errors::{Failure, cancelled, inherited},
-    process::{Events, Process, ProcessBound, lock, stop_at_exit},
+    process::{Events, Process, ProcessBound, lock, pause_at_exit},
 };
 
 /// How often a waiting thread handles signals, such as Ctrl-C.
@@ -203,7 +203,7 @@ impl Call {
             });
             match state {
                 Some(State::Ended(make_result)) => {
-                    return make_result(py).inspect_err(|_| stop_at_exit(py));
+                    return make_result(py).inspect_err(|_| pause_at_exit(py));
                 }
                 Some(State::Cancelled) => return Err(cancelled()),
                 Some(_) => return Err(PyRuntimeError::new_err("the result was already taken")),

@@ -5,15 +5,16 @@ use std::{
     ops::Deref,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use leasehold::{Agent, Client, ClusterHandle};
+use leasehold::{Agent, Client, ClusterHandle, LossReason};
 use pyo3::prelude::*;
 
 use crate::{
     call::Call,
+    lease::{InUse, Lease},
     process::{Process, lock},
 };
 
@@ -39,17 +40,31 @@ impl AgentOrClient {
 #[derive(Default)]
 pub(crate) struct OpenConnections {
     next_key: AtomicU64,
+    /// Those with smaller keys are closed because the process ends.
+    closing_below: AtomicU64,
     open: Mutex<BTreeMap<u64, AgentOrClient>>,
 }
 
-/// Closes all agents and clients of this process, at the same time.
+/// Marks all agents and clients of this process as closing.
 #[pyfunction]
-pub(crate) fn close_all(py: Python<'_>) -> PyResult<Call> {
+pub(crate) fn begin_close_all(py: Python<'_>) -> PyResult<()> {
+    let connections = &Process::current(py)?.connections;
+    connections.closing_below.store(connections.next_key.load(Ordering::Relaxed), Ordering::Release);
+    Ok(())
+}
+
+/// Closes the marked agents and clients, at the same time.
+#[pyfunction]
+pub(crate) fn close_all(py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
     let process = Process::current(py)?;
-    let open: Vec<_> = lock(&process.connections.open).values().cloned().collect();
-    let closing: Vec<_> =
-        open.into_iter().map(|inner| process.runtime.spawn(async move { inner.close().await })).collect();
+    let marked = ..process.connections.closing_below.load(Ordering::Acquire);
+    let open: Vec<_> =
+        lock(&process.connections.open).range(marked).map(|(_, inner)| inner.clone()).collect();
+    let in_use = InUse::stop(&in_use);
     Call::start_to_finish(py, async move {
+        in_use.wait_or_leave_to_expire().await;
+        let closing: Vec<_> =
+            open.into_iter().map(|inner| process.runtime.spawn(async move { inner.close().await })).collect();
         for task in closing {
             // A panic has printed its message, and the others must still be awaited.
             let _ = task.await;
@@ -66,6 +81,7 @@ struct Shared {
     process: &'static Process,
     key: u64,
     inner: AgentOrClient,
+    is_closing: AtomicBool,
 }
 
 impl Drop for Shared {
@@ -82,7 +98,7 @@ impl Connection {
     pub(crate) fn new(process: &'static Process, inner: AgentOrClient) -> Self {
         let key = process.connections.next_key.fetch_add(1, Ordering::Relaxed);
         lock(&process.connections.open).insert(key, inner.clone());
-        Self(Arc::new(Shared { process, key, inner }))
+        Self(Arc::new(Shared { process, key, inner, is_closing: AtomicBool::new(false) }))
     }
 
     /// `None` for a client.
@@ -91,6 +107,21 @@ impl Connection {
             AgentOrClient::Agent(agent) => Some(agent),
             AgentOrClient::Client(_) => None,
         }
+    }
+
+    /// Whether Python has begun to close it: see `leasehold/_lease_users.py`.
+    pub(crate) fn is_closing(&self) -> bool {
+        let Shared { process, key, is_closing, .. } = &*self.0;
+        is_closing.load(Ordering::Acquire) || *key < process.connections.closing_below.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_closing(&self, is_closing: bool) {
+        self.0.is_closing.store(is_closing, Ordering::Release);
+    }
+
+    /// Why its leases are lost when it is closed.
+    pub(crate) fn loss_at_close(&self) -> LossReason {
+        if self.agent().is_some() { LossReason::AgentStopped } else { LossReason::ClientClosed }
     }
 
     pub(crate) async fn close(&self) {

@@ -1,7 +1,7 @@
 //! Converts the errors of the library to the exceptions in `leasehold/_errors.py`.
 
 use leasehold::{
-    AcquireError, Error, FenceError, HolderInfo, LeaseLost, LossReason, RenewError, TransferError,
+    AcquireError, Error, FenceError, HolderInfo, LossReason, Name, RenewError, Token, TransferError,
     errors::InitError,
 };
 use pyo3::prelude::*;
@@ -20,11 +20,30 @@ mod exceptions {
     pyo3::import_exception!(leasehold._errors, UnknownEffect);
 }
 
+/// Imports the exceptions before they are needed. While Python finalizes, an import fails, and PyO3 would panic.
+pub(crate) fn import_exceptions(py: Python<'_>) {
+    py.get_type::<exceptions::AlreadyFormed>();
+    py.get_type::<exceptions::AlreadyRan>();
+    py.get_type::<exceptions::Cancelled>();
+    py.get_type::<exceptions::LeaseLost>();
+    py.get_type::<exceptions::NotAcquired>();
+    py.get_type::<exceptions::Rejected>();
+    py.get_type::<exceptions::StaleToken>();
+    py.get_type::<exceptions::Unavailable>();
+    py.get_type::<exceptions::UnknownEffect>();
+}
+
 /// Why a call has failed.
 pub(crate) enum Failure {
     Library(Box<Error>),
     /// An exception that is made when it is raised, so that making this value needs no GIL.
     Python(PyErr),
+    /// The lease is lost for Python, while the library still holds it: see `lease.rs`.
+    Stopped {
+        name: Name,
+        token: Token,
+        reason: Box<LossReason>,
+    },
 }
 
 impl<E: Into<Error>> From<E> for Failure {
@@ -63,6 +82,10 @@ impl Failure {
         match self {
             Self::Library(error) => to_python(py, *error),
             Self::Python(error) => error,
+            Self::Stopped { name, token, reason } => {
+                let text = format!("the lease on {name:?} (token {token}) is lost: {reason}");
+                lease_lost(py, text, name.as_str(), token.get(), reason_name(&reason))
+            }
         }
     }
 }
@@ -102,10 +125,6 @@ pub(crate) fn cancelled() -> PyErr {
     exceptions::Cancelled::new_err("the wait was cancelled with `cancel()`; it has left the queue")
 }
 
-pub(crate) fn lost(py: Python<'_>, loss: LeaseLost) -> PyErr {
-    to_python(py, loss.into())
-}
-
 /// The same names as in the metric `leasehold_ended_total`.
 fn reason_name(reason: &LossReason) -> &'static str {
     match reason {
@@ -122,13 +141,15 @@ fn reason_name(reason: &LossReason) -> &'static str {
 }
 
 fn lease_lost(py: Python<'_>, text: String, name: &str, token: u64, reason: &str) -> PyErr {
-    let error = exceptions::LeaseLost::new_err(text);
-    let value = error.value(py);
-    let fields = value
-        .setattr("name", name)
-        .and_then(|()| value.setattr("token", token))
-        .and_then(|()| value.setattr("reason", reason));
-    fields.err().unwrap_or(error)
+    // `PyErr::value` would attach to the interpreter anew, which panics while Python finalizes.
+    let make = || -> PyResult<PyErr> {
+        let error = py.get_type::<exceptions::LeaseLost>().call1((text,))?;
+        error.setattr("name", name)?;
+        error.setattr("token", token)?;
+        error.setattr("reason", reason)?;
+        Ok(PyErr::from_value(error))
+    };
+    make().unwrap_or_else(|failure| failure)
 }
 
 /// A forked child has used a lease of its parent.

@@ -13,7 +13,7 @@ use crate::{
     call::Call,
     connection::{AgentOrClient, Connection},
     errors::{Failure, inherited},
-    lease::Lease,
+    lease::{InUse, Lease},
     names::Names,
     own_leases::OwnLeases,
     process::{Process, ProcessBound},
@@ -93,15 +93,16 @@ impl Handle {
         if let Some(program) = &options.program {
             request = request.program(program);
         }
+        let timeout = timeout.map(duration).transpose()?;
         if let Some(timeout) = timeout {
-            request = request.wait_at_most(duration(timeout)?);
+            request = request.wait_at_most(timeout);
         }
         if !options.renew {
             request = request.without_renewal();
         }
         Call::start(py, async move {
             let lease = match own_leases {
-                Some(own_leases) => own_leases.acquire(&connection, request, wait).await,
+                Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
                 None if wait => request.acquire().await.map_err(Failure::from),
                 None => request.try_acquire().await.map_err(Failure::from),
             };
@@ -275,21 +276,30 @@ impl Handle {
         })
     }
 
+    /// Marks the agent or client as closing. Call it before `leave` and `close`.
+    fn begin_close(&self) -> PyResult<()> {
+        self.connection()?.set_closing(true);
+        Ok(())
+    }
+
     /// Makes an agent leave the cluster for good.
-    fn leave(&self, py: Python<'_>) -> PyResult<Call> {
-        let connection = self.connection()?;
+    fn leave(&self, py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
+        let (connection, in_use) = (self.connection()?, InUse::stop(&in_use));
         Call::start_to_finish(py, async move {
+            in_use.wait_or_leave_to_expire().await;
             match connection.agent() {
-                Some(agent) => agent.leave().await,
+                // An agent that could not leave goes on.
+                Some(agent) => agent.leave().await.inspect_err(|_| connection.set_closing(false)),
                 None => Ok(()),
             }
         })
     }
 
-    /// Stops the agent or client, and releases its leases.
-    fn close(&self, py: Python<'_>) -> PyResult<Call> {
-        let connection = self.connection()?;
+    /// Stops the agent or client, and releases its leases, except those that stay in use.
+    fn close(&self, py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
+        let (connection, in_use) = (self.connection()?, InUse::stop(&in_use));
         Call::start_to_finish(py, async move {
+            in_use.wait_or_leave_to_expire().await;
             connection.close().await;
             Ok::<_, leasehold::Error>(())
         })

@@ -1,19 +1,34 @@
 //! [`Lease`]: a lease that Python holds.
+//!
+//! When its agent or client is closed while other threads use it, the lease is *stopped*: for Python it is lost, but the
+//! library still holds it. So the work learns that it must end, and no other process can begin. See [`InUse`].
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+    time::Duration,
 };
 
 use leasehold::{AgentName, LossReason, Name, TransferError, TransferTo, shards::Shard};
 use pyo3::prelude::*;
+use tokio::sync::SetOnce;
 
 use crate::{
     call::Call,
     connection::Connection,
-    errors::{lost, lost_by_fork, rejected, to_python},
-    process::{ProcessBound, lock},
+    errors::{Failure, lost_by_fork, rejected, to_python},
+    process::{ProcessBound, lock, pause_at_exit},
 };
+
+/// How long a close waits for the work under stopped leases.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The exit code of work that has failed.
+pub(crate) const FAILED: i32 = 1;
 
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Lease {
@@ -39,15 +54,80 @@ struct Shared {
     transfer: tokio::sync::Mutex<()>,
     /// Whether the holder has released or transferred the lease, even if it was lost before.
     is_given_up: AtomicBool,
+    /// Set when the lease is stopped.
+    stopped: SetOnce<()>,
+    /// Set when its release has ended.
+    released: SetOnce<()>,
     /// The shard that the lease is for. Dropping it releases the lease.
     shard: Option<Shard>,
     /// Renews the lease, so it must not close before the lease ends.
-    _connection: Connection,
+    connection: Connection,
 }
 
 impl Shared {
     fn lease(&self) -> Arc<leasehold::Lease> {
         lock(&self.lease).clone()
+    }
+
+    fn check_not_stopped(&self) -> Result<(), Failure> {
+        if !self.stopped.initialized() {
+            return Ok(());
+        }
+        let (lease, reason) = (self.lease(), Box::new(self.connection.loss_at_close()));
+        Err(Failure::Stopped { name: lease.name().clone(), token: lease.token(), reason })
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        self.check_not_stopped()?;
+        Ok(self.lease().check()?)
+    }
+
+    /// Returns false if the lease has ended before. Then that reason stays.
+    fn stop(&self) -> bool {
+        let is_valid = self.lease().check().is_ok();
+        if is_valid {
+            let _was_stopped = self.stopped.set(());
+        }
+        is_valid
+    }
+
+    fn leave_to_expire_if_closing(&self) {
+        if self.connection.is_closing() && self.stop() {
+            self.lease().leave_to_expire();
+        }
+    }
+
+    /// Waits for the future, or until the lease is stopped.
+    async fn until_stopped(&self, future: impl Future) {
+        let (mut future, mut stopped) = (pin!(future), pin!(self.stopped.wait()));
+        poll_fn(|context| match future.as_mut().poll(context) {
+            Poll::Ready(_) => Poll::Ready(()),
+            Poll::Pending => stopped.as_mut().poll(context).map(drop),
+        })
+        .await;
+    }
+}
+
+/// The stopped leases of a close.
+pub(crate) struct InUse(Vec<Arc<Shared>>);
+
+impl InUse {
+    /// Stops the leases. A forked child leaves those of its parent alone.
+    pub(crate) fn stop(leases: &[Bound<'_, Lease>]) -> Self {
+        let own = leases.iter().filter_map(|lease| lease.get().shared.get().ok());
+        Self(own.filter(|shared| shared.stop()).cloned().collect())
+    }
+
+    /// Waits until Python has released them, at most for the grace period. Leaves the others to expire.
+    pub(crate) async fn wait_or_leave_to_expire(self) {
+        #[expect(clippy::disallowed_methods, reason = "an expiry is always safe")]
+        let _too_late = tokio::time::timeout(GRACE_PERIOD, async {
+            for shared in &self.0 {
+                shared.released.wait().await;
+            }
+        })
+        .await;
+        self.0.iter().for_each(|shared| shared.lease().leave_to_expire());
     }
 }
 
@@ -73,8 +153,10 @@ impl Lease {
                 lease: Mutex::new(lease),
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
+                stopped: SetOnce::new(),
+                released: SetOnce::new(),
                 shard,
-                _connection: connection,
+                connection,
             })),
         }
     }
@@ -87,7 +169,34 @@ impl Lease {
 #[pymethods]
 impl Lease {
     fn check(&self, py: Python<'_>) -> PyResult<()> {
-        self.shared(py)?.lease().check().map_err(|loss| lost(py, loss))
+        self.shared(py)?.check().map_err(|loss| loss.into_python(py))
+    }
+
+    /// Whether the lease can never be valid again. It can after a transfer that fails.
+    fn has_ended(&self) -> bool {
+        self.shared.get().map_or(true, |shared| {
+            shared.transfer.try_lock().is_ok_and(|_no_transfer| shared.check().is_err())
+        })
+    }
+
+    /// For a new lease, under which no work has begun.
+    fn refuse_if_closing(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.shared(py)?.connection.is_closing() {
+            return Ok(());
+        }
+        self.release(py, FAILED)?;
+        pause_at_exit(py);
+        Err(rejected(format!(
+            "the agent or client is being closed, so it has given {:?} back, and the call had no effect; use one that is open",
+            self.name
+        )))
+    }
+
+    /// For a new user of the lease, whom a close may have missed.
+    fn leave_to_expire_if_closing(&self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.leave_to_expire_if_closing();
+        }
     }
 
     #[getter]
@@ -96,19 +205,20 @@ impl Lease {
     }
 
     fn remaining(&self) -> f64 {
-        self.shared.get().map_or(0.0, |shared| shared.lease().remaining().as_secs_f64())
+        let running = self.shared.get().ok().filter(|shared| !shared.stopped.initialized());
+        running.map_or(0.0, |shared| shared.lease().remaining().as_secs_f64())
     }
 
-    /// Returns why the lease has ended, when it has.
+    /// Returns when the lease has ended.
     fn lost(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             loop {
                 let lease = shared.lease();
-                let lost = lease.lost().await;
+                shared.until_stopped(lease.lost()).await;
                 let _transfer = shared.transfer.lock().await;
                 if Arc::ptr_eq(&lease, &shared.lease()) {
-                    return Ok::<_, leasehold::Error>(lost.to_string());
+                    return Ok::<_, leasehold::Error>(());
                 }
             }
         })
@@ -116,7 +226,9 @@ impl Lease {
 
     /// Whether the lease of a shard must be given back. A forked child has none.
     fn is_recalled(&self) -> bool {
-        self.shared.get().map_or(true, |shared| shared.shard.as_ref().is_some_and(Shard::is_recalled))
+        self.shared.get().map_or(true, |shared| {
+            shared.stopped.initialized() || shared.shard.as_ref().is_some_and(Shard::is_recalled)
+        })
     }
 
     /// Returns when it must.
@@ -124,7 +236,7 @@ impl Lease {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             if let Some(shard) = &shared.shard {
-                shard.recalled().await;
+                shared.until_stopped(shard.recalled()).await;
             }
             Ok::<_, leasehold::Error>(())
         })
@@ -132,7 +244,10 @@ impl Lease {
 
     fn renew(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
-        Call::start(py, async move { shared.lease().renew().await })
+        Call::start(py, async move {
+            shared.check_not_stopped()?;
+            Ok::<_, Failure>(shared.lease().renew().await?)
+        })
     }
 
     /// Transfers the lease to a waiter. Returns false if there is no such waiter. Then this lease is valid again.
@@ -153,14 +268,16 @@ impl Lease {
         let to = to.map_or(TransferTo::First, TransferTo::Agent);
         Call::begin_here(py, async move {
             let _transfer = shared.transfer.lock().await;
+            shared.check_not_stopped()?;
             match shared.lease().transfer_shared(to).await {
                 Err(TransferError::NoSuchWaiter { lease, .. }) => {
                     *lock(&shared.lease) = Arc::new(*lease);
+                    shared.leave_to_expire_if_closing();
                     Ok(false)
                 }
                 ended => {
                     shared.is_given_up.store(true, Ordering::Release);
-                    ended.map(|_| true)
+                    ended.map(|_| true).map_err(Failure::from)
                 }
             }
         })
@@ -173,11 +290,14 @@ impl Lease {
         shared.is_given_up.store(true, Ordering::Release);
         Call::begin_here(py, async move {
             let _transfer = shared.transfer.lock().await;
-            let lease = shared.lease();
-            match (lease.release_with_exit_code(exit_code).await, lease.check()) {
+            let exit_code = if shared.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
+            let released = shared.lease().release_with_exit_code(exit_code).await;
+            let _was_released = shared.released.set(());
+            shared.check_not_stopped()?;
+            match (released, shared.lease().check()) {
                 // More important than a missing answer: the work was not protected until its end.
-                (_, Err(lost)) if lost.reason != LossReason::Released => Err(leasehold::Error::from(lost)),
-                (released, _) => released.map(drop).map_err(leasehold::Error::from),
+                (_, Err(lost)) if lost.reason != LossReason::Released => Err(Failure::from(lost)),
+                (released, _) => released.map(drop).map_err(Failure::from),
             }
         })
     }

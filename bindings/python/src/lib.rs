@@ -33,19 +33,21 @@ mod test_cluster;
 mod watch;
 
 /// See `python/leasehold/_native.pyi`.
-#[pyo3::pymodule]
+///
+/// It needs the GIL: that orders a fork, changes of the environment, and the bookkeeping of the other half.
+#[pyo3::pymodule(gil_used = true)]
 mod _native {
     use pyo3::prelude::*;
 
     #[pymodule_export]
     use crate::{
         call::Call,
-        connection::close_all,
+        connection::{begin_close_all, close_all},
         fence::{Admission, Fence},
         handle::Handle,
         lease::Lease,
         log::{flush_messages, next_messages},
-        process::{after_fork, begin_exit, next_events},
+        process::{after_fork, begin_exit, end_exit, next_events},
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},
         settings::{connect, connect_local, connect_per_host, init_cluster, start_agent, unknown_variables},
@@ -57,6 +59,7 @@ mod _native {
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         crate::log::init();
+        crate::errors::import_exceptions(module.py());
         module.add("VERSION", env!("CARGO_PKG_VERSION"))
     }
 }

@@ -7,6 +7,8 @@ use std::{
     future::{Future as _, poll_fn},
     pin::pin,
     sync::Arc,
+    task::Poll,
+    time::Duration,
 };
 
 use leasehold::{AcquireError, ClusterHandle, HolderInfo, Lease, LeaseRequest};
@@ -17,6 +19,9 @@ use crate::errors::Failure;
 
 const ADVICE: &str =
     "locks are not reentrant: release that lease first, or pass it to the code that needs it";
+
+/// How long after its time limit an acquire may still look for the holder. It must end within a second of that limit.
+const LOOKUP_TIME: Duration = Duration::from_millis(900);
 
 /// The leases of the caller that can keep its request waiting.
 #[derive(FromPyObject)]
@@ -36,7 +41,10 @@ impl OwnLeases {
         cluster: &ClusterHandle,
         request: LeaseRequest,
         wait: bool,
+        timeout: Option<Duration>,
     ) -> Result<Lease, Failure> {
+        #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
+        let mut too_late = pin!(tokio::time::sleep(timeout.unwrap_or_default().saturating_add(LOOKUP_TIME)));
         let own_holder = OnceCell::new();
         let find_own_holder = || own_holder.get_or_init(|| self.find_and_warn(cluster));
         let result = if wait {
@@ -58,7 +66,12 @@ impl OwnLeases {
         };
         let (failure, holder) = match &result {
             Err(error @ AcquireError::TimedOut { .. }) => {
-                (error.to_string(), find_own_holder().await.clone())
+                let mut lookup = pin!(find_own_holder());
+                let holder = poll_fn(|context| match lookup.as_mut().poll(context) {
+                    Poll::Ready(holder) => Poll::Ready(holder.clone()),
+                    Poll::Pending => too_late.as_mut().poll(context).map(|()| None),
+                });
+                (error.to_string(), holder.await)
             }
             Err(AcquireError::Held { name, holder }) if self.contains(holder) => {
                 (format!("{name:?} is {holder}"), Some((**holder).clone()))

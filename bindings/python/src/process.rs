@@ -20,7 +20,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread::{self, ThreadId},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use pyo3::{exceptions::PyOSError, prelude::*};
@@ -35,6 +35,8 @@ use crate::{
 const WORKER_THREADS: usize = 2;
 /// How often Python looks for event loops that were closed while a task waited.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// For how long after the last close the errors of other threads are held back, if the interpreter takes so long to end.
+const EXIT_PAUSE: Duration = Duration::from_secs(3);
 
 /// Identifies a process among its ancestors. A process id alone can be used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,8 @@ pub(crate) fn after_fork() {
 
 /// The thread that ends the interpreter.
 static ENDING: OnceLock<ThreadId> = OnceLock::new();
+/// When the other threads go on.
+static PAUSE_END: OnceLock<Instant> = OnceLock::new();
 
 /// Python calls this when the interpreter ends, before it closes the agents and clients.
 #[pyfunction]
@@ -66,11 +70,19 @@ pub(crate) fn begin_exit() {
     let _ = ENDING.set(thread::current().id());
 }
 
-/// Stops this thread for ever if the interpreter ends. Daemon threads end like this. Otherwise they would report that
-/// their agent or client was closed.
-pub(crate) fn stop_at_exit(py: Python<'_>) {
-    while ENDING.get().is_some_and(|ending| *ending != thread::current().id()) {
-        py.detach(thread::park);
+/// Python calls this when it has closed them.
+#[pyfunction]
+pub(crate) fn end_exit() {
+    #[expect(clippy::disallowed_methods, reason = "decides only how long other threads pause")]
+    let _ = PAUSE_END.set(Instant::now() + EXIT_PAUSE);
+}
+
+/// Pauses this thread if another one ends the interpreter. Daemon threads usually end like this. Otherwise they would
+/// report that their agent or client was closed. But a later exit hook may wait for such a thread.
+pub(crate) fn pause_at_exit(py: Python<'_>) {
+    if ENDING.get().is_some_and(|ending| *ending != thread::current().id()) {
+        #[expect(clippy::disallowed_methods, reason = "decides only how long this thread pauses")]
+        py.detach(|| thread::sleep(PAUSE_END.wait().saturating_duration_since(Instant::now())));
     }
 }
 

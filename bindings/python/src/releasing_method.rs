@@ -9,10 +9,10 @@ use pyo3::{
     types::{PyDict, PyTuple},
 };
 
-use crate::{call::Call, lease::Lease};
-
-/// The exit code of a block that ends with an exception.
-const FAILED: i32 = 1;
+use crate::{
+    call::Call,
+    lease::{FAILED, Lease},
+};
 
 /// A decorator for a method of an object whose attribute `_native` is a lease, or `None`.
 #[pyclass(frozen, module = "leasehold._native")]

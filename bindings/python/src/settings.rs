@@ -1,7 +1,7 @@
 //! Starts agents and connects clients, with the settings that Python has collected. A setting that is `None` stays as the
 //! builder has it: its default, or the value of the environment.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use leasehold::{
     Client, Role, Timing, Tls,
@@ -107,14 +107,28 @@ pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call
 
 /// Connects a client to the cluster of this user on this machine.
 #[pyfunction]
-pub(crate) fn connect_local(py: Python<'_>, name: String, program: Option<PathBuf>) -> PyResult<Call> {
+pub(crate) fn connect_local(
+    py: Python<'_>,
+    name: String,
+    program: Option<PathBuf>,
+    within: Option<f64>,
+) -> PyResult<Call> {
+    // Zero would allow no attempt. The library has a limit of its own.
+    let within = within.filter(|seconds| *seconds > 0.0).map_or(Ok(Duration::MAX), duration)?;
     let process = Process::current(py)?;
     let mut local = Local::new().share_runtime(true);
     if let Some(program) = program {
         local = local.program(program);
     }
     Call::start(py, async move {
-        local.connect(name).await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+        #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
+        let connected = tokio::time::timeout(within, local.connect(name)).await;
+        let client = connected.map_err(|_| {
+            Failure::unavailable(format!(
+                "the cluster of this machine has not answered within {within:?}; allow more time with `connect_within`"
+            ))
+        })??;
+        Ok::<_, Failure>(Handle::new(process, AgentOrClient::Client(client)))
     })
 }
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import AsyncGenerator, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, contextmanager
-from typing import TypeVar
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
+from typing import Any, TypeVar
 
 import leasehold
 import pytest
@@ -89,7 +90,7 @@ def test_block_with_a_lost_lease_does_not_end_the_next_one(client: Client, other
     assert not lease.owned()
 
 
-def test_direct_calls_end_the_innermost_block_of_their_thread(client: Client, name: str) -> None:
+def test_direct_calls_of_one_function_nest(client: Client, name: str) -> None:
     lock = client.lock(name, shared=True)
     leases = [lock.__enter__(), lock.__enter__(), in_another_thread(lock.__enter__)]
     for expected in ([True, False, True], [False, False, True], [False, False, False]):
@@ -107,6 +108,109 @@ def test_direct_calls_of_unknown_blocks_end_no_lease_early(client: Client, name:
     lock.__exit__(None, None, None)
     assert not any(lease.owned() for lease in leases)
     wait_until_free(client, name)
+
+
+class Wrapper:
+    """A context manager of a program, which passes both calls on."""
+
+    def __init__(self, lock: Lock) -> None:
+        self.lock = lock
+
+    def __enter__(self) -> Lease:
+        return self.lock.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        self.lock.__exit__(*error)
+
+
+@pytest.mark.parametrize("wrap", [lambda lock: lock, Wrapper], ids=["lock", "wrapper"])
+def test_exit_stacks_of_one_thread_end_their_own_leases(
+    client: Client, name: str, wrap: Callable[[Lock], AbstractContextManager[Lease]]
+) -> None:
+    lock, stacks = client.lock(name, permits=3, ttl=LONG), [ExitStack() for _ in range(3)]
+    leases = [stack.enter_context(wrap(lock)) for stack in stacks]
+    for index, expected in ((1, [True, False, True]), (0, [False, False, True]), (2, [False] * 3)):
+        stacks[index].close()
+        assert [lease.owned() for lease in leases] == expected
+
+
+def test_with_blocks_of_a_shared_wrapper_end_their_own_leases(client: Client, name: str) -> None:
+    wrapper = Wrapper(client.lock(name, permits=4, ttl=LONG))
+    generators = [with_statement(wrapper) for _ in range(2)]
+    leases = [next(generator) for generator in generators]
+    with wrapper as outer:
+        with wrapper as inner:
+            in_another_thread(list, generators[0])
+            assert [lease.owned() for lease in [*leases, outer, inner]] == [False, True, True, True]
+        assert outer.owned() and not inner.owned()
+    generators[1].close()
+    assert client.holder(name) is None
+
+
+def pushed(lock: Lock, stacks: list[ExitStack]) -> list[Lease]:
+    return [(lock.__enter__(), stack.push(lock))[0] for stack in stacks]
+
+
+def called_back(lock: Lock, stacks: list[ExitStack]) -> list[Lease]:
+    return [(lock.__enter__(), stack.callback(lock.__exit__, None, None, None))[0] for stack in stacks]
+
+
+def called_back_on_the_class(lock: Lock, stacks: list[ExitStack]) -> list[Lease]:
+    return [(lock.__enter__(), stack.callback(Lock.__exit__, lock, None, None, None))[0] for stack in stacks]
+
+
+def with_one_wrapper(lock: Lock, stacks: list[ExitStack]) -> list[Lease]:
+    wrapper = Wrapper(lock)
+    return [stack.enter_context(wrapper) for stack in stacks]
+
+
+@pytest.mark.parametrize("enter", [pushed, called_back, called_back_on_the_class, with_one_wrapper])
+def test_exit_that_can_mean_several_blocks_releases_none_early(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture, enter: Callable[..., list[Lease]]
+) -> None:
+    lock, stacks = client.lock(name, permits=3, ttl=LONG), [ExitStack() for _ in range(2)]
+    leases = enter(lock, stacks)
+    stacks[0].close()
+    with lock:
+        pass
+    assert all(lease.owned() for lease in leases) and client.holder(name).holders == 2
+    assert "use a lock object for each block" in caplog.text
+    stacks[1].close()
+    wait_until_free(client, name)
+
+
+def test_loop_of_a_pool_does_not_nest_the_blocks_of_its_jobs(client: Client, name: str) -> None:
+    wrapper = Wrapper(client.lock(name, permits=2, ttl=LONG))
+    enter, leave = (wrapper.__enter__, ()), (wrapper.__exit__, (None, None, None))
+
+    def pool(*calls: Any) -> list[Any]:
+        return [function(*arguments) for function, arguments in calls]
+
+    first, second, _ = pool(enter, enter, leave)
+    assert first.owned() and second.owned()
+
+
+def test_direct_call_leaves_none_of_several_with_blocks(client: Client, name: str) -> None:
+    lock = client.lock(name, shared=True, ttl=LONG)
+    with lock as outer, lock as inner:
+        with pytest.raises(RuntimeError, match="several `with` blocks"):
+            lock.__exit__(None, None, None)
+        assert outer.owned() and inner.owned()
+
+
+def test_block_does_not_keep_the_object_alive_that_ends_it(client: Client, name: str) -> None:
+    lock = client.lock(name, ttl=LONG)
+
+    class Guard:
+        def __init__(self) -> None:
+            lock.__enter__()
+
+        def __del__(self) -> None:
+            lock.__exit__(None, None, None)
+
+    Guard()
+    gc.collect()
+    assert client.holder(name) is None
 
 
 def test_block_can_be_left_and_entered_again_by_direct_calls(client: Client, name: str) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import leasehold
 import pytest
-from conftest import PATIENCE, command_line, wait_until
+from conftest import LONG, PATIENCE, Program, command_line, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -21,12 +22,12 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "local"
 
 
-def programs_with(argument: Path) -> list[str]:
-    programs = []
+def programs_with(argument: Path) -> dict[int, str]:
+    programs = {}
     for process in Path("/proc").glob("[0-9]*"):
         try:
             if os.fsencode(argument) in (process / "cmdline").read_bytes().split(b"\0"):
-                programs.append(os.readlink(process / "exe"))
+                programs[int(process.name)] = os.readlink(process / "exe")
         except OSError:
             pass  # It has ended.
     return programs
@@ -36,7 +37,7 @@ def test_python_and_the_command_share_the_locks_of_this_machine(directory: Path)
     run = [command_line(), "run", "--local", "--no-wait", "x", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]
     with leasehold.local(name="first") as client:
         with client.lock("x") as lease:
-            assert os.path.realpath(command_line()) in programs_with(directory)
+            assert os.path.realpath(command_line()) in programs_with(directory).values()
             refused = subprocess.run(run, capture_output=True, text=True, timeout=PATIENCE)
             assert refused.returncode != 0 and "first" in refused.stderr
         assert int(subprocess.check_output(run, timeout=PATIENCE)) > lease.token
@@ -52,6 +53,34 @@ def test_lock_outlives_the_process_that_has_started_the_cluster() -> None:
             first.kill()
             wait_until(lambda: first.poll())
             lease.extend()
+
+
+def test_new_server_keeps_the_lease_of_a_thread_that_works_at_the_exit(directory: Path) -> None:
+    def holder_after_a_restart() -> leasehold.Holder | None:
+        for server in programs_with(directory):
+            os.kill(server, signal.SIGKILL)
+        wait_until(lambda: not programs_with(directory))
+        with leasehold.local() as client:
+            return client.holder("x")
+
+    code = f"""
+import atexit, sys, threading, time, leasehold
+atexit.register(lambda: print("closed", flush=True) or sys.stdin.read())
+client, works = leasehold.local(name="old"), threading.Event()
+def work():
+    with client.lock("x", ttl={LONG}):
+        works.set()
+        time.sleep({LONG})
+threading.Thread(target=work, daemon=True).start()
+works.wait()
+"""
+    program = Program("-c", code)
+    try:
+        assert program.line() == "closed"
+        assert holder_after_a_restart().agent == "old"
+    finally:
+        program.kill()
+    wait_until(lambda: holder_after_a_restart() is None)
 
 
 def test_environment_can_choose_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:

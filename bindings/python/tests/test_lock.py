@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import itertools
 import threading
 import time
+import weakref
 from collections.abc import Callable
 
 import leasehold
 import pytest
-from conftest import LONG, Agents, Program, connect, free_addresses, wait_for_waiters, with_short_timeout
+from conftest import LONG, Program, free_addresses, wait_for_waiters, wait_until, with_short_timeout
 from leasehold import Client
 
 
@@ -48,6 +50,13 @@ def test_lease_without_a_reference_stays_held(client: Client, other: Client, nam
         assert other.lock(name).acquire(blocking=False) is None
     else:
         pytest.fail("the name is free")
+
+
+def test_lease_that_is_left_to_expire_is_forgotten(client: Client, name: str) -> None:
+    expiring = weakref.ref(client.lock(name, ttl=1.5, renew=False).acquire())
+    renewed = weakref.ref(client.lock(f"{name}/renewed", ttl=LONG).acquire())
+    wait_until(lambda: expiring() is None)
+    assert renewed().owned()
 
 
 def test_acquired_lease_is_held_until_its_release(client: Client, other: Client, name: str) -> None:
@@ -178,12 +187,18 @@ def test_wrong_arguments_are_rejected(client: Client, name: str) -> None:
         leasehold.connect(silent.replace("127.0.0.1", "0.0.0.0"))
 
 
-def test_closed_client_has_no_leases(agents: Agents, name: str) -> None:
-    client = connect(agents.addresses)
-    lease = client.lock(name).acquire()
-    assert lease is not None
-    client.close()
-    with pytest.raises(leasehold.LeaseLost, match="closed"):
-        lease.check()
-    with pytest.raises(leasehold.Error):
-        client.lock(name).acquire()
+def test_spellings_of_other_libraries_say_what_to_write(client: Client, name: str) -> None:
+    lock = client.lock(name)
+    with pytest.raises(AttributeError, match=r"`lease = lock.acquire\(\)`.*`lease.release\(\)`"):
+        lock.release()
+    with pytest.raises(AttributeError, match="has no attribute 'colour'$"):
+        lock.colour()
+    for make in (client.lock, client.lock_all, client.lock_any):
+        with pytest.raises(TypeError, match="'timeout'; use `blocking_timeout` .*, or `ttl`"):
+            make(name, timeout=10)
+    for call in (lock.acquire, client.election(name).campaign, lambda **given: asyncio.run(lock.aacquire(**given))):
+        with pytest.raises(TypeError, match="'timeout'; use `blocking_timeout`"):
+            call(timeout=10)
+        with pytest.raises(TypeError, match="unexpected keyword argument 'colour'$"):
+            call(colour=10)
+    assert not lock.locked()

@@ -1,4 +1,4 @@
-"""Waits that are cancelled, have no limit, or are for the caller's own lease."""
+"""Waits that are cancelled, have a time limit or none, or are for the caller's own lease."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import asyncio
 import math
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -14,6 +16,7 @@ import leasehold
 import pytest
 from conftest import LONG, free_addresses, wait_for_waiters, wait_until, with_short_timeout
 from leasehold import Client, Lock
+from leasehold.testing import TestCluster
 
 WARNING = "which it already holds itself"
 
@@ -66,6 +69,56 @@ def test_infinite_timeout_replaces_that_of_the_lock(
 def test_impossible_timeout_is_refused(client: Client, name: str, timeout: float | timedelta) -> None:
     with pytest.raises(ValueError, match="seconds"):
         client.lock(name).acquire(blocking_timeout=timeout)
+
+
+def test_call_that_does_not_wait_accepts_any_timeout(client: Client, name: str) -> None:
+    for timeout in (-1, 0, math.nan, math.inf):
+        client.lock(name).acquire(False, timeout).release()
+
+
+@pytest.mark.parametrize("leasehold_cluster", [2], indirect=True)
+def test_limit_below_a_round_trip_gets_the_answer(leasehold_cluster: TestCluster) -> None:
+    agent = leasehold_cluster.agent(0)
+    leasehold_cluster.agent(1).lock("held", ttl=LONG).acquire()
+    leasehold_cluster.delay_link(0, 1, 0.035)
+    answers = {}
+
+    def is_answered(name: str, blocking: bool) -> bool:
+        # A busy machine can take the further second, too.
+        with suppress(leasehold.Unavailable, leasehold.UnknownEffect):
+            lock = agent.lock(name if name == "held" else f"free/{time.monotonic()}")
+            answers[name, blocking] = lock.acquire(blocking, 0.01) is not None
+        return (name, blocking) in answers
+
+    wait_until(lambda: all(is_answered(name, blocking) for name in ("free", "held") for blocking in (True, False)))
+    assert all(is_granted == (name == "free") for (name, _), is_granted in answers.items())
+
+
+@pytest.mark.parametrize("leasehold_cluster", [1], indirect=True)
+def test_limit_is_kept_without_a_cluster(leasehold_cluster: TestCluster) -> None:
+    """A call that ignores its limit takes 10 seconds, or never ends."""
+
+    def seconds_of(lock: Lock, arguments: dict[str, object]) -> float:
+        begin = time.monotonic()
+        with pytest.raises((leasehold.Unavailable, leasehold.UnknownEffect)):
+            lock.acquire(**arguments)
+        return time.monotonic() - begin
+
+    client = leasehold_cluster.client()
+    leasehold_cluster.partition_client(client.name)
+    with closing(leasehold.Agent(discover=free_addresses(1))) as waiting, ThreadPoolExecutor(16) as pool:
+        calls = [
+            pool.submit(seconds_of, *call)
+            for cluster in (client, waiting)
+            for blocking in (True, False)
+            for call in [
+                (cluster.lock("x", blocking=blocking, blocking_timeout=0.01), {}),
+                (cluster.lock("x", once_per=60, blocking=blocking), {"blocking_timeout": 0.01}),
+                (cluster.lock_all(["x", "y"], blocking_timeout=0.01), {"blocking": blocking}),
+                (cluster.lock_any(["x", "y"]), {"blocking": blocking, "blocking_timeout": 0.01}),
+            ]
+        ]
+        assert max(call.result() for call in calls) < 10
 
 
 def test_thread_learns_that_it_waits_for_itself(

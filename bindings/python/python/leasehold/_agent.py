@@ -23,6 +23,7 @@ from ._coroutines import begins_even_if_cancelled
 from ._errors import Rejected
 from ._events import result, wait
 from ._greenlets import refuse_eventlet
+from ._lease_users import begin_close
 from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
 from ._secret import Secret, given_secret
 
@@ -223,12 +224,12 @@ class Agent(Cluster):
 
     def leave(self) -> None:
         """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""
-        wait(self._handle.leave())
+        wait(self._handle.leave(begin_close(self._handle)))
 
     @begins_even_if_cancelled
     async def aleave(self) -> None:
         """`leave` for asyncio."""
-        await result(self._handle.leave())
+        await result(self._handle.leave(begin_close(self._handle)))
 
     def __enter__(self) -> Self:
         try:

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import overload
+from typing import Any, overload
 
 from ._errors import Rejected
 
@@ -39,6 +39,17 @@ def timeout_seconds(timeout: Duration | None) -> float | None:
     """`None` means no limit."""
     limit = seconds(timeout)
     return None if limit is None or limit > LONGEST_TIMEOUT else limit
+
+
+def refuse_keywords(function: str, keywords: dict[str, Any], *, has_ttl: bool = False) -> None:
+    """Raises the `TypeError` of an unknown keyword argument. For `timeout`, it says how that is spelled here."""
+    for keyword in keywords:
+        text = f"{function}() got an unexpected keyword argument {keyword!r}"
+        if keyword == "timeout":
+            text += "; use `blocking_timeout` to limit the wait for the lock"
+            if has_ttl:
+                text += ", or `ttl` for the time after which the lock of a dead holder expires"
+        raise TypeError(text)
 
 
 def address_list(addresses: str | Iterable[str]) -> list[str]:

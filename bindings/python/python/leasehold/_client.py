@@ -92,7 +92,7 @@ def _connect_from_env(
     others = [os.environ.get(f"LEASEHOLD_{variable}") for variable in ("CONNECT", "TICKET", "TICKET_FILE")]
     # The library refuses both at once.
     if variable_is_on("LEASEHOLD_LOCAL") and not settings["agents"] and not any(others):
-        return _connect_local(name)
+        return _connect_local(name, settings["connect_within"])
     return _native.connect(settings)
 
 
@@ -155,12 +155,12 @@ def _program(purpose: str) -> str:
     return program
 
 
-def _connect_local(name: str | None) -> _native.Call[_native.Handle]:
+def _connect_local(name: str | None, within: float | None = None) -> _native.Call[_native.Handle]:
     refuse_eventlet()
     check_name(name)
     # Without the program, the library would run the agent in this process, where a fork would inherit its locks.
     program = _program("the cluster of this machine")
-    return _native.connect_local(_default_name() if name is None else name, program)
+    return _native.connect_local(_default_name() if name is None else name, program, within)
 
 
 def local(*, name: str | None = None) -> Client:

@@ -8,12 +8,13 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypedDict, overload
 
-from . import _native
+from . import _held_leases, _native
 from ._arguments import (
     Duration,
     expanded_path,
+    refuse_keywords,
     refuse_secret,
     seconds,
     timeout_seconds,
@@ -21,7 +22,7 @@ from ._arguments import (
 from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
 from ._events import start as start_events
-from ._lease import forget_lost_leases
+from ._lease_users import begin_close
 from ._lock import Lock
 from ._names import Names, warn_of_look_alike
 from ._processes import close_at_exit
@@ -130,6 +131,7 @@ class Cluster:
         once_per: Duration | None = None,
         retry_failed: bool = False,
         program: str | None = None,
+        **unknown: NoReturn,
     ) -> Lock:
         """A lock on the name. `with`, `async with` and `acquire` get a lease on it. It is also a decorator.
 
@@ -147,6 +149,7 @@ class Cluster:
           a lease of its program, so that they don't deadlock. The default is this agent or client, or the
           `leasehold run` that has started this process.
         """
+        refuse_keywords("lock", unknown, has_ttl=True)
         if isinstance(name, (list, tuple, set)):
             raise TypeError("`lock` takes one name; for several, use `lock_all` or `lock_any`")
         warn_of_look_alike(name)
@@ -363,15 +366,18 @@ class Cluster:
         """Releases all leases of this agent or client, and stops it. An agent with `discover` also hands its vote over.
 
         `with`, and the end of the process, do the same.
+
+        A lease that is in a block of another thread or task, or that a daemon thread uses, is lost at once. But it is
+        released only if that work gives it up within a second. Otherwise it is left to expire.
         """
-        wait(self._handle.close())
-        forget_lost_leases()
+        wait(self._handle.close(begin_close(self._handle)))
+        _held_leases.forget_ended()
 
     @begins_even_if_cancelled
     async def aclose(self) -> None:
         """`close` for asyncio."""
-        await result(self._handle.close())
-        forget_lost_leases()
+        await result(self._handle.close(begin_close(self._handle)))
+        _held_leases.forget_ended()
 
     def __enter__(self) -> Self:
         return self
@@ -454,11 +460,14 @@ class Election:
     def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: None = None) -> _BlockingLock: ...
     @overload
     def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock: ...
-    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock:
+    def campaign(
+        self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None, **unknown: NoReturn
+    ) -> Lock:
         """A lock whose holder is the leader. Others see the proposal, such as an address.
 
         `with election.campaign("10.0.0.7:8080") as leadership:` waits until this process leads.
         """
+        refuse_keywords("campaign", unknown)
         return self._cluster.lock(self._name, metadata=proposal, blocking_timeout=blocking_timeout)
 
     def leader(self) -> Leader | None:

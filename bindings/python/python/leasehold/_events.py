@@ -2,6 +2,9 @@
 
 The threads of the native half must never wait for the GIL, because they renew the leases. So a thread of Python's
 fetches their events.
+
+After the exit hooks, Python finalizes the objects that are left: it closes generators, and calls `__del__`. No other
+thread runs any more, and none can start. So a call then blocks its thread, also in asyncio, and has a time limit.
 """
 
 from __future__ import annotations
@@ -9,18 +12,22 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import sys
 import time
 import traceback
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from . import _greenlets, _log, _native
+from . import _greenlets, _held_leases, _log, _native
+from ._errors import Unavailable
 
 _T = TypeVar("_T")
 
 _SWEEP_SECONDS = 1.0
-"""How often the thread looks for event loops that were closed while a task waited."""
+"""How often the thread looks for event loops that were closed while a task waited, and for ended leases."""
+_FINALIZING_SECONDS = 15.0
+"""How long a call may wait while Python finalizes. A lease with the default ttl expires earlier."""
 
 
 class _LoopWait(NamedTuple):
@@ -40,7 +47,7 @@ _is_started = False
 def start() -> None:
     """Starts this thread and the one for log messages, unless they run."""
     global _is_started
-    if not _is_started:
+    if not _is_started and not sys.is_finalizing():
         _greenlets.start_real_thread(_handle_events, "leasehold-events")
         _greenlets.start_real_thread(_log.forward_messages, "leasehold-log")
         _is_started = True
@@ -55,6 +62,7 @@ def _handle_events() -> None:
                 _call(callback)
         if time.monotonic() - swept >= _SWEEP_SECONDS:
             _call(_abandon_closed_loops)
+            _call(_held_leases.sweep)
             swept = time.monotonic()
         callback = None  # It can refer to a task.
 
@@ -95,6 +103,8 @@ def wait(call: _native.Call[_T], timeout: float | None = None) -> _T:
     """Waits for the result of a native call, in a thread or a greenlet. An interruption cancels the call."""
     key = None
     try:
+        if sys.is_finalizing() and (timeout is None or timeout > _FINALIZING_SECONDS):
+            return _wait_while_finalizing(call)
         hub = _greenlets.waiting_hub()
         if hub is None:
             return call.wait(timeout)
@@ -106,6 +116,16 @@ def wait(call: _native.Call[_T], timeout: float | None = None) -> _T:
         if key is not None:
             _callbacks.pop(key, None)
         raise
+
+
+def _wait_while_finalizing(call: _native.Call[_T]) -> _T:
+    try:
+        return call.wait(_FINALIZING_SECONDS)
+    except TimeoutError:
+        raise Unavailable(
+            f"Python is exiting, so this call was cancelled after {_FINALIZING_SECONDS:g} seconds; "
+            "make it before the program ends, instead of in `__del__` or in an unfinished generator"
+        ) from None
 
 
 def on_end(
@@ -144,6 +164,8 @@ async def result(call: _native.Call[_T]) -> _T:
     """Waits for the result of a native call. If the asyncio task is cancelled, so is the call."""
     stop: Callable[[], object] = call.cancel
     try:
+        if sys.is_finalizing():
+            return wait(call)
         ended = asyncio.get_running_loop().create_future()
         stop = on_end(call, lambda: None if ended.done() else ended.set_result(None))
         await ended

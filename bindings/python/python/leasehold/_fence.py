@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -13,6 +14,11 @@ from ._greenlets import waiting_hub
 from ._processes import close_after_fork
 
 _T = TypeVar("_T")
+
+
+def _can_block() -> bool:
+    """A greenlet must switch instead. While Python finalizes, a thread that never runs again may have the fence."""
+    return waiting_hub() is None and not sys.is_finalizing()
 
 
 class Fence:
@@ -26,13 +32,13 @@ class Fence:
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
         path = None if path is None else expanded_path(path)
-        self._native = _native.Fence(path) if waiting_hub() is None else wait(_native.Fence.start_new(path))
+        self._native = _native.Fence(path) if _can_block() else wait(_native.Fence.start_new(path))
         if path is not None:
             close_after_fork(os.path.realpath(path) + ".lock")
 
     def admit(self, token: int) -> None:
         """Admits the token of a write, or raises `StaleToken`. Call it directly before the write."""
-        if waiting_hub() is None:
+        if _can_block():
             self._native.admit(token)
         else:
             wait(self._native.start_admit(token)).end()
@@ -42,7 +48,7 @@ class Fence:
 
         `write` must not use the same fence, because it would wait for itself.
         """
-        if waiting_hub() is None:
+        if _can_block():
             return self._native.admit_then(token, write)
         admission = wait(self._native.start_admit(token))
         try:
@@ -53,4 +59,4 @@ class Fence:
     @property
     def largest(self) -> int | None:
         """The largest admitted token."""
-        return self._native.largest() if waiting_hub() is None else wait(self._native.start_largest())
+        return self._native.largest() if _can_block() else wait(self._native.start_largest())

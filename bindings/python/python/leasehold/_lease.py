@@ -8,25 +8,16 @@ from collections.abc import Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _events, _native
+from . import _events, _held_leases, _native
 from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Error, LeaseLost, Unavailable
+from ._lease_users import LeaseUsers
 from ._names import warn_of_look_alike
 from ._task_guard import TaskGuard
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-_held: dict[Lease, None] = {}
-"""The leases of `Lock.acquire`, until they are released. So garbage collection never ends the protection of running
-work."""
-
-
-def forget_lost_leases() -> None:
-    """Call it after many leases were lost, which happens when an agent or client is closed."""
-    for lease in [lease for lease in _held.copy() if not lease.owned()]:
-        _held.pop(lease, None)
 
 
 class Lease:
@@ -42,6 +33,7 @@ class Lease:
         self._handle = handle
         self._native = native
         self._guards: list[TaskGuard] = []
+        self._users = LeaseUsers(handle, native)
 
     @property
     def name(self) -> str:
@@ -61,6 +53,7 @@ class Lease:
     @property
     def token(self) -> int:
         """The fencing token: larger than those of all earlier leases on the name. Send it with each write."""
+        self._users.add_current_thread()
         return self._native.token
 
     @property
@@ -75,12 +68,13 @@ class Lease:
 
     def check(self) -> None:
         """Raises `LeaseLost` if the lease has ended. Takes about a microsecond, so call it before each write."""
+        self._users.add_current_thread()
         self._native.check()
 
     def owned(self) -> bool:
         """Whether the lease is valid now."""
         try:
-            self._native.check()
+            self.check()
         except LeaseLost:
             return False
         return True
@@ -88,14 +82,16 @@ class Lease:
     @property
     def lost(self) -> Lost:
         """An event that is set when the lease has ended."""
-        return Lost(self._native)
+        return Lost(self._native, self._users)
 
     def extend(self) -> None:
         """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
+        self._users.add_current_thread()
         _events.wait(self._native.renew())
 
     async def aextend(self) -> None:
         """`extend` for asyncio."""
+        self._users.add_current_thread()
         await _events.result(self._native.renew())
 
     def release(self, exit_code: int = 0) -> None:
@@ -148,14 +144,14 @@ class Lease:
 
     def _end_transfer(self, to: str | None, succeeded: bool) -> None:
         if succeeded:
-            _held.pop(self, None)
+            _held_leases.forget(self)
             return
         waiter = "no process waits" if to is None else f"{to} doesn't wait"
         raise Unavailable(f"{waiter} for {self.name!r}, so this process keeps the lease")
 
     def _begin_release(self, exit_code: int) -> _native.Call[None]:
         call = self._native.release(exit_code)
-        _held.pop(self, None)
+        _held_leases.forget(self)
         return call
 
     @_native.ReleasingMethod.enter
@@ -199,15 +195,16 @@ class Lease:
         await self._aend_block(self._guards.pop() if self._guards else None, kind, release)
 
     def _check_at_entry(self) -> None:
+        self._users.add_block()
         try:
             self._native.check()
         except LeaseLost:
-            _held.pop(self, None)
+            _held_leases.forget(self)
             raise
 
     def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:
         """`kind` is the type of the block's exception, and `release` the release if it has begun."""
-        _held.pop(self, None)
+        _held_leases.forget(self)
         try:
             _events.wait(release or self._native.release(0 if kind is None else 1))
         except LeaseLost:
@@ -220,7 +217,7 @@ class Lease:
     async def _aend_block(
         self, guard: TaskGuard | None, kind: type[BaseException] | None, release: _native.Call[None] | None
     ) -> None:
-        _held.pop(self, None)
+        _held_leases.forget(self)
         was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
         try:
             release = release or self._native.release(0 if kind is None else 1)
@@ -234,7 +231,7 @@ class Lease:
             _log_unconfirmed(unconfirmed)
 
     def __repr__(self) -> str:
-        return f"<leasehold.Lease {self.name!r} token={self.token} owned={self.owned()}>"
+        return f"<leasehold.Lease {self.name!r} token={self._native.token} owned={self.remaining > 0}>"
 
 
 def _log_unconfirmed(error: Error) -> None:
@@ -245,8 +242,9 @@ def _log_unconfirmed(error: Error) -> None:
 class Lost:
     """An event that is set when a lease has ended: it was lost or released. `await` waits for it in asyncio."""
 
-    def __init__(self, native: _native.Lease) -> None:
+    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
         self._native = native
+        self._users = users
 
     def is_set(self) -> bool:
         """Whether the lease has ended."""
@@ -255,6 +253,7 @@ class Lost:
     @property
     def reason(self) -> LeaseLost | None:
         """Why the lease has ended, or `None`."""
+        self._users.add_current_thread()
         try:
             self._native.check()
         except LeaseLost as lost:
@@ -263,6 +262,9 @@ class Lost:
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended."""
+        # Without a timeout, the thread does nothing more under the lease.
+        if timeout is not None:
+            self._users.add_current_thread()
         try:
             _events.wait(self._native.lost(), timeout_seconds(timeout))
         except (LeaseLost, TimeoutError):

@@ -10,19 +10,31 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, cast, overload
 
-from . import _events, _native
-from ._arguments import Duration, timeout_seconds
-from ._blocks import Block, Blocks, Exit, ExitMethod
+from . import _events, _held_leases, _native
+from ._arguments import Duration, refuse_keywords, timeout_seconds
+from ._blocks import Block, Blocks, Exit, ExitMethod, find_entry
+from ._callers import Caller
 from ._decorator import under_lock
 from ._errors import LeaseLost, NotAcquired
-from ._lease import Lease, _held
+from ._lease import Lease
 from ._names import Names
 from ._owners import Mode, Owner
 from ._task_guard import TaskGuard
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
+
+_LEASE_ATTRIBUTES = {
+    "release": "release()",
+    "arelease": "arelease()",
+    "owned": "owned()",
+    "check": "check()",
+    "extend": "extend()",
+    "reacquire": "extend()",
+    "token": "token",
+}
+"""What programs for other libraries look for on a lock, and how a lease spells it."""
 
 
 def _end_block(
@@ -75,14 +87,20 @@ class Lock:
     def _with_names(self, names: Names) -> Lock:
         return Lock(self._handle, names, self._blocking, self._blocking_timeout, self._options)
 
-    def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> Lease | None:
+    def acquire(
+        self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
+    ) -> Lease | None:
         """Acquires a lease, and waits for its turn: first come, first served.
 
         Returns `None` if the name did not become free within `blocking_timeout` seconds, or if `blocking` is false
         and the name is not free now. The arguments replace those of the lock; `math.inf` is no limit.
 
+        With a positive timeout, the call ends at most a second after it, also if `blocking` is false or the cluster
+        doesn't answer. Zero is the same as `blocking=False`: the cluster has 10 seconds to answer.
+
         The lease is held until you call its `release`, leave `with lease:`, or close the agent or client.
         """
+        refuse_keywords("acquire", unknown)
         attempt = _Attempt(self)
         try:
             attempt.granted = _events.wait(attempt.start(blocking, blocking_timeout, blocks_thread=True))
@@ -94,9 +112,10 @@ class Lock:
             raise
 
     async def aacquire(
-        self, blocking: bool | None = None, blocking_timeout: Duration | None = None
+        self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
     ) -> Lease | None:
         """`acquire` for asyncio. If the task is cancelled, it leaves the queue."""
+        refuse_keywords("aacquire", unknown)
         attempt = _Attempt(self)
         try:
             attempt.granted = await _events.result(attempt.start(blocking, blocking_timeout))
@@ -132,20 +151,20 @@ class Lock:
 
     def __enter__(self) -> Lease:
         """Acquires a lease. Raises `NotAcquired` if the name did not become free in time."""
-        exit_, attempt = Exit.looked_up_for(self), _Attempt(self)
+        entry, attempt = find_entry(self), _Attempt(self)
         try:
             attempt.granted = _events.wait(attempt.start(blocks_thread=True))
-            return attempt.enter(exit_, is_guarded=False)
+            return attempt.enter(entry, is_guarded=False)
         except BaseException:
             attempt.give_up()
             raise
 
     async def __aenter__(self) -> Lease:
         """Acquires a lease, as `with` does. When the lease is lost, the block is cancelled, and raises `LeaseLost`."""
-        exit_, attempt = Exit.looked_up_for(self), _Attempt(self)
+        entry, attempt = find_entry(self), _Attempt(self)
         try:
             attempt.granted = await _events.result(attempt.start())
-            return attempt.enter(exit_, is_guarded=True)
+            return attempt.enter(entry, is_guarded=True)
         except BaseException:
             attempt.give_up()
             raise
@@ -172,6 +191,15 @@ class Lock:
         __exit__ = ExitMethod(_end_block)
         __aexit__ = ExitMethod(_aend_block)
 
+        def __getattr__(self, name: str) -> NoReturn:
+            text = f"'Lock' object has no attribute {name!r}"
+            if name in _LEASE_ATTRIBUTES:
+                text += (
+                    "; each acquire has a lease of its own, so keep it with `lease = lock.acquire()` or "
+                    f"`with lock as lease:`, and use `lease.{_LEASE_ATTRIBUTES[name]}`"
+                )
+            raise AttributeError(text)
+
 
 if TYPE_CHECKING:
 
@@ -179,20 +207,22 @@ if TYPE_CHECKING:
         """The type of a lock that waits without a limit, and isn't for a job. Its `acquire()` never returns `None`."""
 
         @overload
-        def acquire(self, blocking: Literal[True] | None = None, blocking_timeout: None = None) -> Lease: ...
+        def acquire(
+            self, blocking: Literal[True] | None = None, blocking_timeout: None = None, **unknown: NoReturn
+        ) -> Lease: ...
         @overload
         def acquire(
-            self, blocking: bool | None = None, blocking_timeout: Duration | None = None
+            self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
         ) -> Lease | None: ...
         def acquire(self, *args: Any, **keywords: Any) -> Any: ...
 
         @overload
         async def aacquire(
-            self, blocking: Literal[True] | None = None, blocking_timeout: None = None
+            self, blocking: Literal[True] | None = None, blocking_timeout: None = None, **unknown: NoReturn
         ) -> Lease: ...
         @overload
         async def aacquire(
-            self, blocking: bool | None = None, blocking_timeout: Duration | None = None
+            self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
         ) -> Lease | None: ...
         async def aacquire(self, *args: Any, **keywords: Any) -> Any: ...
 
@@ -219,8 +249,9 @@ class _Attempt:
             blocking = lock._blocking
         if blocking_timeout is None:
             blocking_timeout = lock._blocking_timeout
-        # Without waiting, the answer of the cluster has a timeout of its own.
-        timeout = timeout_seconds(blocking_timeout) if blocking else None
+        timeout = timeout_seconds(blocking_timeout)
+        if not blocking and timeout is not None and not timeout > 0:
+            timeout = None  # As in `acquire(False, -1)`, which the locks of `threading` allow.
         if timeout is not None and timeout < 0:
             raise ValueError(
                 f"blocking_timeout is {timeout} seconds; give 0 not to wait, or math.inf for no limit"
@@ -234,21 +265,22 @@ class _Attempt:
         assert self._call is not None and self.granted is not None
         self._lock._waiting.discard(self._call)
         self._lease = Lease(self._lock._handle, self.granted)
+        self._lease._users.add_acquirer(self._owner, has_block=has_block)
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
         return self._lease
 
     def hold(self) -> Lease:
         """Keeps the lease until it is released."""
         lease = self._accept(has_block=False)
-        _held[lease] = None
+        _held_leases.keep(lease)
         return lease
 
-    def enter(self, exit_: Exit | None, is_guarded: bool) -> Lease:
+    def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
         guard = TaskGuard(lease._native) if is_guarded else None
-        self._block = Block(lease, guard, self._owner, is_paired=exit_ is not None)
-        self._lock._blocks.add(self._block, exit_)
+        self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
+        self._lock._blocks.add(self._block, entry)
         return lease
 
     def give_up(self) -> None:
@@ -259,7 +291,7 @@ class _Attempt:
             self._call.cancel()
             self._lock._waiting.discard(self._call)
         if self._lease is not None:
-            _held.pop(self._lease, None)
+            _held_leases.forget(self._lease)
         if self._block is not None:
             self._lock._blocks.remove(self._block)
             if self._block.guard is not None:

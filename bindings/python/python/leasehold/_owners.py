@@ -20,6 +20,12 @@ if TYPE_CHECKING:
 _PRUNE_AFTER_MIN = 64
 
 
+def current_thread() -> Any:
+    """The thread or greenlet that runs this code."""
+    greenlet = current_greenlet()
+    return threading.current_thread() if greenlet is None else greenlet
+
+
 class Mode(NamedTuple):
     """How a lease shares its name."""
 
@@ -40,9 +46,7 @@ class Owner(NamedTuple):
             task = asyncio.current_task()
         except RuntimeError:  # No event loop runs in this thread.
             task = None
-        greenlet = current_greenlet()
-        thread = threading.current_thread() if greenlet is None else greenlet
-        return Owner(weakref.ref(thread), None if task is None else weakref.ref(task))
+        return Owner(weakref.ref(current_thread()), None if task is None else weakref.ref(task))
 
     def is_same(self, other: Owner) -> bool:
         # A task can run greenlets, as SQLAlchemy does.
@@ -106,7 +110,7 @@ class _Holding(NamedTuple):
 
     def valid_token(self) -> int | None:
         lease = self.lease()
-        return lease.token if lease is not None and lease.remaining > 0 else None
+        return lease._native.token if lease is not None and lease.remaining > 0 else None
 
 
 _ByTask = dict[object, list[_Holding]]

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import socket
 import sys
 from contextlib import suppress
 
 from . import _log, _native
+from ._lease_users import begin_close
 
 _CLOSE_SECONDS = 15.0
 """How long a process that ends may take to release its leases and to hand its votes over. The library gives up
@@ -35,14 +37,23 @@ def close_at_exit() -> None:
 
 def _end() -> None:
     _native.begin_exit()
-    _close_all()
+    try:
+        _close_all()
+    finally:
+        _native.end_exit()
 
 
 def _close_all() -> None:
     # A forked child inherits the functions of `atexit`.
     if _closes_at_exit:
-        with suppress(TimeoutError):
-            _native.close_all().wait(_CLOSE_SECONDS)
+        try:
+            _native.close_all(begin_close(None)).wait(_CLOSE_SECONDS)
+        except TimeoutError:
+            logging.getLogger("leasehold").warning(
+                "an agent or client has not stopped within %g seconds, so this process ends without it, and its "
+                "leases expire; check the disk and the network",
+                _CLOSE_SECONDS,
+            )
         _log.flush()
 
 

@@ -15,6 +15,7 @@ from ._coroutines import begins_even_if_cancelled
 from ._errors import LeaseLost, Rejected
 from ._events import result, wait
 from ._lease import Lease
+from ._lease_users import LeaseUsers
 from ._reports import Worker
 from ._watch import _Stream
 
@@ -60,7 +61,7 @@ class Shard(Lease):
     @property
     def recalled(self) -> Recalled:
         """An event that is set when the worker is asked to give the shard back, or when its lease has ended."""
-        return Recalled(self._native)
+        return Recalled(self._native, self._users)
 
     def _begin_release(self, exit_code: int) -> _native.Call[None]:
         # The exception may be an error before a `finally`, or the end of a batch, as with `queue.Empty`.
@@ -68,21 +69,24 @@ class Shard(Lease):
         return super()._begin_release(exit_code or (_DROPPED if is_handling else 0))
 
     def __repr__(self) -> str:
-        return f"<leasehold.Shard {self.name!r} token={self.token} owned={self.owned()}>"
+        return f"<leasehold.Shard {self.name!r} token={self._native.token} owned={self.remaining > 0}>"
 
 
 class Recalled:
     """An event that is set when a shard must be given back. `await` waits for it in asyncio."""
 
-    def __init__(self, native: _native.Lease) -> None:
+    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
         self._native = native
+        self._users = users
 
     def is_set(self) -> bool:
         """Whether the shard is recalled, or its lease has ended."""
+        self._users.add_current_thread()
         return self._native.is_recalled()
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Waits for the recall, at most `timeout` seconds. Returns whether it has come."""
+        self._users.add_current_thread()
         with suppress(LeaseLost, TimeoutError):
             wait(self._native.recalled(), timeout_seconds(timeout))
         return self.is_set()
@@ -112,6 +116,7 @@ class ShardWorker(_Stream[Shard]):
 
     def _from_fields(self, native: _native.Lease) -> Shard:
         shard = Shard(self, native)
+        shard._users.add_current_thread()
         self._shards[shard.index] = shard
         return shard
 

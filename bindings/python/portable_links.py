@@ -59,5 +59,5 @@ def _value(manifest: str, key: str) -> str | None:
 
 if __name__ == "__main__":
     source = Path(sys.argv[1]).resolve()
-    portable = with_portable_links(source.read_text(encoding="utf-8"), source.parent.relative_to(_REPOSITORY).as_posix())
-    sys.stdout.buffer.write(portable.encode())
+    folder = source.parent.relative_to(_REPOSITORY).as_posix()
+    sys.stdout.buffer.write(with_portable_links(source.read_text(encoding="utf-8"), folder).encode())

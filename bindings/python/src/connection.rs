@@ -14,8 +14,9 @@ use pyo3::prelude::*;
 
 use crate::{
     call::Call,
+    errors::rejected,
     lease::{InUse, Lease},
-    process::{Process, lock},
+    process::{Process, lock, pause_at_exit},
 };
 
 #[derive(Clone)]
@@ -113,6 +114,17 @@ impl Connection {
     pub(crate) fn is_closing(&self) -> bool {
         let Shared { process, key, is_closing, .. } = &*self.0;
         is_closing.load(Ordering::Acquire) || *key < process.connections.closing_below.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn check_open(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.is_closing() {
+            return Ok(());
+        }
+        pause_at_exit(py);
+        Err(rejected(match self.agent() {
+            Some(_) => "the agent has stopped (it was closed), so the call had no effect; start it again",
+            None => "the client was closed, so the call had no effect; connect again",
+        }))
     }
 
     pub(crate) fn set_closing(&self, is_closing: bool) {

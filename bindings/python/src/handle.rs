@@ -50,6 +50,13 @@ impl Handle {
     fn connection(&self) -> PyResult<Connection> {
         self.connection.get().cloned().map_err(|parent| inherited("this agent or client", parent))
     }
+
+    /// For a call that needs the cluster. The library still accepts it while a close waits for the work under leases.
+    fn open_connection(&self, py: Python<'_>) -> PyResult<Connection> {
+        let connection = self.connection()?;
+        connection.check_open(py)?;
+        Ok(connection)
+    }
 }
 
 #[pymethods]
@@ -69,7 +76,7 @@ impl Handle {
         options: AcquireOptions,
         own_leases: Option<OwnLeases>,
     ) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         let mode = match (options.shared, options.permits) {
             (false, None) => Mode::Exclusive,
             (true, None) => Mode::Shared,
@@ -111,7 +118,7 @@ impl Handle {
     }
 
     fn holder(&self, py: Python<'_>, name: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(
             py,
             async move { connection.holder(&name).await.map(|holder| holder.map(HolderFields::from)) },
@@ -119,23 +126,23 @@ impl Handle {
     }
 
     fn is_locked(&self, py: Python<'_>, names: Names) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move { names.is_locked(&connection).await })
     }
 
     fn is_current(&self, py: Python<'_>, name: String, token: u64) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move { connection.is_current(&name, Token::new(token)).await })
     }
 
     fn inspect(&self, py: Python<'_>, name: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move { connection.inspect(&name).await.map(NameFields::from) })
     }
 
     /// Returns the leases of all pages.
     fn leases(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let mut all: Vec<(Name, HolderInfo)> = Vec::new();
             loop {
@@ -152,7 +159,7 @@ impl Handle {
 
     /// Returns the waiters of all pages.
     fn waiters(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let mut all: Vec<(Name, WaiterInfo)> = Vec::new();
             loop {
@@ -168,17 +175,17 @@ impl Handle {
     }
 
     fn shards(&self, py: Python<'_>, group: &str, count: u32, options: JoinOptions) -> PyResult<Call> {
-        ShardWorker::join(py, self.connection()?, group, count, &options)
+        ShardWorker::join(py, self.open_connection(py)?, group, count, &options)
     }
 
     /// Returns the number of revoked leases.
     fn revoke(&self, py: Python<'_>, name: String, reason: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move { connection.revoke(&name, &reason).await.map(|holders| holders.len()) })
     }
 
     fn members(&self, py: Python<'_>) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let members = connection.members().await;
             members.map(|members| members.into_iter().map(MemberFields::from).collect::<Vec<_>>())
@@ -187,7 +194,7 @@ impl Handle {
 
     /// Removes the member with this agent name, address or node id.
     fn remove_member(&self, py: Python<'_>, member: String) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let members = connection.members().await?;
             connection.remove(find_member(&members, &member)?.node).await.map_err(Failure::from)
@@ -202,7 +209,7 @@ impl Handle {
         since: Option<u64>,
         current: bool,
     ) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let watch =
                 if prefix { connection.watch_prefix(&name).await } else { connection.watch(&name).await };
@@ -269,7 +276,7 @@ impl Handle {
 
     /// Makes an agent form a cluster. Returns its id.
     fn init(&self, py: Python<'_>) -> PyResult<Call> {
-        let connection = self.connection()?;
+        let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let agent = connection.agent().ok_or_else(|| Failure::rejected("this is no agent".to_owned()))?;
             agent.init().await.map(|cluster| cluster.to_string()).map_err(Failure::of_init)

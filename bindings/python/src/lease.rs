@@ -22,7 +22,7 @@ use crate::{
     call::Call,
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
-    process::{ProcessBound, lock, pause_at_exit},
+    process::{ProcessBound, lock},
 };
 
 /// How long a close waits for the work under stopped leases.
@@ -181,15 +181,11 @@ impl Lease {
 
     /// For a new lease, under which no work has begun.
     fn refuse_if_closing(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.shared(py)?.connection.is_closing() {
-            return Ok(());
+        let connection = &self.shared(py)?.connection;
+        if connection.is_closing() {
+            self.release(py, FAILED)?;
         }
-        self.release(py, FAILED)?;
-        pause_at_exit(py);
-        Err(rejected(format!(
-            "the agent or client is being closed, so it has given {:?} back, and the call had no effect; use one that is open",
-            self.name
-        )))
+        connection.check_open(py)
     }
 
     /// For a new user of the lease, whom a close may have missed.

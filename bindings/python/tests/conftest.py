@@ -76,11 +76,12 @@ def wait_until_free(client: leasehold.Client, prefix: str) -> None:
 
 def with_short_timeout(call: Callable[[float], _T]) -> _T:
     """Repeats the call with longer and longer timeouts, while they end before the cluster has answered."""
-    timeout = 0.2
+    timeout = 0.05
     while True:
         try:
             return call(timeout)
         except (leasehold.Unavailable, leasehold.UnknownEffect):
+            assert timeout < PATIENCE, "the call never got its answer"
             timeout *= 2
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import subprocess
 import threading
 import time
 from collections.abc import Callable
@@ -63,7 +64,7 @@ def held(client: Client, name: str) -> set[str]:
 @pytest.mark.parametrize("end", ["pass", "with client: sys.exit()"])
 def test_lease_of_a_daemon_thread_is_lost_and_left_to_expire(client: Client, name: str, run: Run, end: str) -> None:
     report = "import atexit; atexit.register(lambda: print(checked.lost.reason.reason, checked.remaining))\n"
-    program = run(DAEMON_THREADS + end, report)
+    program = run(DAEMON_THREADS + end, QUIET + report)
     assert program.line() == "stopped 0.0"
     assert program.end() == (0, "")
     assert held(client, name) == {"block", "given", "group/shards/0", "acquired", "checked", "read", "polled", "task"}
@@ -193,7 +194,6 @@ finalizer = Finalizer()
 CONNECT = "client = leasehold.connect(addresses)\n"
 NEW_LOCK = "leasehold.connect(addresses).lock(name)"
 IN_TASK = f"""
-loop = asyncio.new_event_loop()
 async def enter():
     async with {NEW_LOCK}:
         pass
@@ -206,7 +206,7 @@ async def enter():
         (CONNECT + "lease = client.lock(name).acquire()", "lease.release()", "LeaseLost: .* closed"),
         (CONNECT, "client.lock(name).acquire()", "Rejected: .*no effect"),
         ("", f"{NEW_LOCK}.acquire().release()", "done"),
-        (IN_TASK, "loop.run_until_complete(enter())", "done"),
+        (IN_TASK, "asyncio.SelectorEventLoop().run_until_complete(enter())", "done"),
         ("fence = leasehold.Fence()", "fence.admit_then(2, int); fence.admit(1)", "StaleToken"),
         (
             "",
@@ -252,16 +252,28 @@ def test_call_on_something_closed_says_that_it_had_no_effect(leasehold_cluster: 
     calls += [closed.lock_all(["x", "y"]).acquire, lambda: asyncio.run(closed.lock("x").aacquire())]
     calls += [closed.leases, closed.waiters, closed.members, closed.election("x").leader]
     calls += [lambda: closed.inspect("x"), lambda: closed.is_current("x", 1), lambda: closed.revoke("x", "why")]
-    calls += [lambda: closed.remove_member("x"), lambda: closed.shards("x", 1), lambda: closed.watch("x")]
+    calls += [lambda: closed.remove_member("x"), lambda: closed.watch("x")]
     for call in calls:
         with pytest.raises(leasehold.Rejected, match="no effect"):
             call()
+    with pytest.raises(leasehold.Rejected, match="has stopped"):
+        closed.shards("x", 1)
 
 
-@pytest.mark.parametrize("leasehold_cluster", [1], indirect=True)
-def test_close_ends_although_the_disk_hangs(leasehold_cluster: TestCluster, caplog: pytest.LogCaptureFixture) -> None:
-    agent = leasehold_cluster.agent(0)
-    agent.lock("x", ttl=LONG).acquire()
-    leasehold_cluster.stall_disk(0)
-    agent.close()
-    wait_until(lambda: any(record.levelname == "ERROR" and "disk" in record.message for record in caplog.records))
+def test_process_ends_with_the_cause_although_its_disk_hangs(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, library = Path(__file__).parents[3] / "tests/real_hosts/slow_syncs.c", tmp_path / "slow_syncs.so"
+    subprocess.run(["cc", "-shared", "-fPIC", source, "-o", library], check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    monkeypatch.setenv("SYNC_DELAY_FILE", str(tmp_path / "delay"))
+    program = run(f"""
+        agent = leasehold.Agent(discover={free_addresses(1)!r}, data_dir={str(tmp_path / "data")!r})
+        agent.init()
+        agent.lock(name).acquire()
+        with open({str(tmp_path / "next")!r}, "w") as file:
+            file.write("{1000 * LONG}")
+        os.rename(file.name, os.environ["SYNC_DELAY_FILE"])
+    """)
+    code, errors = program.end()
+    assert code == 0 and re.search("the disk hangs, and has not finished|has not stopped .* check the disk", errors)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, QUIET, Program, connect, free_addresses, wait_until
+from conftest import LONG, PATIENCE, QUIET, Program, connect, free_addresses, wait_until, with_short_timeout
 from leasehold import Agent, Client, Secret
 
 Run = Callable[..., Program]
@@ -190,8 +190,14 @@ def test_cluster_name_keeps_clients_of_another_deployment_out() -> None:
         ticket = secret.ticket("job", agents=addresses, cluster_name="app")
         assert leasehold.Ticket(ticket.reveal()).cluster_name == "app"
         connect([], ticket=ticket).close()
-        with pytest.raises(leasehold.Unavailable, match='has the cluster name "app"'):
-            leasehold.connect(addresses, secret=secret, cluster_name="test", connect_within=2)
+
+        def is_refused_by_name(timeout: float) -> None:
+            with pytest.raises(leasehold.Unavailable) as refused:
+                leasehold.connect(addresses, secret=secret, cluster_name="test", connect_within=timeout)
+            if 'has the cluster name "app"' not in str(refused.value):
+                raise refused.value
+
+        with_short_timeout(is_refused_by_name)
 
 
 def test_agent_whose_disk_has_failed_says_so(tmp_path: Path) -> None:
@@ -204,7 +210,7 @@ agent.ready()
 assert agent.stopped(0) is None and agent.stopped(0.05) is None
 resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 with pytest.raises(leasehold.Error):
-    agent.lock("x", blocking_timeout=2).__enter__()
+    agent.lock("x", blocking_timeout=0.1).__enter__()
 assert agent.stopped() == agent.stopped(0) == asyncio.run(agent.astopped())
 with pytest.raises(leasehold.Rejected, match="has stopped: its storage failed"):
     agent.ready()

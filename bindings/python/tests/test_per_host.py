@@ -83,7 +83,7 @@ def test_workers_share_one_agent_that_outlives_them_and_need_no_cluster_to_start
     agents = fleet.agents()
     with asyncio.run(leasehold.aper_host(name="early")) as client:
         with pytest.raises(leasehold.Unavailable):
-            client.lock("x", blocking_timeout=3).__enter__()
+            client.lock("x", blocking_timeout=0.01).__enter__()
         fleet.init()
         with client.lock("x", ttl=LONG) as lease:
             workers[0].kill()
@@ -203,7 +203,7 @@ def test_log_of_the_agent_reaches_a_worker_without_false_alarms(fleet: Fleet, ca
     caplog.set_level("INFO", "leasehold")
     with leasehold.per_host() as client:
         with pytest.raises(leasehold.Unavailable):
-            client.lock("x", blocking_timeout=0.5).__enter__()
+            client.lock("x", blocking_timeout=0.01).__enter__()
         fleet.init()
         wait_until(lambda: "the agent of this host: the agent is ready" in caplog.text)
         client.lock("x").acquire().release()

@@ -10,6 +10,7 @@ import sysconfig
 import textwrap
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -49,6 +50,8 @@ def pytest_configure() -> None:
     """No test uses the settings of the developer's own clusters."""
     for variable in [variable for variable in os.environ if variable.startswith("LEASEHOLD_")]:
         del os.environ[variable]
+    # Otherwise each of the many programs would compile all of its imports again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
 def pytest_unconfigure() -> None:
@@ -83,6 +86,15 @@ def with_short_timeout(call: Callable[[float], _T]) -> _T:
         except (leasehold.Unavailable, leasehold.UnknownEffect):
             assert timeout < PATIENCE, "the call never got its answer"
             timeout *= 2
+
+
+@contextmanager
+def answered_in_time(timeout: float) -> Iterator[None]:
+    """Around an acquire in `with_short_timeout`. Its error names the holder only if the cluster has told it in time."""
+    begin = time.monotonic()
+    yield
+    if time.monotonic() - begin >= timeout + 0.9:
+        raise leasehold.Unavailable("the machine is busy")
 
 
 def revoke(other: leasehold.Client, lease: leasehold.Lease, reason: str = "maintenance") -> None:

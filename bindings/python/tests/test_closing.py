@@ -252,12 +252,10 @@ def test_call_on_something_closed_says_that_it_had_no_effect(leasehold_cluster: 
     calls += [closed.lock_all(["x", "y"]).acquire, lambda: asyncio.run(closed.lock("x").aacquire())]
     calls += [closed.leases, closed.waiters, closed.members, closed.election("x").leader]
     calls += [lambda: closed.inspect("x"), lambda: closed.is_current("x", 1), lambda: closed.revoke("x", "why")]
-    calls += [lambda: closed.remove_member("x"), lambda: closed.watch("x")]
+    calls += [lambda: closed.remove_member("x"), lambda: closed.shards("x", 1), lambda: closed.watch("x")]
     for call in calls:
         with pytest.raises(leasehold.Rejected, match="no effect"):
             call()
-    with pytest.raises(leasehold.Rejected, match="has stopped"):
-        closed.shards("x", 1)
 
 
 def test_process_ends_with_the_cause_although_its_disk_hangs(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import signal
 import subprocess
@@ -55,18 +56,23 @@ def test_lock_outlives_the_process_that_has_started_the_cluster() -> None:
             lease.extend()
 
 
-def test_new_server_keeps_the_lease_of_a_thread_that_works_at_the_exit(directory: Path) -> None:
-    def holder_after_a_restart() -> leasehold.Holder | None:
-        for server in programs_with(directory):
-            os.kill(server, signal.SIGKILL)
-        wait_until(lambda: not programs_with(directory))
-        with leasehold.local() as client:
-            return client.holder("x")
+def test_cluster_stays_locked_while_a_thread_may_work_at_the_exit(directory: Path) -> None:
+    """A program that gets this lock, and then runs the cluster itself, ends all leases at once."""
+
+    def is_unused() -> bool:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        finally:
+            os.close(descriptor)
+        return True
 
     code = f"""
 import atexit, sys, threading, time, leasehold
 atexit.register(lambda: print("closed", flush=True) or sys.stdin.read())
-client, works = leasehold.local(name="old"), threading.Event()
+client, works = leasehold.local(), threading.Event()
 def work():
     with client.lock("x", ttl={LONG}):
         works.set()
@@ -77,10 +83,14 @@ works.wait()
     program = Program("-c", code)
     try:
         assert program.line() == "closed"
-        assert holder_after_a_restart().agent == "old"
+        # The server tries that lock, too.
+        for server in programs_with(directory):
+            os.kill(server, signal.SIGKILL)
+        wait_until(lambda: not programs_with(directory))
+        assert not is_unused()
     finally:
         program.kill()
-    wait_until(lambda: holder_after_a_restart() is None)
+    wait_until(is_unused)
 
 
 def test_environment_can_choose_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:

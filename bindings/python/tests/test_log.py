@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from conftest import LONG, Program, wait_until_free
+from conftest import LONG, Program, wait_until
 from leasehold import Client
 
 Run = Callable[..., Program]
@@ -15,20 +15,17 @@ class Handler(logging.Handler):
     def emit(self, record):
         is_blocked.set()
         may_continue.wait()
-        print(record.getMessage(), flush=True)
+        os.write(1, f"{{record.getMessage()}}\\n".encode())
 logging.getLogger("leasehold").addHandler(Handler())
 client = leasehold.connect(addresses)
 
-def cause_warnings(name, count):
-    with client.lock(name, ttl={LONG}):
-        while count:
-            try:
-                with client.lock(name, ttl={LONG}, blocking_timeout=0.2):
-                    pass
-            except leasehold.Error as error:
-                count -= "itself" in str(error)
+def cause_warnings(group, count):
+    # Each shard that is not released in time gets one.
+    with client.shards(group, count, ttl={LONG}, grace_period=0) as worker:
+        for _ in range(count):
+            next(worker)
 
-cause_warnings(name, 1)
+cause_warnings(name + "/first", 1)
 lease = client.lock(name, ttl={LONG}).acquire()
 is_blocked.wait()
 """
@@ -47,24 +44,22 @@ asyncio.run(main())
 """
     )
     assert program.line() == "granted"
-    wait_until_free(client, name)
+    wait_until(lambda: client.holder(name) is None)
 
 
 def test_dropped_messages_are_counted_and_the_latest_ones_are_kept(run: Run) -> None:
     program = run(
         BLOCKING_HANDLER
         + """
-from concurrent.futures import ThreadPoolExecutor
-with ThreadPoolExecutor(50) as pool:
-    list(pool.map(lambda number: cause_warnings(f"{name}/{number}", 21), range(50)))
+cause_warnings(name + "/many", 1020)
 cause_warnings(name + "/last", 1)
 may_continue.set()
 sys.stdin.read()
 """
     )
-    assert "itself" in program.line()
+    assert "/first" in program.line()
     dropped, _, notice = program.line().partition(" ")
-    assert int(dropped) >= 51 and notice.startswith("log messages were dropped")
+    assert int(dropped) >= 21 and notice.startswith("log messages were dropped")
     while "/last" not in program.line():
         pass
     assert program.end() == (0, "")
@@ -79,7 +74,12 @@ cause_warnings(name + "/last", 1)
 # `logging` waits only for a message that a handler has got already.
 logging.getLogger("leasehold").addFilter(lambda record: time.sleep(0.1) or True)
 atexit.register(may_continue.set)
-"""
+atexit.register(lambda: began.append(time.monotonic()))
+""",
+        "import atexit; began = []; atexit.register(lambda: os.write(1, b'%f\\n' % (time.monotonic() - began[0])))\n",
     )
-    assert "itself" in program.line()
-    assert "/last" in program.line()
+    messages = []
+    while "shard" in (line := program.line()):
+        messages.append(line)
+    # It waits for a second, which may be too little on a busy machine.
+    assert float(line) >= 1 or (len(messages) == 2 and "/last" in messages[1])

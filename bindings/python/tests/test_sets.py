@@ -10,7 +10,7 @@ from typing import Any
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, Agents, command_line, revoke, wait_until, with_short_timeout
+from conftest import LONG, PATIENCE, Agents, answered_in_time, command_line, revoke, wait_until, with_short_timeout
 from leasehold import Client, SetInfo
 
 
@@ -146,12 +146,16 @@ def test_caller_learns_that_it_waits_for_its_own_set(client: Client, name: str) 
         with pytest.raises(leasehold.NotAcquired, match=f"already holds {held} itself"), lock:
             pass
 
+    def wait(timeout: float) -> leasehold.NotAcquired:
+        lock = client.lock_all(subtrees=f"{name}/a", blocking_timeout=timeout)
+        with answered_in_time(timeout), pytest.raises(leasehold.NotAcquired) as raised, lock:
+            pass
+        return raised.value
+
     with client.lock_all([f"{name}/a/1"], subtrees=f"{name}/src", ttl=LONG):
         enter("it", client.lock(f"{name}/src/x.py", blocking=False))
         enter('(it|".*/src")', client.lock_any([f"{name}/a/1", f"{name}/src"], blocking=False))
-        with_short_timeout(
-            lambda timeout: enter('".*/a/1"', client.lock_all(subtrees=f"{name}/a", blocking_timeout=timeout))
-        )
+        assert f'already holds "{name}/a/1" itself' in str(with_short_timeout(wait))
 
 
 def test_token_is_current_until_its_lease_is_revoked(client: Client, other: Client, name: str) -> None:

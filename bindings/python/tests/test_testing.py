@@ -119,6 +119,8 @@ import sys
 def test_other():
     assert "_leasehold_pytest" in sys.modules and ("leasehold" in sys.modules) == {is_imported}
 """)
-    code = "import leasehold; " * is_imported + "import pytest, sys; sys.exit(pytest.main(['-W', 'error']))"
+    # The other plugins only take time.
+    arguments = ["-W", "error", "-p", "no:anyio", "-p", "no:xdist", "-p", "no:xdist.looponfail", "-p", "no:timeout"]
+    code = "import leasehold; " * is_imported + f"import pytest, sys; sys.exit(pytest.main({arguments}))"
     result = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True)
     assert result.returncode == 0 and "1 passed in" in result.stdout, result.stdout + result.stderr

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import leasehold
 import pytest
-from conftest import LONG, free_addresses, wait_for_waiters, wait_until, with_short_timeout
+from conftest import LONG, answered_in_time, free_addresses, wait_for_waiters, wait_until, with_short_timeout
 from leasehold import Client, Lock
 from leasehold.testing import TestCluster
 
@@ -24,6 +24,7 @@ WARNING = "which it already holds itself"
 def timeout_error(client: Client, name: str, **options: object) -> leasehold.NotAcquired:
     def enter(timeout: float) -> leasehold.NotAcquired:
         with (
+            answered_in_time(timeout),
             pytest.raises(leasehold.NotAcquired) as raised,
             client.lock(name, blocking_timeout=timeout, **options),
         ):
@@ -150,9 +151,9 @@ def test_wait_for_oneself_goes_on_after_the_warning(
 
 
 def test_task_learns_that_it_waits_for_itself(client: Client, name: str) -> None:
-    async def error_of(lock: Lock) -> str:
-        with pytest.raises(leasehold.NotAcquired) as raised:
-            async with lock:
+    async def error_of(timeout: float) -> str:
+        with answered_in_time(timeout), pytest.raises(leasehold.NotAcquired) as raised:
+            async with client.lock(name, blocking_timeout=timeout):
                 pass
         return str(raised.value)
 
@@ -161,19 +162,15 @@ def test_task_learns_that_it_waits_for_itself(client: Client, name: str) -> None
 
     async def work(timeout: float) -> None:
         asyncio.current_task().set_name("transfer")
-        lock = client.lock(name, blocking_timeout=timeout)
         async with client.lock(name, ttl=LONG):
-            assert "the task 'transfer' already holds it" in await error_of(lock)
-            assert "already holds" not in await asyncio.create_task(error_of(lock))
+            assert "the task 'transfer' already holds it" in await error_of(timeout)
+            assert "already holds" not in await asyncio.create_task(error_of(timeout))
             # A blocking call in another task stops the holder, too.
             assert "the thread 'MainThread' already holds it" in await asyncio.create_task(block_the_loop())
 
     with_short_timeout(lambda timeout: asyncio.run(work(timeout)))
     with client.lock(name, ttl=LONG):
-        around_loop = with_short_timeout(
-            lambda t: asyncio.run(error_of(client.lock(name, blocking_timeout=t)))
-        )
-        assert "already holds it" in around_loop
+        assert "already holds it" in with_short_timeout(lambda timeout: asyncio.run(error_of(timeout)))
 
 
 def test_only_leases_in_the_way_count(client: Client, other: Client, name: str) -> None:

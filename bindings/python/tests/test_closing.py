@@ -222,7 +222,12 @@ def test_call_in_a_finalizer_ends_with_its_result(run: Run, before: str, call: s
     assert program.end() == (0, "")
 
 
-def test_unfinished_generators_end_quietly(client: Client, name: str, run: Run) -> None:
+@pytest.mark.parametrize(
+    "start",
+    ["next(generator := rows())", "(loop := asyncio.new_event_loop()).run_until_complete(anext(it := async_rows()))"],
+    ids=["sync", "async"],
+)
+def test_unfinished_generator_ends_quietly(client: Client, name: str, run: Run, start: str) -> None:
     program = run(f"""
         client = leasehold.connect(addresses)
         def rows():
@@ -231,9 +236,7 @@ def test_unfinished_generators_end_quietly(client: Client, name: str, run: Run) 
         async def async_rows():
             async with client.lock(name + "/async_rows", ttl={LONG}):
                 yield
-        next(generator := rows())
-        loop, async_generator = asyncio.new_event_loop(), async_rows()
-        loop.run_until_complete(anext(async_generator))
+        {start}
     """)
     assert program.end() == (0, "")
     assert held(client, name) == set()

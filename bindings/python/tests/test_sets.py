@@ -10,7 +10,16 @@ from typing import Any
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, Agents, answered_in_time, command_line, revoke, wait_until, with_short_timeout
+from conftest import (
+    LONG,
+    PATIENCE,
+    Agents,
+    answered_in_time,
+    command_line,
+    revoke,
+    wait_until,
+    with_short_timeout,
+)
 from leasehold import Client, SetInfo
 
 

@@ -64,6 +64,7 @@ class Lease:
     @property
     def remaining(self) -> float:
         """How long the lease is still valid without another renewal, in seconds. Zero if it has ended."""
+        self._users.add_current_thread()
         return self._native.remaining()
 
     def check(self) -> None:
@@ -231,7 +232,7 @@ class Lease:
             _log_unconfirmed(unconfirmed)
 
     def __repr__(self) -> str:
-        return f"<leasehold.Lease {self.name!r} token={self._native.token} owned={self.remaining > 0}>"
+        return f"<leasehold.Lease {self.name!r} token={self._native.token} owned={self._native.remaining() > 0}>"
 
 
 def _log_unconfirmed(error: Error) -> None:

@@ -110,7 +110,7 @@ class _Holding(NamedTuple):
 
     def valid_token(self) -> int | None:
         lease = self.lease()
-        return lease._native.token if lease is not None and lease.remaining > 0 else None
+        return lease._native.token if lease is not None and lease._native.remaining() > 0 else None
 
 
 _ByTask = dict[object, list[_Holding]]

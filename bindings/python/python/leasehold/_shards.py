@@ -69,7 +69,7 @@ class Shard(Lease):
         return super()._begin_release(exit_code or (_DROPPED if is_handling else 0))
 
     def __repr__(self) -> str:
-        return f"<leasehold.Shard {self.name!r} token={self._native.token} owned={self.remaining > 0}>"
+        return f"<leasehold.Shard {self.name!r} token={self._native.token} owned={self._native.remaining() > 0}>"
 
 
 class Recalled:

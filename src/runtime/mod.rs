@@ -37,10 +37,10 @@ pub(crate) mod file_system;
 mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
+mod kept_lock;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;
-mod kept_lock;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;

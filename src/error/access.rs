@@ -99,10 +99,15 @@ pub struct WriteLost {
     pub token: Option<Token>,
     /// Why the guard was lost.
     pub reason: LossReason,
-    /// The provider's error for the last heartbeat, if this may be the cause.
+    /// The provider's error for the last heartbeat, or why none was sent, if this may be the cause.
     pub last_failure: Option<Box<str>>,
-    /// Whether the deadline passed because the program's runtime didn't run the heartbeats.
-    pub(crate) has_runtime_stood_still: bool,
+}
+
+impl WriteLost {
+    /// The `last_failure` if the program's runtime didn't run the heartbeats. A field of its own would make every `Result` larger.
+    pub(crate) const RUNTIME_STOOD_STILL: &str = "its heartbeats were not sent in time, because the tokio runtime that acquired it \
+        stood still (a current-thread runtime runs only inside block_on), was blocked or dropped, or this process was suspended; \
+        acquire it again on a multi-thread runtime, and keep blocking work off its threads";
 }
 
 impl fmt::Display for WriteLost {
@@ -111,18 +116,10 @@ impl fmt::Display for WriteLost {
         if let Some(token) = self.token {
             write!(f, " (token {token})")?;
         }
-        if self.has_runtime_stood_still {
-            f.write_str(
-                " is lost: its heartbeats were not sent in time, because the tokio runtime that acquired it stood still \
-                 (a current-thread runtime runs only inside block_on), was blocked or dropped, or this process was \
-                 suspended; acquire it again on a multi-thread runtime, and keep blocking work off its threads",
-            )?;
-        } else {
-            write!(f, " is lost: {}", self.reason)?;
-        }
-        match &self.last_failure {
-            Some(failure) => write!(f, " (the last heartbeat failed: {failure})"),
-            None => Ok(()),
+        match self.last_failure.as_deref() {
+            Some(cause @ Self::RUNTIME_STOOD_STILL) => write!(f, " is lost: {cause}"),
+            Some(failure) => write!(f, " is lost: {} (the last heartbeat failed: {failure})", self.reason),
+            None => write!(f, " is lost: {}", self.reason),
         }
     }
 }

@@ -200,12 +200,16 @@ impl GuardState {
         let loss = self.loss.get_or_init(|| {
             let from_heartbeats =
                 matches!(reason, LossReason::RenewalTimeout { .. } | LossReason::RenewalRejected);
-            let last_failure = lock(&self.last_failure).clone().filter(|_| from_heartbeats);
+            let has_stood_still = matches!(reason, LossReason::RenewalTimeout { .. })
+                && self.depends_on_runtime.load(Ordering::Acquire);
+            let last_failure = if has_stood_still {
+                Some(WriteLost::RUNTIME_STOOD_STILL.to_owned())
+            } else {
+                lock(&self.last_failure).clone().filter(|_| from_heartbeats)
+            };
             WriteLost {
                 lease: self.description.clone(),
                 token: self.token,
-                has_runtime_stood_still: matches!(reason, LossReason::RenewalTimeout { .. })
-                    && self.depends_on_runtime.load(Ordering::Acquire),
                 reason,
                 last_failure: last_failure.map(String::into_boxed_str),
             }

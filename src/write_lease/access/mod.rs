@@ -284,13 +284,7 @@ impl Access {
                 AccessError::ClocksDisagree { lease: name, expires_at, now }
             }
             LossReason::RenewalTimeout { .. } => AccessError::TooLate { lease: name, remaining, elapsed },
-            reason => AccessError::Lost(WriteLost {
-                lease: name,
-                token,
-                reason,
-                last_failure: None,
-                has_runtime_stood_still: false,
-            }),
+            reason => AccessError::Lost(WriteLost { lease: name, token, reason, last_failure: None }),
         }
         .into())
     }

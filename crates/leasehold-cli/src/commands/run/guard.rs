@@ -84,6 +84,8 @@ const FINAL_READ_TIME: Duration = Duration::from_millis(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A daemon leaves the session of the command at most this long after the command has exited.
 const DAEMON_START_TIME: Duration = Duration::from_millis(200);
+/// The same while a process is busy: on a loaded machine, it may not have come that far.
+const BUSY_DAEMON_START_TIME: Duration = Duration::from_secs(2);
 /// How long killed processes may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reap at most this many processes before reading the clock again.
@@ -307,10 +309,13 @@ impl Guard {
     /// After the command has exited: the daemon that it has become, if it has.
     async fn find_daemon(&mut self, tree: &mut ProcessTree, command: &[OsString]) -> Option<Pid> {
         let program = command.first().and_then(|program| Path::new(program).file_name())?;
-        let until = SystemClock.now() + DAEMON_START_TIME;
-        while self.exit_code == Some(0) && !self.is_deadline_near() && SystemClock.now() < until {
+        let exited = SystemClock.now();
+        while self.exit_code == Some(0) && !self.is_deadline_near() {
+            // Before the search, so that it finds a process that has fallen asleep as a daemon.
+            let limit = if tree.is_busy() { BUSY_DAEMON_START_TIME } else { DAEMON_START_TIME };
+            let is_over = SystemClock.now().since(exited) >= limit;
             let daemon = tree.find_daemon(program);
-            if daemon.is_some() || tree.is_alive() != Some(true) {
+            if daemon.is_some() || is_over || tree.is_alive() != Some(true) {
                 return daemon;
             }
             sleep(EXIT_CHECK_INTERVAL).await;

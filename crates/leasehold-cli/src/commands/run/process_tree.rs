@@ -116,6 +116,8 @@ struct Process {
     group: i32,
     /// Also true for the server of `--local`, which is neither killed nor waited for.
     is_dead: bool,
+    /// It runs, or waits for the processor or a disk.
+    is_busy: bool,
     start_time: u64,
 }
 
@@ -135,6 +137,7 @@ impl Process {
             group: field(2)?.parse().ok()?,
             is_dead: matches!(field(0)?, "Z" | "X") && threads <= 1
                 || name == local_server::PROCESS_NAME.as_bytes(),
+            is_busy: matches!(field(0)?, "R" | "D"),
             start_time: field(19)?.parse().ok()?,
         })
     }
@@ -282,6 +285,12 @@ impl ProcessTree {
     pub(super) fn is_alive(&mut self) -> Option<bool> {
         // Scan only when no known process is left.
         if self.alive.iter().any(|id| id.is_alive()) { Some(true) } else { self.scan() }
+    }
+
+    /// Whether a known process runs, or waits for the processor or a disk.
+    pub(super) fn is_busy(&self) -> bool {
+        let Some(proc_fs) = ProcFs::mounted() else { return false };
+        self.alive.iter().any(|id| proc_fs.read(id.pid).is_some_and(|process| process.is_busy))
     }
 
     /// The process as which this program goes on after it has become a daemon: it has the same name and a session of its

@@ -11,6 +11,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader},
     net::TcpListener,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::mpsc::{self, Receiver},
@@ -22,6 +23,9 @@ use crate::harness::{Process, TIMEOUT, command, free_addresses};
 
 const MARK: &str = "<!-- run by";
 const NEEDS_CLUSTER: &str = "with the cluster of deployment.md -->";
+
+/// Stands for `sleep` in a holder. It ends with an event, so that the next commands see the lease on a busy machine, too.
+const SLEEP: &str = "#!/bin/sh\nwhile [ -e \"$ASLEEP\" ]; do /bin/sleep 0.05; done\n";
 
 /// A fenced block of shell commands.
 struct Block {
@@ -139,6 +143,8 @@ impl Session {
         let bin = dir.path().join("bin");
         fs::create_dir(&bin).unwrap();
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), bin.join("leasehold")).unwrap();
+        fs::write(bin.join("sleep"), SLEEP).unwrap();
+        fs::set_permissions(bin.join("sleep"), fs::Permissions::from_mode(0o755)).unwrap();
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
         let text = commands.join("\n");
         let ports = text.split("127.0.0.1:").skip(1);
@@ -164,8 +170,13 @@ impl Session {
         let mut shell = command("sh");
         shell.args(["-c", script]).current_dir(self.dir.path()).env("PATH", &self.path).stdin(Stdio::null());
         shell.env("LEASEHOLD_LOCAL_DIR", self.dir.path().join("local"));
+        shell.env("ASLEEP", self.dir.path().join("asleep"));
         shell.envs(self.variables.iter().map(|(name, value)| (name, value)));
         shell
+    }
+
+    fn wake_holders(&self) {
+        let _ = fs::remove_file(self.dir.path().join("asleep"));
     }
 
     fn run(&mut self, written: &str) {
@@ -188,6 +199,9 @@ impl Session {
             self.variables.push((name.to_owned(), String::from_utf8(output.stdout).unwrap()));
             return;
         }
+        if command.starts_with("leasehold run ") {
+            self.wake_holders();
+        }
         let output = self.shell(&command).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{written}: {output:?}");
@@ -195,6 +209,7 @@ impl Session {
     }
 
     fn run_in_background(&mut self, command: &str) {
+        fs::write(self.dir.path().join("asleep"), "").unwrap();
         // With `exec`, the child is the program itself and not a shell.
         let mut child = self.shell(&format!("exec {command}")).stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
@@ -269,6 +284,7 @@ fn the_marked_commands_of_every_document_work() {
         let mut session = Session::new(&commands);
         commands.iter().for_each(|command| session.run(command));
         assert!(session.tokens.is_sorted_by(|a, b| a < b), "tokens must grow: {:?}", session.tokens);
+        session.wake_holders();
         for holder in &mut session.holders {
             assert!(holder.child.wait().unwrap().success(), "{}", holder.command);
         }

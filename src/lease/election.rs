@@ -203,7 +203,6 @@ impl Leadership {
     }
 
     /// The lease of the leadership.
-    #[must_use]
     pub fn lease(&self) -> &Lease {
         &self.lease
     }

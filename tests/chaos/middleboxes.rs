@@ -183,7 +183,7 @@ fn agents_that_do_not_reach_their_own_addresses_form_a_cluster_and_restart() {
                 sim.nemesis(NemesisOp::Restart(agent));
             }
             for agent in 0..3 {
-                within(&sim, 60 * S, sim.ready(agent)).await;
+                let _ = within(&sim, 60 * S, sim.ready(agent)).await;
             }
             sim.sleep(2 * S).await;
             let leader = find_leader(&sim).await;

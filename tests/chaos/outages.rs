@@ -16,7 +16,7 @@ const SPAN: Duration = Duration::from_millis(10_100);
 async fn time_to_next_grant(sim: &Sim, agent: &Agent) -> Duration {
     let began = sim.now();
     let request = agent.lease("orders.db").wait_at_most(3 * SPAN);
-    request.acquire().await.expect("the name is still blocked");
+    let _ = request.acquire().await.unwrap_or_else(|error| panic!("the name is still blocked: {error}"));
     sim.now() - began
 }
 
@@ -46,7 +46,7 @@ async fn acquire_before_an_outage(sim: Sim, outage: Duration) {
     assert!(agent.status().applied > applied, "the entry is committed during the outage");
     sim.nemesis(NemesisOp::Restart(stores));
     let restarted = sim.now();
-    sim.ready(stores).await;
+    let _ = sim.ready(stores).await;
     let recovery = sim.now() - restarted;
 
     let took = time_to_next_grant(&sim, &agent).await;

@@ -1,4 +1,4 @@
-//! Tests of the public interface, with real agents and clients in real time. They are one test binary, because every
+//! Tests of the public interface, with real agents and clients. They are one test binary, because every
 //! binary takes long to link.
 //!
 //! | module | tests |

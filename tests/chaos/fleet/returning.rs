@@ -152,6 +152,6 @@ fn silent_voter_keeps_its_vote_from_a_namesake_while_discovery_lists_it() {
         let wait = fleet.handle(3).unwrap().waiting_for().unwrap();
         assert!(wait.contains("former self"), "{wait}");
         fleet.apply(NemesisOp::Dns(DnsConditions { hidden: vec![silent], ..DnsConditions::default() }));
-        fleet.within(3 * S, "the namesake is ready", fleet.ready(3)).await;
+        let _ = fleet.within(3 * S, "the namesake is ready", fleet.ready(3)).await;
     });
 }

@@ -199,7 +199,14 @@ fn five_replicas_with_data_directories_become_three_voters_and_survive_an_even_s
             let (one, other) = running.split_at(2);
             fleet.partition(one, other);
             let majority = if one.iter().all(|agent| voters.contains(agent)) { one } else { other };
-            fleet.ready(majority[0]).await.lease("orders.db").wait_at_most(5 * S).acquire().await.unwrap();
+            let _ = fleet
+                .ready(majority[0])
+                .await
+                .lease("orders.db")
+                .wait_at_most(5 * S)
+                .acquire()
+                .await
+                .unwrap();
         });
     }
 }

@@ -194,7 +194,7 @@ fn agents_warn_of_a_wrong_clock_at_the_bootstrap_and_later() {
         set_clock(fleet, 2, 0);
         set_clock(fleet, 3, 60_000);
         fleet.apply(NemesisOp::Restart(3));
-        fleet.ready(3).await;
+        let _ = fleet.ready(3).await;
         fleet.sleep(60 * S + TTL_MAX).await;
         let found = warnings.take();
         assert!(matches!(&found[..], [one] if one.ends_with("is 60 s behind that of agent-3")), "{found:?}");

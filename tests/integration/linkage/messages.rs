@@ -4,7 +4,7 @@ use std::{error::Error, io};
 
 use leasehold::{Agent, Client, leases::Name};
 
-use crate::cluster::fixture::Cluster;
+use crate::cluster::fixture::{Cluster, simulate_time};
 
 #[derive(Debug, thiserror::Error)]
 #[error("the store is down")]
@@ -12,6 +12,7 @@ struct Down(#[source] io::Error);
 
 #[tokio::test]
 async fn error_that_main_returns_shows_its_message() {
+    simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let lease = agent.acquire("a").await.unwrap();

@@ -6,7 +6,7 @@ use leasehold::{
     events::{Change, ChangeKind, Watch},
 };
 
-use crate::cluster::fixture::{Cluster, with_timeout};
+use crate::cluster::fixture::{Cluster, simulate_time, with_timeout};
 
 const _: fn() = || {
     fn is_shareable<T: Send + Sync + Unpin>() {}
@@ -15,6 +15,7 @@ const _: fn() = || {
 
 #[tokio::test]
 async fn stream_and_next_report_each_change_once_and_end_with_the_agent() {
+    simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let agent = &cluster.agents[0];
     let granted = |change: Option<Change>| match change.unwrap().kind {
@@ -36,6 +37,7 @@ async fn stream_and_next_report_each_change_once_and_end_with_the_agent() {
 
 #[tokio::test]
 async fn observer_is_a_stream_of_leaders() {
+    simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let election = cluster.agents[0].election("scheduler").unwrap();
     let mut proposals = election.observe().map(|leader| leader.map(|leader| leader.proposal));

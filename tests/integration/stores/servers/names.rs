@@ -83,10 +83,8 @@ async fn forward(listener: TcpListener, server: String, cut: Arc<Notify>) {
         let (server, is_cut) = (server.clone(), cut.clone().notified_owned());
         tokio::spawn(async move {
             let mut server = TcpStream::connect(server).await.unwrap();
-            tokio::select! {
-                _ = tokio::io::copy_bidirectional(&mut caller, &mut server) => {}
-                () = is_cut => {}
-            }
+            let copy = tokio::io::copy_bidirectional(&mut caller, &mut server);
+            futures_util::future::select(std::pin::pin!(copy), std::pin::pin!(is_cut)).await;
         });
     }
 }

@@ -217,11 +217,11 @@ impl WriteLeaseProvider for StoreLease {
 
     async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()> {
         let (request, token) = self.parse_guard(guard)?;
-        let (this, id) = (self.clone(), request.id);
+        let (this, id, name) = (self.clone(), request.id, request.name.clone());
         let call = async move { this.send("renew", || this.store.renew(&request, token)).await };
         match on_own_thread(Box::pin(call)).await? {
             true => Ok(()),
-            false => Err(not_held(id, &self.name)),
+            false => Err(not_held(id, &name)),
         }
     }
 

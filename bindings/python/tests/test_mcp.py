@@ -7,15 +7,18 @@ import json
 import random
 import subprocess
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import leasehold
 import pytest
 from conftest import Agents, command_line, free_addresses
-from mcp import Client, MCPError, StdioServerParameters
+
+# The import takes seconds, and each process of pytest collects this file.
+if TYPE_CHECKING:
+    from mcp import Client
 
 
 class AiAgent:
@@ -49,10 +52,15 @@ class AiAgent:
 
 
 @asynccontextmanager
-async def start(agents: Agents, name: str, *options: str) -> AsyncIterator[AiAgent]:
-    args = ["mcp", "--connect", ",".join(agents.addresses), "--as", name, *options]
-    async with Client(StdioServerParameters(command=command_line(), args=args)) as client:
+async def serve(*arguments: str) -> AsyncIterator[AiAgent]:
+    from mcp import Client, StdioServerParameters
+
+    async with Client(StdioServerParameters(command=command_line(), args=["mcp", *arguments])) as client:
         yield AiAgent(client)
+
+
+def start(agents: Agents, name: str, *options: str) -> AbstractAsyncContextManager[AiAgent]:
+    return serve("--connect", ",".join(agents.addresses), "--as", name, *options)
 
 
 async def wait_for_waiter(agent: AiAgent, name: str, waiter: str) -> None:
@@ -109,6 +117,8 @@ def test_model_learns_who_has_a_claim_and_what_to_do(agents: Agents) -> None:
 
 
 def test_callers_of_one_server_wait_for_each_other_with_progress(agents: Agents) -> None:
+    from mcp import MCPError
+
     async def work() -> None:
         async with start(agents, "ada") as ada:
             with pytest.raises(MCPError, match="Unknown tool") as unknown:
@@ -185,9 +195,8 @@ def test_claims_end_with_the_client(agents: Agents, client: leasehold.Client) ->
 def test_model_learns_that_the_cluster_does_not_answer() -> None:
     async def work() -> None:
         (address,) = free_addresses(1)
-        parameters = StdioServerParameters(command=command_line(), args=["mcp", "--connect", address])
-        async with Client(parameters) as client:
-            text = await AiAgent(client).fail("claim", name="x", purpose="x")
+        async with serve("--connect", address) as agent:
+            text = await agent.fail("claim", name="x", purpose="x")
             assert "no agent answered" in text and "Nothing has changed" in text and "tell the user" in text
 
     asyncio.run(work())
@@ -246,7 +255,7 @@ def test_ten_clients_never_claim_a_file_twice_while_agents_are_killed(
                 assert file not in editors, f"{name} and {editors[file]} have claimed {file}"
                 editors[file] = name
                 count = int((tmp_path / file).read_text())
-                await asyncio.sleep(random.random() / 20)
+                await asyncio.sleep(random.random() / 4)
                 (tmp_path / file).write_text(str(count + 1))
                 edits[file] += 1
                 del editors[file]

@@ -74,6 +74,7 @@ def test_example_of_shards_works(client: leasehold.Client) -> None:
 
 
 PRELUDE = """
+# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls
 import threading
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -112,7 +113,9 @@ def test_examples_pass_mypy_and_only_an_acquire_that_can_give_up_may_be_none(tmp
         block = block.replace("(shard):", "(shard: leasehold.Shard):")
         source += f"async def example_{number}() -> None:\n{textwrap.indent(block, '    ')}\n"
     (tmp_path / "examples.py").write_text(source)
-    command = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--pretty", "examples.py"]
+    # With the settings and the cache of the package's own check, mypy doesn't analyse the standard library again.
+    cache = README.with_name(".mypy_cache")
+    command = [sys.executable, "-m", "mypy", "--strict", "--pretty", "--cache-dir", str(cache), "examples.py"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
 

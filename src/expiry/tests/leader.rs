@@ -416,6 +416,7 @@ fn hundred_thousand_leases_expire_in_the_order_of_their_deadlines() {
     const N: u128 = 100_000;
     let scattered = |n: u128| id(n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835));
     let mut d = LeaderExpiry::new(1, drift(), at(0), (0..N).map(|n| (scattered(n), token(1), TTL)));
+    d.handle_wake(at(1_000), at(1_000));
     for n in 0..N {
         let arrived = at(1_000) + NS * u32::try_from(n).unwrap();
         assert!(d.renew(&scattered(n), arrived));

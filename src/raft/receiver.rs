@@ -1,6 +1,6 @@
 //! [`Receiver`]: passes the Raft messages of other members to openraft.
 
-use std::sync::Mutex;
+use std::{sync::Mutex, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use openraft::raft;
@@ -14,7 +14,15 @@ use super::{
     },
     types::{Snapshot, SnapshotMeta, Vote, read_state},
 };
-use crate::{codec, runtime::lock, transport::Method, types::NodeId};
+use crate::{
+    codec,
+    runtime::{self, lock},
+    transport::Method,
+    types::NodeId,
+};
+
+/// How often a heartbeat that waits for a hung disk looks at it.
+const DISK_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// See the module's documentation.
 pub(crate) struct Receiver {
@@ -114,10 +122,15 @@ impl Receiver {
 /// Each of these returns `None` if the node has stopped.
 impl Consensus {
     async fn answer_append(&self, request: AppendRequest) -> Option<AppendResponse> {
-        let arrived = self.elections.now();
+        let (arrived, has_entries) = (self.elections.now(), !request.entries.is_empty());
         let response = AppendResponse::from(self.raft.append_entries(request.into()).await.ok()?);
         if response.accepts_leader() {
             self.elections.with(|elections, now| elections.contact.note_message(now, arrived));
+            // A leader of release 0.1.2 takes any answer as proof of a working disk. It would send no probes, which alone tell this
+            // replica that it is behind.
+            while !has_entries && self.log.disk_delay().hangs() {
+                runtime::sleep(DISK_LOOK_INTERVAL).await;
+            }
         }
         Some(response)
     }

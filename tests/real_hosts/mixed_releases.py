@@ -1,16 +1,18 @@
-"""The leader is killed, is cut off or hands over, while the members run two releases. `.ci/upgrade` calls this."""
+"""The leader fails or hands over, or a disk hangs, while the members run two releases. `.ci/upgrade` calls this."""
 
 import itertools
 import time
 from pathlib import Path
 
-from cluster import AGENTS, OUTSIDE, TTL_SECONDS, Cluster
+from cluster import AGENTS, FOR_EVER, OUTSIDE, TTL_SECONDS, Cluster
 from network import CUT, HEALTHY
 from processes import TIMEOUT_SECONDS, wait_for
 from progress import token_of
 
 LEASE_LOST = 76
 FAULTS = ["killed", "cut off", "stopped"]
+# More than a repeated message has.
+ENTRIES_BEHIND = 300
 
 
 class MixedCluster:
@@ -91,18 +93,39 @@ class MixedCluster:
         cluster = self.cluster
         leader, *followers = cluster.roles()
         logged = [len(cluster.agents[index].stderr.read_text()) for index in followers]
-        term = self.term(leader)
+        term = cluster.term([leader])
         cluster.agents[leader].stop()
         for index, before in zip(followers, logged, strict=True):
             cluster.acquire(index)
             log = cluster.agents[index].stderr.read_text()[before:]
             assert "the leader is silent" not in log and "connection of the leader has closed" not in log, log
-            assert self.term(index) == term + 1
+            assert cluster.term([index]) == term + 1
         self.start(leader, self.programs[leader])
         self.check_holders(leader)
 
-    def term(self, index: int) -> int:
-        return int(self.cluster.http[index].request("/v1/status")[1]["term"])
+    def hang_disk(self) -> None:
+        """A follower of the other release learns that its replica is behind, and asks the leader for a grant."""
+        cluster = self.cluster
+        leader, *followers = cluster.roles()
+        hung = next(index for index in followers if self.programs[index] != self.programs[leader])
+        name = f"beside-a-hung-disk/{next(cluster.numbers)}"
+        holder = cluster.run(leader, name, program=self.programs[leader])
+        token = token_of(holder)
+        waiter = cluster.run(hung, name, program=self.programs[hung])
+        wait_for("the waiter", lambda: cluster.waiters(leader, name))
+        cluster.slow_disk(hung, FOR_EVER)
+
+        def is_far_behind() -> bool:
+            cluster.acquire(leader)
+            return int(cluster.status(leader)["applied"] - cluster.status(hung)["applied"]) > ENTRIES_BEHIND
+
+        wait_for("a replica that is behind", is_far_behind)
+        holder.process.communicate(timeout=TIMEOUT_SECONDS)
+        assert token_of(waiter) > token
+        cluster.slow_disk(hung, 0)
+        waiter.process.communicate(timeout=TIMEOUT_SECONDS)
+        self.wait_for_all()
+        self.check_holders(leader)
 
     def check_holders(self, asked: int) -> None:
         cluster = self.cluster
@@ -111,8 +134,13 @@ class MixedCluster:
             assert cluster.http[asked].request(f"/v1/holder?name=held/{number}")[1]["token"] == str(token)
 
 
-def check_loss_of_the_leader(cluster: Cluster, old: Path, new: Path) -> None:
+def check_loss_of_the_leader(cluster: Cluster, old: Path, new: Path, can_hang: bool) -> None:
     mixed = MixedCluster(cluster, old, new)
+    if can_hang:
+        for leading in [old, new]:
+            mixed.arrange(leading, 1)
+            mixed.hang_disk()
+        print("the disk of a follower hangs: ok", flush=True)
     for leading, other_members, fault in itertools.product([old, new], [1, 2], FAULTS):
         mixed.arrange(leading, other_members)
         if fault == "stopped":

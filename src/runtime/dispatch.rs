@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 #[cfg(feature = "test-support")]
 use super::paused_clock;
 use super::{
-    host::{self, HostSettings},
+    host::{self, Host, HostSettings},
     simulation::{self, Panicked, ProcessId, SimulatedTask, Sleep, catch_panic},
     tokio_runtime,
 };
@@ -150,6 +150,20 @@ where
     F::Output: Send + 'static,
 {
     if has_simulated_time() { start.await } else { host::run_start(settings, start).await }
+}
+
+/// Runs a call whose connections must outlive the current runtime. In simulated time, they stay on this thread.
+pub(crate) async fn run_lasting<F>(call: F) -> F::Output
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    if has_simulated_time() { call.await } else { host::run_lasting(call).await }
+}
+
+/// Prepares tasks that must outlive the current runtime. In simulated time, they stay on this thread.
+pub(crate) fn enter_lasting<T>(settings: HostSettings, make: impl FnOnce(Host) -> T) -> T {
+    if has_simulated_time() { make(Host::default()) } else { host::enter_lasting(settings, make) }
 }
 
 /// Runs blocking work on a thread of its own. In simulated time it runs at once, because it takes

@@ -6,6 +6,8 @@
 //! | the same, with [`HostSettings::is_shared`] | the host | |
 //! | a current-thread runtime | a thread that all such agents and clients share | with the process |
 //!
+//! Write leases of the library's providers always use the last of these threads, because a guard may outlive its host.
+//!
 //! The futures that the program awaits are polled by the program. No task of the library waits for one of them, so a host that
 //! doesn't poll them delays only its own calls.
 //!
@@ -93,8 +95,34 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    let Some(runtime) = runtime_for(settings) else { return start.await };
-    match AbortOnDropHandle::new(runtime.spawn(boxed(start))).await.map_err(JoinError::try_into_panic) {
+    run_on(runtime_for(settings), start).await
+}
+
+/// Runs a call on the runtime that ends with the process. Its connections then outlive the host.
+pub(crate) async fn run_lasting<F>(call: F) -> F::Output
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    run_on(runtime_of_process(), call).await
+}
+
+/// Calls `make` inside of the runtime that ends with the process, and tells it the host. It waits for no other thread.
+pub(crate) fn enter_lasting<T>(settings: HostSettings, make: impl FnOnce(Host) -> T) -> T {
+    let (host, lasting) = (Handle::current(), runtime_of_process());
+    let probe =
+        (host.runtime_flavor() != RuntimeFlavor::CurrentThread).then(|| Arc::new(HostProbe::new(host)));
+    let _entered = lasting.as_ref().map(Handle::enter);
+    make(Host { probe, hung_after: settings.hung_after })
+}
+
+async fn run_on<F>(runtime: Option<Handle>, work: F) -> F::Output
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    let Some(runtime) = runtime else { return work.await };
+    match AbortOnDropHandle::new(runtime.spawn(boxed(work))).await.map_err(JoinError::try_into_panic) {
         Ok(output) => output,
         Err(Ok(panic)) => resume_unwind(panic),
         // The host is shutting down. It drops its tasks, and its timers fail in any other caller.
@@ -111,17 +139,21 @@ pub(super) fn is_on_own_thread() -> bool {
 
 /// The runtime for a start on the current one. `None` if the start stays here.
 fn runtime_for(settings: HostSettings) -> Option<Handle> {
-    static OF_PROCESS: OnceLock<Option<Handle>> = OnceLock::new();
     let host = Handle::current();
     if is_on_own_thread() {
         None
     } else if host.runtime_flavor() == RuntimeFlavor::CurrentThread {
-        OF_PROCESS.get_or_init(|| start_thread(None, pending()).map(|(runtime, _)| runtime)).clone()
+        runtime_of_process()
     } else if settings.is_shared {
         None
     } else {
         runtime_beside(&host)
     }
+}
+
+fn runtime_of_process() -> Option<Handle> {
+    static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
+    RUNTIME.get_or_init(|| start_thread(None, pending()).map(|(runtime, _)| runtime)).clone()
 }
 
 /// The runtime that ends with this multi-thread host.

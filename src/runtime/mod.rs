@@ -66,7 +66,10 @@ pub(crate) use self::dispatch::*;
 pub(crate) use self::turns::in_turns;
 #[cfg(not(feature = "chaos"))]
 pub(crate) use {
-    self::{host::run_start, tokio_runtime::*},
+    self::{
+        host::{enter_lasting, run_lasting, run_start},
+        tokio_runtime::*,
+    },
     tokio::sync::watch,
 };
 

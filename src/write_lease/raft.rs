@@ -43,7 +43,7 @@ impl AgentOrClient for Client {
     }
 }
 
-impl<P: Deref<Target: AgentOrClient>> AgentOrClient for P {
+impl<P: Deref<Target: AgentOrClient> + ?Sized> AgentOrClient for P {
     fn participant(&self) -> Participant {
         (**self).participant()
     }
@@ -144,7 +144,7 @@ impl RaftLease {
     ///
     /// # Errors
     /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
-    pub fn new(agent: &impl AgentOrClient, name: &str) -> Result<Self> {
+    pub fn new(agent: &(impl AgentOrClient + ?Sized), name: &str) -> Result<Self> {
         let name = Name::new(name).map_err(crate::AcquireError::Name)?;
         let (metadata, granted, adopted) = Default::default();
         Ok(Self { participant: agent.participant(), name, ttl: None, metadata, granted, adopted })

@@ -31,7 +31,7 @@ use crate::{
     error::{AcquireError, StoreError},
     lease::{Error, Result},
     runtime::{
-        self, BoxFuture, HostSettings,
+        self, BoxFuture,
         clock::{self, Clock as _, SystemClock},
     },
     types::{LeaseId, Name, Token, limits::TTL_MAX},
@@ -193,7 +193,7 @@ impl StoreLease {
 
 /// Runs a call on the library's thread. Dropping the future ends the call.
 async fn on_own_thread<T: Send + 'static>(call: BoxFuture<'static, T>) -> T {
-    runtime::run_start(HostSettings::default(), call).await
+    runtime::run_lasting(call).await
 }
 
 #[async_trait]

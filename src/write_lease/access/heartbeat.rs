@@ -47,12 +47,11 @@ pub(super) struct TaskRuntime {
 
 impl TaskRuntime {
     /// The runtime for the guards of this lease.
-    pub(super) async fn of(lease: &WriteLease, settings: HostSettings) -> Self {
+    pub(super) fn of(lease: &WriteLease, settings: HostSettings) -> Self {
         if !lease.is_built_in(BuiltIn) {
             return Self { spawner: Spawner::current(), host: None };
         }
-        let find = async move { Self { spawner: Spawner::current(), host: Some(Host::current(settings)) } };
-        runtime::run_start(settings, find).await
+        runtime::enter_lasting(settings, |host| Self { spawner: Spawner::current(), host: Some(host) })
     }
 }
 

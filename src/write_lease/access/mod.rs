@@ -244,7 +244,7 @@ impl Access {
             // Before that guard is released, the provider would refuse a second writer.
             previous.wait_for_task().await;
         }
-        Ok(WriteAttempt { acquiring, lease, runtime: TaskRuntime::of(lease, self.host).await })
+        Ok(WriteAttempt { acquiring, lease, runtime: TaskRuntime::of(lease, self.host) })
     }
 
     /// Acquires the lease from its provider, and calculates its deadline. A lease that can't be used is released in

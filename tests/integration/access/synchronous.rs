@@ -42,6 +42,7 @@ fn guards_of_built_in_providers_are_renewed_and_released_while_the_runtime_stand
         write(&idle, WriteLease::Store(file("idle"))),
         write(&idle, WriteLease::Custom(Box::new(file("custom")))),
         write(&blocked, WriteLease::Store(file("blocked"))),
+        write(&Runtime::new().unwrap(), WriteLease::Store(file("dropped"))),
         write(&idle, WriteLease::Custom(Box::new(LocalLease::new("synchronous").unwrap()))),
         write(&idle, WriteLease::Local),
     ];
@@ -59,7 +60,7 @@ fn guards_of_built_in_providers_are_renewed_and_released_while_the_runtime_stand
 
     let [files @ .., named, default] = guards;
     drop(files);
-    for name in ["idle", "custom", "blocked"] {
+    for name in ["idle", "custom", "blocked", "dropped"] {
         wait_until("release", || File::open(folder.path().join(name)).unwrap().try_lock_exclusive().is_ok());
     }
     for guard in [named, default] {

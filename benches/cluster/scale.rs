@@ -53,7 +53,7 @@ pub(crate) async fn snapshot(options: &Options, folder: &Path, report: &mut Repo
     let at = cluster.agents.iter().position(|agent| agent.status().node == stopped.status().node);
     let at = at.expect("it is a member");
     stopped.shutdown().await;
-    cluster.agents.remove(at);
+    drop(cluster.agents.remove(at));
     // The other tasks write enough entries for a snapshot and a purge.
     let done = AtomicBool::new(false);
     let (under_load, ()) = tokio::join!(

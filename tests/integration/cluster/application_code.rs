@@ -189,7 +189,7 @@ async fn errors_tell_whether_to_try_again_and_whether_something_happened() {
     );
     agent.shutdown().await;
     assert_eq!(judge(lease.check().unwrap_err().into()), (false, false));
-    assert_eq!(judge(agent.try_acquire("x").await.unwrap_err().into()), (false, true), "it has stopped");
+    assert_eq!(judge(agent.try_acquire("x").await.unwrap_err().into()), (false, false), "it had stopped");
     assert_eq!(judge(agent.holder("x").await.unwrap_err().into()), (false, false));
     let client =
         Client::builder("c").agents(["a:1"]).network(&network).connect_within(Duration::from_millis(1));

@@ -71,6 +71,9 @@ pub struct TestCluster {
     shares_runtime: bool,
 }
 
+// Otherwise it would depend on tokio's feature `parking_lot`.
+impl std::panic::UnwindSafe for TestCluster {}
+
 /// One start of an agent.
 #[derive(Clone)]
 struct Started {

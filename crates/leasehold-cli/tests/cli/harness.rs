@@ -155,7 +155,7 @@ impl Process {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_raw(self.pid()).unwrap(), signal).unwrap();
+        send_signal(self.pid(), signal);
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -200,6 +200,15 @@ pub(crate) fn is_alive(pid: i32) -> bool {
     // Read first, because a zombie can disappear between the two.
     let is_zombie = proc_stat(pid).is_some_and(|fields| matches!(&*fields[0], "Z" | "X"));
     !is_zombie && test_kill_process(Pid::from_raw(pid).unwrap()).is_ok()
+}
+
+/// Waits until a stop has taken effect. Until one thread of the process has seen that signal, the others go on.
+pub(crate) fn send_signal(pid: i32, signal: Signal) {
+    kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+    if signal == Signal::STOP {
+        let has_stopped = || proc_stat(pid).is_none_or(|fields| matches!(&*fields[0], "T" | "Z" | "X"));
+        wait_for("the process to stop", || has_stopped().then_some(()));
+    }
 }
 
 /// The fields of `/proc/<pid>/stat` after the name: state, parent, process group, session, and so on.

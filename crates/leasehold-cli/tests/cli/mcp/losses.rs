@@ -4,7 +4,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::{LONG, Project, Server, hook::before_tool};
-use crate::harness::wait_for;
+use crate::harness::{send_signal, wait_for};
 
 const RESTARTED: &str =
     r#"You have lost your claim on "src/a.py": the server of leasehold that held it was stopped"#;
@@ -38,7 +38,7 @@ fn next_call_after_a_revocation_tells_of_it() {
         let name = format!("task:{tool}");
         ada.call("claim", of("a", &name)).succeeds("is yours");
         // The server sees the revocation and the call at the same time.
-        kill_process(Pid::from_child(&ada.process), Signal::STOP).unwrap();
+        send_signal(Pid::from_child(&ada.process).as_raw_pid(), Signal::STOP);
         project.revoke(&name);
         let call = ada.begin(tool, of("a", &name));
         kill_process(Pid::from_child(&ada.process), Signal::CONT).unwrap();

@@ -1,6 +1,6 @@
 //! A scheduler that runs in one process at a time, and hands over only after its present job has ended.
 //!
-//! Start it in two terminals, and press Ctrl-C in the one that leads:
+//! Start it in two terminals, and end the one that leads, with Ctrl-C or SIGTERM:
 //!
 //! ```sh
 //! cargo run --example singleton
@@ -15,7 +15,7 @@
     reason = "an example prints what it does, and runs in real time"
 )]
 
-use std::{error::Error, thread, time::Duration};
+use std::{error::Error, io, process, thread, time::Duration};
 
 use leasehold::{elections::Leadership, local::Local};
 use tracing_subscriber::{
@@ -23,7 +23,7 @@ use tracing_subscriber::{
     prelude::*,
 };
 
-/// Longer than a job. After it, the next leader has to wait until the lease has expired.
+/// Longer than a job. After it, the lease is left to expire, and a job that goes on can overlap with the next leader.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[tokio::main]
@@ -32,17 +32,33 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let filter = Targets::new().with_target("leasehold", LevelFilter::INFO);
     tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(filter).init();
 
-    let client = Local::new().connect(format!("scheduler-{}", std::process::id())).await?;
+    let client = Local::new().connect(format!("scheduler-{}", process::id())).await?;
     let election = client.election("scheduler")?;
     let scheduler = election.lead_gracefully("", GRACE_PERIOD, |leadership| {
         tokio::task::spawn_blocking(move || run_jobs(&leadership))
     });
     tokio::select! {
         result = scheduler => result??,
-        signal = tokio::signal::ctrl_c() => signal?,
+        signal = wait_for_signal() => signal?,
     }
     client.close().await; // waits until the thread has dropped the leadership
-    Ok(())
+    // After a return from `main`, tokio would wait for a job that has outlasted the grace period.
+    process::exit(0)
+}
+
+#[cfg(unix)]
+async fn wait_for_signal() -> io::Result<()> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = tokio::signal::ctrl_c() => result,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+#[cfg(not(unix))]
+async fn wait_for_signal() -> io::Result<()> {
+    tokio::signal::ctrl_c().await
 }
 
 fn run_jobs(leadership: &Leadership) {

@@ -38,10 +38,6 @@ fn faults(bug: InjectedBug) -> FaultPlan {
                 ScheduledFault::new(at + MS, 2 * S, Fault::Suspend(Target::Leader)),
             ]
         }),
-        // A leader is cut off for longer than any ttl, and is elected again a little later.
-        InjectedBug::ExpiryInAnyTerm => {
-            repeat(9 * S, &|at| vec![ScheduledFault::new(at, 8 * S, Fault::Isolate(Target::Leader))])
-        }
         // The last response to the holder is late.
         InjectedBug::HolderCountsFromAnswer => repeat(6 * S, &|at| {
             vec![
@@ -111,6 +107,11 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if bug == InjectedBug::ProbeHiddenFromRaft {
         // This panics when the cluster stands still.
         leadership::depose_by_a_probe(seed, is_injected.then_some(bug));
+        return Ok(());
+    }
+    if bug == InjectedBug::ExpiryInAnyTerm {
+        // This panics when the lease is lost.
+        leadership::lead_again(seed, is_injected.then_some(bug));
         return Ok(());
     }
     if slow_parts::BUGS.contains(&bug) {

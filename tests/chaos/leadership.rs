@@ -74,6 +74,36 @@ fn leader_that_hears_of_its_successor_only_in_a_probe_can_be_elected_again() {
     assert!(with_bug.is_err(), "a probe is never the first message");
 }
 
+/// The leader is cut off for longer than a ttl, while its successor renews a lease. Then leaders are cut off until it leads again.
+/// This panics if an expiry from its old term ends the lease.
+pub(crate) fn lead_again(seed: u64, bug: Option<InjectedBug>) {
+    let script = async move |sim: Sim| {
+        let [old, holder, _] = roles(&sim).await;
+        let lease = sim.ready(holder).await.lease("orders.db").ttl(10 * S).acquire().await.unwrap();
+        let (mut leader, mut span) = (old, 12 * S);
+        loop {
+            sim.nemesis(NemesisOp::Isolate(leader));
+            sim.sleep(span).await;
+            sim.nemesis(NemesisOp::Rejoin(leader));
+            sim.sleep(2 * S).await;
+            (leader, span) = (roles(&sim).await[0], 2 * S);
+            if leader == old {
+                break;
+            }
+        }
+        sim.sleep(5 * S).await;
+        lease.check().unwrap();
+    };
+    cluster(seed, bug).run(script).unwrap();
+}
+
+#[test]
+fn leader_that_is_elected_again_expires_nothing_by_its_old_deadlines() {
+    lead_again(0, None);
+    let is_found = |seed| catch_unwind(|| lead_again(seed, Some(InjectedBug::ExpiryInAnyTerm))).is_err();
+    assert!((0..5).any(is_found), "the old leader is never elected in time");
+}
+
 /// A rolling upgrade, in which the last agent hands over to one whose disk then stalls. Returns that leader when it can't apply the
 /// entry that raises the format version.
 async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {

@@ -25,7 +25,7 @@
 //! | `many_agents.rs` | a cluster of 200 agents |
 //! | `swarm.rs` | all rules hold with random faults |
 //! | `lasting.rs` | leases stay and grants go on while faults last |
-//! | `leadership.rs` | a leader is deposed by a probe, or its state machine hangs |
+//! | `leadership.rs` | a leader is deposed by a probe or elected again, or its state machine hangs |
 //! | `slow_parts.rs` | a slow or cut link, a hung disk and a slow leader, one at a time |
 //! | `sets.rs` | they also hold for sets, subtrees and any one of several names |
 //! | `linearizability.rs` | calls are linearizable, checked by porcupine |

@@ -175,7 +175,7 @@ pub(crate) fn hash(seed: u64) -> String {
 
 /// Faults at failpoints alone find responses that are sent too early.
 #[test]
-#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn failpoints_alone_find_what_is_not_persisted() {
     let synced = FailpointRule {
         one_in: 40,
@@ -204,7 +204,7 @@ fn failpoints_alone_find_what_is_not_persisted() {
 
 /// Each seed has one failpoint and one effect.
 #[test]
-#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn all_rules_hold_with_faults_at_one_failpoint() {
     let failpoints: Vec<Failpoint> =
         Failpoint::ALL.into_iter().filter(|failpoint| !failpoint.is_of_bootstrap()).collect();

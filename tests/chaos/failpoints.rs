@@ -57,7 +57,7 @@ fn check_ends_at_failpoints(trace: &Trace) {
 }
 
 #[test]
-#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn an_agent_can_end_at_every_failpoint() {
     let mut missed = BTreeSet::new();
     for (number, failpoint) in
@@ -204,7 +204,7 @@ fn failpoints_alone_find_what_is_not_persisted() {
 
 /// Each seed has one failpoint and one effect.
 #[test]
-#[ignore = "takes long without optimisation; .ci/full runs it"]
+#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
 fn all_rules_hold_with_faults_at_one_failpoint() {
     let failpoints: Vec<Failpoint> =
         Failpoint::ALL.into_iter().filter(|failpoint| !failpoint.is_of_bootstrap()).collect();

@@ -8,6 +8,7 @@
 //! next agent is asked as well (`src/lease/attempts.rs`). That happens after half of the remaining time, and for a renewal after a
 //! twelfth of the ttl. But agents may also be slow because of their links, or because thousands of clients have just come to them. Therefore
 //! the client waits for twice the usual answer if that is longer, and moves on only when the next agent has answered first.
+//! Its other requests then follow, without waiting for their own time.
 //!
 //! An agent that refuses acquires because it is overloaded is not left at once: the others have the same leader. The client sends
 //! fewer instead (`src/admission/pace.rs`).
@@ -241,9 +242,13 @@ impl FailoverClient {
     }
 
     /// Waits until the request should go to another agent than this one.
-    async fn wait_until_missed(&self, request: &Request, at: &str, suspicion: Duration) {
+    async fn wait_until_missed(&self, request: &Request, (at, current): (&str, &str), suspicion: Duration) {
         if request.wait_time().is_none() {
-            runtime::sleep(suspicion).await;
+            // Most requests end in this time, and needn't watch the hosts.
+            runtime::sleep(suspicion / 4).await;
+            let mut hosts = self.hosts.subscribe();
+            let is_overtaken = hosts.wait_for(|hosts| at == current && hosts.is_overtaken(at));
+            let _ = runtime::timeout(suspicion - suspicion / 4, is_overtaken).await;
             return self.agent_failed.notify_one();
         }
         // This request waits for an event, so it could take long to notice a silent agent by itself.
@@ -325,7 +330,7 @@ impl FailoverClient {
             };
             if !request.changes_log() || !sent_to.iter().any(is_there) {
                 let (updated, over) = (retries.updated(request), connection.clone());
-                let address = Arc::<str>::from(at.as_str());
+                let (address, current) = (Arc::<str>::from(at.as_str()), current.clone());
                 sent_to.push((Arc::downgrade(&address), seen, Stopwatch::start()));
                 attempts.start(async move {
                     self.attempt(
@@ -339,9 +344,11 @@ impl FailoverClient {
             }
             // A request with a short timeout must find the other agent before its end.
             let other_agent = self.wait_for_other_agent(request, &at, seen, patience.min(left / 4));
-            let missed = runtime::select2(self.wait_until_missed(request, &at, suspicion), other_agent);
+            let missed = self.wait_until_missed(request, (&at, &current), suspicion);
+            let missed = runtime::select2(missed, other_agent);
             let mut waited = attempts.wait(&mut retries, missed).await;
-            if request.wait_time().is_none() && attempts.has_open() {
+            let is_overtaken = at == current && self.hosts.borrow().is_overtaken(&at);
+            if request.wait_time().is_none() && attempts.has_open() && !is_overtaken {
                 missed_at = Some(at);
             }
             if matches!(waited, Waited::Failed)

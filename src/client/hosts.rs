@@ -69,11 +69,13 @@ pub(super) struct Hosts {
     current: usize,
     /// The addresses of the members, as far as they are known.
     of_members: Vec<String>,
+    /// The agent that the client has left for the current one, because that one answered first.
+    overtaken: Option<String>,
 }
 
 impl Hosts {
     pub(super) fn new(all: Vec<String>, current: usize) -> Self {
-        Self { all, current, of_members: Vec::new() }
+        Self { all, current, of_members: Vec::new(), overtaken: None }
     }
 
     /// The same with an agent that has this status.
@@ -108,7 +110,7 @@ impl Hosts {
     pub(super) fn move_on(&mut self, failed: &str) -> bool {
         let moves = self.current() == failed && self.all.len() > 1;
         if moves {
-            self.current = (self.current + 1) % self.all.len();
+            (self.current, self.overtaken) = ((self.current + 1) % self.all.len(), None);
         }
         moves
     }
@@ -122,8 +124,15 @@ impl Hosts {
     /// Moves to the `faster` agent, unless another request has already moved on from the `silent` one. Returns whether it did.
     pub(super) fn replace(&mut self, silent: &str, faster: &str) -> bool {
         let new = self.all.iter().position(|host| host == faster).filter(|_| self.current() == silent);
-        self.current = new.unwrap_or(self.current);
+        if let Some(new) = new {
+            (self.current, self.overtaken) = (new, Some(silent.to_owned()));
+        }
         new.is_some()
+    }
+
+    /// Whether the client has left this agent, because another one answered first.
+    pub(super) fn is_overtaken(&self, address: &str) -> bool {
+        self.overtaken.as_deref() == Some(address) && self.current() != address
     }
 
     /// Takes the result of a new lookup. Known agents keep their order, so that none is passed over again and again. Returns

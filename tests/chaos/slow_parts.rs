@@ -288,3 +288,18 @@ fn client_watches_at_another_agent_when_its_own_is_cut_off() {
     };
     cluster(0, None).spares(1).run(script).unwrap();
 }
+
+/// An acquire would wait for 2 s. A renewal of a short lease finds out much sooner that the agent is silent.
+#[test]
+fn acquire_follows_a_renewal_that_has_left_a_silent_agent() {
+    let script = async |sim: Sim| {
+        let client = sim.client(3, "worker").connect().await.unwrap();
+        let _short = client.lease("short").ttl(1_500 * MS).acquire().await.unwrap();
+        let silent = client.status().await.unwrap().agent["agent-".len()..].parse().unwrap();
+        sim.nemesis(NemesisOp::Cut { from: 3, to: silent });
+        let began = sim.now();
+        let _lease = client.acquire("orders.db").await.unwrap();
+        assert!(sim.now() - began < S, "{:?}", sim.now() - began);
+    };
+    cluster(0, None).spares(1).run(script).unwrap();
+}

@@ -70,7 +70,7 @@ pub use crate::{
     client::Client,
     interface::{
         groups::{
-            elections, errors, events, leases, members, security, settings, shards, time, write_leases,
+            elections, errors, events, leases, members, peers, security, settings, shards, time, write_leases,
         },
         limit_groups as limits,
     },
@@ -143,6 +143,7 @@ pub mod guide {
         leases: "leases.md",
         one_machine: "one-machine.md",
         other_systems: "other-systems.md",
+        peer_to_peer: "peer-to-peer.md",
         sets: "sets.md",
         shards: "shards.md",
         testing_your_program: "testing-your-program.md",

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     codec,
-    config::{Quotas, Timing},
+    config::{AddressKind, Quotas, Timing},
     error::StartError,
     raft::{ApplyListener, Compaction},
     runtime::{self, watch},
@@ -22,8 +22,8 @@ use crate::{
         DataDir, DiskJournal, IdentityStore, Journal, NoJournal, RecoveredState, StorageError, StoredIdentity,
     },
     transport::{
-        BindError, InProcessNetwork, LocalIdentity, Resolver, Security, TcpSettings, TcpTransport, Transport,
-        lookups::Lookups,
+        BindError, InProcessNetwork, LocalIdentity, Resolver, Security, StreamNetwork, TcpSettings,
+        TcpTransport, Transport, lookups::Lookups,
     },
     types::{AgentName, ClusterId, NodeId},
 };
@@ -70,8 +70,9 @@ pub(crate) struct Backends {
     pub(crate) listener: Option<Arc<dyn ApplyListener>>,
     /// `None` keeps everything in memory.
     pub(crate) data_dir: Option<PathBuf>,
-    /// `None` uses TCP.
+    /// Without this and `streams`, the agent uses TCP.
     pub(crate) network: Option<InProcessNetwork>,
+    pub(crate) streams: Option<StreamNetwork>,
     pub(crate) quotas: Quotas,
     /// For TCP.
     pub(crate) security: Security,
@@ -104,12 +105,20 @@ pub(crate) struct MemberStorage {
 impl Backends {
     /// The same settings for one agent. Those of a cloned builder share nothing.
     pub(crate) fn for_one_agent(self) -> Self {
-        Self { routes: Arc::default(), lookups: Arc::default(), ..self }
+        Self { routes: Arc::new(Routes::new(self.address_kind())), lookups: Arc::default(), ..self }
     }
 
     /// Whether other processes can connect.
-    pub(crate) fn is_tcp(&self) -> bool {
+    pub(crate) fn is_real_network(&self) -> bool {
         self.backend.is_none() && self.network.is_none()
+    }
+
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.is_real_network() && self.streams.is_none()
+    }
+
+    pub(crate) fn address_kind(&self) -> AddressKind {
+        AddressKind::of_network(self.streams.is_some())
     }
 
     /// Whether the whole cluster is in this process.
@@ -190,7 +199,7 @@ impl Backends {
             security: self.security.clone(),
             lookups: self.lookups.clone(),
             callee_keepalive_interval: timing.election_timeout_max / 2,
-            ..TcpSettings::default()
+            ..TcpSettings::on(self.streams.as_ref())
         };
         if let Some(resolver) = &self.resolver {
             tcp.resolver = resolver.clone();

@@ -9,13 +9,13 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::{Agent, backends::Backends};
 use crate::{
-    config::{self, Quotas, Timing},
+    config::{Peers, Quotas, Timing},
     error::StartError,
     runtime::{
         self, BoxFuture, HostSettings,
         clock::{Clock, SystemClock},
     },
-    transport::{BindError, InProcessNetwork},
+    transport::{BindError, InProcessNetwork, StreamNetwork},
     types::{Permissions, Role},
 };
 
@@ -32,12 +32,13 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | --- | --- | --- |
 /// | [`name`](Self::name) | that of the certificate, or of the host | the holder of the agent's leases, as others see it |
 /// | [`discover`](Self::discover) | none | DNS names or addresses that list all agents |
+/// | [`peers`](Self::peers) | none | a list of agents that the program keeps current |
 /// | [`expect`](Self::expect) | none: wait for [`Agent::init`] | with how many discovered agents a cluster forms by itself |
 /// | [`cluster_name`](Self::cluster_name) | none | keeps deployments with the same secret apart |
 /// | [`listen`](Self::listen) | with `discover`, its port; otherwise required | the address to listen on |
 /// | [`founders`](Self::founders) | none | the agents that form a new cluster |
 /// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
-/// | [`join`](Self::join) | none | members of an existing cluster; set one of `discover`, `founders` and this |
+/// | [`join`](Self::join) | none | members of an existing cluster; without `peers`, set one of `discover`, `founders` and this |
 /// | [`learner_only`](Self::learner_only) | `false` | whether the agent never votes |
 /// | [`advertise`](Self::advertise) | the discovered or listening address | the address at which the others reach the agent |
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
@@ -59,6 +60,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`allow`](Self::allow) | every certificate of the authority | the names that may connect, for each role |
 /// | [`permissions`](Self::permissions) | everything that the role permits | the leases that each caller may use |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
+/// | [`stream_network`](Self::stream_network) | TCP | the program's own network instead |
 ///
 /// Give all agents of a cluster the same `discover`, `expect`, `founders`, `timing`,
 /// `voters_max`, `dead_after`, `forget_after`, `allow` and
@@ -68,6 +70,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 pub struct AgentBuilder {
     name: Option<String>,
     discover: Vec<String>,
+    peers: Vec<Peers>,
     expect: Option<usize>,
     cluster_name: Option<String>,
     ttl_max: Option<Duration>,
@@ -100,6 +103,7 @@ impl Default for AgentBuilder {
         Self {
             name: None,
             discover: Vec::new(),
+            peers: Vec::new(),
             expect: None,
             cluster_name: None,
             ttl_max: None,
@@ -147,8 +151,19 @@ impl AgentBuilder {
     ///
     /// Hazard: if the names hide running agents of a cluster, new agents can form a second one. Tokens still fence.
     pub fn discover<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        // With an empty item, the agent doesn't start. If a variable is unset, a shorter list would hide agents.
-        self.discover = config::address_items(addresses);
+        self.discover = addresses.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Adds a list of agents that the program keeps current. Needs a [`cluster_name`](Self::cluster_name), and
+    /// [`listen`](Self::listen) or a [stream network](Self::stream_network). See [the manual](crate::guide::peer_to_peer).
+    ///
+    /// - A [complete](Peers::complete) list works as [`discover`](Self::discover) does.
+    /// - With [hints](Peers::hints), the agent joins the cluster of any peer that answers. One peer creates it, with [`Agent::init`];
+    ///   or [`founders`](Self::founders) do. [`expect`](Self::expect) is refused.
+    /// - With both kinds, only the complete list forms a cluster, and the agent waits until that list has it.
+    pub fn peers(mut self, peers: &Peers) -> Self {
+        self.peers.push(peers.clone());
         self
     }
 
@@ -213,7 +228,7 @@ impl AgentBuilder {
     /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
     /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.founders = config::address_items(addresses);
+        self.founders = addresses.into_iter().map(Into::into).collect();
         self
     }
 
@@ -226,7 +241,7 @@ impl AgentBuilder {
     /// theirs, that cluster is given up. Its leases end within [`memory_ttl_max`](Self::memory_ttl_max), for which the
     /// new cluster waits; if they had a longer ttl, start the new one after that time.
     pub fn missing_founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.missing_founders = config::address_list(addresses);
+        self.missing_founders = addresses.into_iter().map(Into::into).collect();
         self
     }
 
@@ -236,7 +251,7 @@ impl AgentBuilder {
     /// An agent that joined before and still has its data directory continues as the same member, even at another
     /// address.
     pub fn join<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.join = config::address_list(addresses);
+        self.join = addresses.into_iter().map(Into::into).collect();
         self
     }
 
@@ -384,7 +399,14 @@ impl AgentBuilder {
 
     /// A network inside this process instead of TCP. For tests and demonstrations.
     pub fn network(mut self, network: &InProcessNetwork) -> Self {
-        self.backends.network = Some(network.clone());
+        (self.backends.network, self.backends.streams) = (Some(network.clone()), None);
+        self
+    }
+
+    /// The program's own network instead of TCP. The agent opens no port. All addresses are those of that network, and
+    /// [`advertise`](Self::advertise) names its own. Needs TLS, or [`danger_plaintext`](Self::danger_plaintext).
+    pub fn stream_network(mut self, network: &StreamNetwork) -> Self {
+        (self.backends.network, self.backends.streams) = (None, Some(network.clone()));
         self
     }
 
@@ -419,7 +441,8 @@ impl AgentBuilder {
         self.start_boxed().await
     }
 
-    fn start_boxed(self) -> BoxFuture<'static, Result<Agent, StartError>> {
+    fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
+        self.split_lists();
         Box::pin(runtime::run_start(self.host, async move {
             // Other replicas on this machine may have taken the first ports.
             let candidates = self.listen_candidates();

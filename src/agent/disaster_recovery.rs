@@ -268,9 +268,13 @@ async fn recover_in(
         .next_generation(runtime::random_u128() as u32)
         .ok_or(RecoverError::LastGeneration { cluster })?;
     let listed = agent.member.members.get(&node).map(|(member, _)| member.addr.clone());
-    let address = advertise.or(listed).unwrap_or_default();
-    let Some(address) = config::normalize_address(&address, false) else {
-        return Err(RecoverError::Address { address });
+    // The stored address may be one of the program's own network.
+    let address = match (advertise, listed) {
+        (None, Some(listed)) => listed,
+        (address, _) => {
+            let address = address.unwrap_or_default();
+            config::normalize_address(&address, false).ok_or(RecoverError::Address { address })?
+        }
     };
     // Checked before the wait, so that an error appears at once. The wall clock may change during the wait.
     let _ = token_floor(tokens_above, agent.last_token)?;

@@ -198,7 +198,7 @@ impl Agent {
         self.shared.current.waiting_for()
     }
 
-    /// The address on which the agent accepts other agents and clients. `None` on an in-process network.
+    /// The address on which the agent accepts other agents and clients. `None` on another network than TCP.
     #[must_use]
     pub fn listen_address(&self) -> Option<SocketAddr> {
         let current = &self.shared.current;
@@ -206,7 +206,8 @@ impl Agent {
     }
 
     /// Forms a new cluster of this agent and those that it has [discovered](AgentBuilder::discover), which grants at once. Call it
-    /// once, after [`AgentBuilder::start_in_background`]; then [`ready`](Self::ready) returns.
+    /// once, after [`AgentBuilder::start_in_background`]; then [`ready`](Self::ready) returns. With
+    /// [hints](crate::peers::Peers::hints), it first waits until they have had no new address for 3 s.
     ///
     /// Hazard: you vouch that there is no cluster which these agents can't reach, and that the leases of an older one have ended.
     /// So never call it at every start: use [`AgentBuilder::expect`] for that.

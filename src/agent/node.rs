@@ -191,6 +191,15 @@ impl Node {
                  agent that runs"
             ),
         }
+        if let Some(discovery) = settings.discovery() {
+            let cluster = match loss {
+                Loss::MajorityEnded => Some(self.context.cluster),
+                Loss::Replaced(newer) => Some(newer),
+                Loss::NeverFormed | Loss::NoMemberFound => None,
+            };
+            let members = self.context.consensus.membership().members.into_values();
+            discovery.contacts.remember(cluster, members.map(|(member, _)| member.addr));
+        }
         settings.older_leases.exit();
         settings.older_leases.note(settings, self.other_clusters.leases());
         loss

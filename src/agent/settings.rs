@@ -13,7 +13,7 @@ use super::{
 use crate::{
     admission::Admission,
     codec,
-    config::Timing,
+    config::{self, AddressKind, Timing},
     lease::Renewer,
     raft::Member,
     runtime::{clock::Clock, lock},
@@ -83,7 +83,21 @@ impl AgentSettings {
     }
 
     fn is_formed_by_command(&self) -> bool {
-        self.discovery().is_some_and(|discovery| discovery.expect.is_none())
+        self.discovery().is_some_and(|discovery| discovery.expect.is_none() && discovery.founders.is_empty())
+    }
+
+    /// The founders, if this agent is one of them.
+    pub(super) fn own_founders(&self) -> Option<&[String]> {
+        match &self.start_mode {
+            StartMode::Bootstrap(founders) => Some(founders),
+            StartMode::Discover(it) if it.founders.contains(&self.address.get()) => Some(&it.founders),
+            _ => None,
+        }
+    }
+
+    /// Whether this address stands for all interfaces of a machine, so that others can't call it.
+    pub(super) fn is_unspecified(&self, address: &str) -> bool {
+        self.backends.address_kind() == AddressKind::HostAndPort && config::is_unspecified(address)
     }
 
     pub(super) fn discovery(&self) -> Option<&Discovery> {
@@ -165,7 +179,7 @@ impl StartMode {
             Self::Bootstrap(addresses) | Self::Join(addresses) | Self::JoinFounders(addresses) => {
                 addresses.clone()
             }
-            Self::Discover(discovery) => discovery.last_hosts(),
+            Self::Discover(discovery) => discovery.known_addresses(),
         }
     }
 }

@@ -60,6 +60,7 @@ impl SimBuilder {
                 fixed_membership: false,
                 in_memory: false,
                 expect: None,
+                has_hints: false,
                 voters_max: 5,
                 timing: Timing::default(),
                 quotas: Default::default(),
@@ -139,6 +140,14 @@ impl SimBuilder {
     /// ```
     pub fn discover(mut self, expect: usize) -> Self {
         self.cluster.expect = Some(expect);
+        self
+    }
+
+    /// Gives the agents and clients only [hints](crate::peers::Peers::hints), which follow the partitions, flap, and list strangers.
+    /// One `init` forms the cluster; after [`start_no_agents`](Self::start_no_agents), the script has to call it.
+    #[cfg(feature = "test-support")]
+    pub fn hints(mut self) -> Self {
+        self.cluster.has_hints = true;
         self
     }
 

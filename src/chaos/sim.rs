@@ -152,6 +152,7 @@ impl SimBuilder {
         if cluster.fixed_membership {
             cluster.spares = 0;
         }
+        let has_hints = cluster.has_hints;
         let _bug = injected_bug::inject(bug);
         let executor = Executor::new(seed, scheduling);
         let _executor = executor.enter();
@@ -171,6 +172,9 @@ impl SimBuilder {
         };
         let _failpoints = failpoint::hook(sim.failpoints().hook());
         let run = || {
+            if has_hints {
+                sim.spawn(sim.cluster().clone().spread_gossip());
+            }
             if starts_agents {
                 sim.bootstrap_cluster()?;
             }
@@ -243,6 +247,7 @@ impl Sim {
         let cluster = self.cluster();
         (0..cluster.founders()).for_each(|agent| cluster.start(agent));
         let all_ready = async {
+            cluster.init_with_hints().await;
             for agent in 0..cluster.founders() {
                 let _ = cluster.ready(agent).await;
             }

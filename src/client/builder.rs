@@ -9,13 +9,13 @@ use super::{
     same_fleet::Statuses,
 };
 use crate::{
-    config::{self, ConfigError, ConfigFault},
+    config::{self, AddressKind, ConfigError, ConfigFault, Peers},
     error::{ConnectError, InitError},
     runtime::{
         self, BoxFuture, Host, HostSettings, Tasks,
         clock::{Clock, SystemClock},
     },
-    transport::{InProcessNetwork, Role, Security},
+    transport::{InProcessNetwork, Role, Security, StreamNetwork},
     types::{AgentName, ClusterId, ClusterName},
 };
 
@@ -25,7 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
-/// | [`agents`](Self::agents) | required | the addresses of one or more agents |
+/// | [`agents`](Self::agents) | required without `peers` | the addresses of one or more agents |
+/// | [`peers`](Self::peers) | none | a list of agents that the program keeps current |
 /// | [`cluster_name`](Self::cluster_name) | none | the name that the agents must have |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`allow_for_slow_network`](Self::allow_for_slow_network) | 30 s, or none after `connect_within` | what slow lookups and links may add to it |
@@ -35,15 +36,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
 /// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
+/// | [`stream_network`](Self::stream_network) | TCP | the program's own network instead |
 #[must_use = "call connect() to connect"]
 pub struct ClientBuilder {
     name: String,
     addresses: Vec<String>,
+    peers: Vec<Peers>,
     cluster_name: Option<String>,
     connect_within: Option<Duration>,
     slow_network_allowance: Option<Duration>,
     pub(super) clock: Arc<dyn Clock>,
     network: Option<super::connection::Network>,
+    streams: Option<StreamNetwork>,
     security: Security,
     is_short_lived: bool,
     pub(crate) host: HostSettings,
@@ -64,11 +68,13 @@ impl ClientBuilder {
         Self {
             name,
             addresses: Vec::new(),
+            peers: Vec::new(),
             cluster_name: None,
             connect_within: None,
             slow_network_allowance: None,
             clock: Arc::new(SystemClock),
             network: None,
+            streams: None,
             security: Security::default(),
             is_short_lived: false,
             host: HostSettings::default(),
@@ -84,8 +90,26 @@ impl ClientBuilder {
     /// The addresses of agents of one cluster, as `host:port`. With several addresses, the client doesn't depend on a
     /// single agent.
     pub fn agents<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.addresses = config::address_list(addresses);
+        self.addresses = addresses.into_iter().map(Into::into).collect();
         self
+    }
+
+    /// Adds a list of agents that the program keeps current, beside or in place of [`agents`](Self::agents). Needs a
+    /// [`cluster_name`](Self::cluster_name). While the list has no agent, [`connect`](Self::connect) waits up to its timeout.
+    pub fn peers(mut self, peers: &Peers) -> Self {
+        self.peers.push(peers.clone());
+        self
+    }
+
+    /// The program's own network instead of TCP. All addresses are then those of that network. Needs TLS, or
+    /// [`danger_plaintext`](Self::danger_plaintext).
+    pub fn stream_network(mut self, network: &StreamNetwork) -> Self {
+        (self.network, self.streams) = (None, Some(network.clone()));
+        self
+    }
+
+    fn address_kind(&self) -> AddressKind {
+        AddressKind::of_network(self.streams.is_some())
     }
 
     /// Connects only to agents that have this [cluster name](crate::AgentBuilder::cluster_name). Without it, the client can only
@@ -157,7 +181,7 @@ impl ClientBuilder {
     }
 
     pub(crate) fn any_network(mut self, network: super::connection::Network) -> Self {
-        self.network = Some(network);
+        (self.network, self.streams) = (Some(network), None);
         self
     }
 
@@ -191,13 +215,20 @@ impl ClientBuilder {
         let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
         crate::types::look_alike::log_warning(&self.name);
         if !self.security.is_tls() && self.network.is_none() && !self.security.plaintext_anywhere {
-            faults.extend(config::plaintext_fault(&self.addresses));
+            faults.extend(match self.streams {
+                Some(_) => Some(ConfigFault::StreamNetworkWithoutTls),
+                None => config::plaintext_fault(&self.addresses),
+            });
         }
-        if self.addresses.is_empty() {
+        if self.addresses.is_empty() && self.peers.is_empty() {
             faults.push(ConfigFault::NoAgents);
         }
-        for address in self.addresses.iter().filter(|it| config::normalize_address(it, false).is_none()) {
-            faults.push(ConfigFault::Address { what: "the agent's address", address: address.clone() });
+        if !self.peers.is_empty() && self.cluster_name.is_none() {
+            faults.push(ConfigFault::PeersWithoutClusterName);
+        }
+        let kind = self.address_kind();
+        for address in self.addresses.iter().filter(|it| kind.normalize(it).is_none()) {
+            faults.push(kind.fault("the agent's address", address.clone()));
         }
         match name {
             Some(name) if faults.is_empty() => Ok(name),
@@ -217,7 +248,7 @@ impl ClientBuilder {
         self.connect_boxed().await
     }
 
-    /// Instead of connecting, tells agents with [discovery](crate::AgentBuilder::discover) to form a new cluster, as
+    /// Instead of connecting, tells agents with [discovery](crate::AgentBuilder::discover) or [peers](crate::AgentBuilder::peers) to form a new cluster, as
     /// [`Agent::init`](crate::Agent::init) does, with the same hazard. Needs the rights of a member. Tries for
     /// [`connect_within`](Self::connect_within).
     ///
@@ -245,6 +276,8 @@ impl ClientBuilder {
     }
 
     pub(super) async fn connector(mut self) -> Result<Connector, ConfigError> {
+        self.address_kind().split_lists(&mut self.addresses);
+        self.addresses.retain(|address| !address.is_empty());
         self.security = self.security.for_identity(&self.name);
         let mut faults = self.security.faults(Role::Reader, &self.name).await;
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
@@ -252,13 +285,15 @@ impl ClientBuilder {
         let name = self.validate(faults)?;
         // Without the certificate of a client, the agents accept it only as a reader.
         let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
-        let Self { addresses, network, security, is_short_lived, .. } = self;
+        let Self { addresses, peers, network, streams, security, is_short_lived, .. } = self;
         Ok(Connector {
             addresses,
             name,
             cluster_name,
             role,
             network,
+            streams,
+            peers,
             security,
             is_short_lived,
             lookup: Default::default(),

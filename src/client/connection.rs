@@ -16,6 +16,7 @@
 //! - **More than half of the client's addresses belong to the new cluster, and none to the old one.** Then the old one
 //!   has lost its majority. An address that doesn't answer belongs to neither. A DNS name counts with each of its hosts.
 //!   A load balancer shows only one of its agents, so the client also stays while its present agent has a majority.
+//!   With hints, which may have any address, the agents that answer count, and the client also asks those that it has used.
 //!
 //! Either way the client tells the new cluster its longest ttl. Other clients may hold such leases, and be cut off.
 
@@ -32,15 +33,21 @@ use std::{
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
-use super::hosts::{Hosts, Lookup};
+use super::{
+    hints::FIRST_WAVE,
+    hosts::{Hosts, Lookup},
+    search::Found,
+};
 use crate::{
     codec,
-    config::Timing,
+    config::{Peers, Timing},
     error::{ConnectError, InitError},
     lease::{SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
-    transport::{CallError, LocalIdentity, Role, Security, TcpSettings, TcpTransport, Transport},
+    transport::{
+        CallError, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
+    },
     types::{AgentName, ClusterId, ClusterName, Deadline, NodeId, round_to_ms},
 };
 
@@ -87,6 +94,8 @@ pub(super) struct Connector {
     pub(super) cluster_name: Option<ClusterName>,
     pub(super) role: Role,
     pub(super) network: Option<Network>,
+    pub(super) streams: Option<StreamNetwork>,
+    pub(super) peers: Vec<Peers>,
     pub(super) security: Security,
     pub(super) is_short_lived: bool,
     pub(super) lookup: Lookup,
@@ -107,7 +116,8 @@ impl Connector {
             Some(network) => network(self.name.as_str(), identity_changes),
             None => {
                 let (security, is_short_lived) = (self.security.clone(), self.is_short_lived);
-                let settings = TcpSettings { security, is_short_lived, ..TcpSettings::default() };
+                let settings =
+                    TcpSettings { security, is_short_lived, ..TcpSettings::on(self.streams.as_ref()) };
                 Arc::new(TcpTransport::caller(identity_changes, settings))
             }
         };
@@ -115,8 +125,8 @@ impl Connector {
     }
 
     /// The agents behind the addresses now.
-    pub(super) async fn hosts(&self, transport: &dyn Transport) -> Vec<String> {
-        self.lookup.expand(transport, &self.addresses, ATTEMPT_TIMEOUT).await
+    pub(super) async fn hosts(&self, transport: &dyn Transport) -> Found {
+        self.search(transport, (ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT), FIRST_WAVE).await
     }
 
     /// Connects to the first agent that answers. Also returns all agents, with that one as the current one.
@@ -181,8 +191,13 @@ impl Connector {
                 );
             }
             // A slow name must not delay the others. It is looked up again for its connection.
-            let hosts =
-                self.lookup.expand(transport, &self.addresses, NEXT_AGENT_DELAY.min(remaining / 4)).await;
+            let times = (NEXT_AGENT_DELAY.min(remaining / 4), ATTEMPT_TIMEOUT.min(remaining / 2));
+            let Found { hosts, failure: why_none } = self.search(transport, times, FIRST_WAVE).await;
+            if hosts.is_empty() {
+                failure = failure.filter(|_| times.1 < SHORT_ATTEMPT).or(Some(self.unreachable(why_none)));
+                runtime::sleep(PAUSE).await;
+                continue;
+            }
             let timeout = remaining.min(ATTEMPT_TIMEOUT + slow_link_allowance(transport));
             // Its first host has answered without a comparison with the others, and may be of another fleet.
             let is_late_name = |address: &String| {
@@ -197,7 +212,8 @@ impl Connector {
                         Some(self.unreachable("the DNS lookup has left no time to ask its hosts".to_owned()));
                     continue;
                 }
-                Err(error) if error.is_retryable() => {
+                // A hint may lead to a stranger, and the next one to the right agent.
+                Err(error) if error.is_retryable() || self.has_hints() => {
                     failure = failure.filter(|_| timeout < SHORT_ATTEMPT).or(Some(error));
                 }
                 Err(error) => return Err(error),
@@ -208,7 +224,7 @@ impl Connector {
     }
 
     pub(super) fn unreachable(&self, detail: String) -> ConnectError {
-        ConnectError::Unreachable { addresses: self.addresses.clone(), detail }
+        ConnectError::Unreachable { addresses: self.described_addresses(), detail }
     }
 
     /// Asks each agent once, until one reaches a leader. The next one is asked when the last one has failed, or was silent
@@ -301,9 +317,9 @@ impl Connector {
         let (caller, may_have_formed) = (transport.as_ref(), &AtomicBool::new(false));
         let result = repeat_init(clock, within, |timeout| async move {
             // Sorted, so that two commands at the same time reach the same agent.
-            let mut hosts = self.hosts(caller).await;
+            let Found { mut hosts, failure } = self.hosts(caller).await;
             hosts.sort();
-            let mut failures = Vec::new();
+            let mut failures = Vec::from_iter(hosts.is_empty().then_some(failure));
             for host in hosts {
                 let result = match try_call_once(caller, &host, &Call::init(), timeout).await {
                     Ok(reply) => {
@@ -311,7 +327,7 @@ impl Connector {
                             .fetch_or(matches!(reply, Err(RequestError::Unknown(_))), Ordering::Relaxed);
                         InitError::check(reply)
                     }
-                    Err(error) if error.is_certificate_refusal() => {
+                    Err(error) if error.is_certificate_refusal() && !self.has_hints() => {
                         Err(InitError::Refused { detail: error.reason() })
                     }
                     Err(error) => {
@@ -339,10 +355,10 @@ impl Connector {
     }
 
     /// Connects to the cluster that has replaced the old one. `None` if there is none. `ttl` is the longest that the client has had.
-    /// `allowance` is for slow links, which the new transport has not measured yet.
+    /// `allowance` is for slow links, which the new transport has not measured yet. `known` are the agents that the client uses.
     pub(super) async fn find_successor(
         &self,
-        old: ClusterId,
+        (old, known): (ClusterId, Vec<String>),
         ttl: Duration,
         allowance: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
@@ -351,7 +367,11 @@ impl Connector {
             return self.connect(&runtime::clock::SystemClock, time).await.ok();
         }
         let (transport, identity) = self.transport();
-        let hosts = self.hosts(transport.as_ref()).await;
+        let mut hosts = self.hosts(transport.as_ref()).await.hosts;
+        if self.has_hints() {
+            hosts.retain(|host| !known.contains(host));
+            hosts.extend(known);
+        }
         let leases = Call::older_leases(OlderLeases {
             cluster: old,
             ttl,
@@ -373,7 +393,9 @@ impl Connector {
         }))
         .await;
         let clusters: Vec<_> = agents.iter().map(|agent| Some(agent.as_ref()?.cluster)).collect();
-        let found = successor(old, &clusters)
+        let counted: Vec<_> =
+            clusters.iter().copied().filter(|it| it.is_some() || !self.has_hints()).collect();
+        let found = successor(old, &counted)
             .and_then(|cluster| clusters.iter().position(|found| *found == Some(cluster)))
             .and_then(|at| Some((at, agents[at].as_ref()?)));
         match found {

@@ -306,7 +306,7 @@ impl FailoverClient {
                 (connection, attempts) = (self.connection(), Attempts::default());
             }
             let Some(left) = retries.remaining(self.clock.now()) else {
-                let asked = format!("no agent at {}", self.connector.addresses.join(", "));
+                let asked = format!("no agent at {}", self.connector.described_addresses().join(", "));
                 return Box::pin(attempts.time_out(retries, &asked)).await;
             };
             if request.wait_time().is_some() {

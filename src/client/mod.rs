@@ -18,11 +18,13 @@
 mod builder;
 mod connection;
 mod failover;
+mod hints;
 mod history;
 #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
 mod hooks;
 mod hosts;
 mod same_fleet;
+mod search;
 #[cfg(test)]
 mod tests;
 
@@ -212,7 +214,7 @@ impl Client {
         Ok(requester.call_at(&member.address, &call, LEAVE_TIMEOUT).await?)
     }
 
-    /// The addresses that the client was configured with.
+    /// The addresses that the client was configured with, without its [peers](ClientBuilder::peers).
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         self.shared.requester.addresses()

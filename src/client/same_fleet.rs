@@ -9,7 +9,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 
-use super::connection::Connector;
+use super::{connection::Connector, hints::FIRST_WAVE_OF_OPERATOR};
 use crate::{
     codec,
     error::{ConnectError, ReadError},
@@ -135,15 +135,15 @@ impl Connector {
         let answer =
             transport.call_versioned(&peer, class, DISCOVERY_NAMES, Bytes::new().into(), timeout).await;
         let names: Vec<String> = codec::decode(&answer.ok()?).ok()?;
-        let mut own =
-            self.addresses.iter().filter_map(|address| crate::config::normalize_address(address, false));
+        let mut own = self.addresses.iter().filter_map(|address| self.address_kind().normalize(address));
         (!names.is_empty()).then(|| own.any(|address| names.contains(&address)))
     }
 
     /// Asks each host once, whichever cluster it belongs to.
     pub(super) async fn statuses(&self, within: Duration) -> Statuses {
         let (transport, _identity) = self.transport();
-        let mut hosts = self.lookup.expand(&*transport, &self.addresses, within).await;
+        self.wait_for_peers(within / 2).await;
+        let mut hosts = self.search(&*transport, (within, within / 2), FIRST_WAVE_OF_OPERATOR).await.hosts;
         hosts.sort();
         let question = Call::status();
         let answers =

@@ -4,6 +4,46 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::{config::ConfigFault, types::limits::ADDRESS_BYTES_MAX};
 
+/// What the addresses of a network look like.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AddressKind {
+    /// The rest of this file describes them.
+    #[default]
+    HostAndPort,
+    /// Only the program's network understands them. No rule about names, ports or loopback applies.
+    Text,
+}
+
+impl AddressKind {
+    pub(crate) fn of_network(is_the_programs: bool) -> Self {
+        if is_the_programs { Self::Text } else { Self::HostAndPort }
+    }
+
+    /// The usual text of this address. `None` if it isn't one.
+    pub(crate) fn normalize(self, address: &str) -> Option<String> {
+        let is_text = (1..=ADDRESS_BYTES_MAX).contains(&address.len()) && !address.contains(char::is_control);
+        match self {
+            Self::HostAndPort => normalize_address(address, false),
+            Self::Text => is_text.then(|| address.to_owned()),
+        }
+    }
+
+    /// The fault of a text that isn't an address.
+    pub(crate) fn fault(self, what: &'static str, address: String) -> ConfigFault {
+        match self {
+            Self::HostAndPort => ConfigFault::Address { what, address },
+            Self::Text => ConfigFault::StreamAddress { what, address },
+        }
+    }
+
+    /// Replaces each list among these texts by its [items](address_items).
+    pub(crate) fn split_lists(self, texts: &mut Vec<String>) {
+        if self == Self::HostAndPort {
+            *texts = address_items(std::mem::take(texts));
+        }
+    }
+}
+
 /// Removes white space, and what editors and web pages put around a text unseen.
 fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}'))
@@ -11,7 +51,7 @@ fn trim(text: &str) -> &str {
 
 /// The addresses in these texts, without the spaces around them. A text may be a list, separated by commas, semicolons
 /// or spaces. Empty items are kept.
-pub(crate) fn address_items<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<String> {
+fn address_items<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<String> {
     let mut items = Vec::new();
     for text in texts.into_iter().map(Into::into) {
         for item in text.split([',', ';']).map(trim) {

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use super::address::address_mistake;
 use crate::types::{
     AgentName, NameError, Role,
-    limits::{FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX},
+    limits::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX},
 };
 
 /// A ttl that is too short or too long.
@@ -60,7 +60,7 @@ pub enum ConfigFault {
     },
     /// There are neither founders nor members to join.
     #[error(
-        "neither founders nor members to join, and nothing to discover; give all agents a name that lists them (--discover, AgentBuilder::discover), or the same founders, with their own addresses among them, or give addresses of members to join"
+        "neither founders nor members to join, and nothing to discover; give all agents a name that lists them (--discover, AgentBuilder::discover), or the same founders, with their own addresses among them, or give addresses of members to join, or a list of peers (AgentBuilder::peers)"
     )]
     NoFounders,
     /// There are both founders and members to join.
@@ -244,6 +244,36 @@ pub enum ConfigFault {
     /// A certificate has a fault.
     #[error(transparent)]
     Tls(#[from] TlsFault),
+    /// There is a list of [`Peers`](crate::peers::Peers), and no cluster name.
+    #[error(
+        "a list of peers needs a cluster name, because nothing else tells this fleet from another one; give all agents and clients the same (cluster_name)"
+    )]
+    PeersWithoutClusterName,
+    /// A number of agents is expected, and there are only [hints](crate::peers::Peers::hints).
+    #[error(
+        "a number of agents is expected, and there are only hints; in a partition each side lists only itself, and would form a cluster of its own; remove `expect`, and create the cluster once with `init`"
+    )]
+    ExpectWithHints,
+    /// An address on a [`StreamNetwork`](crate::peers::StreamNetwork) is malformed.
+    #[error(
+        "{what} {address:?} is not an address; give 1 to {ADDRESS_BYTES_MAX} bytes of text without control characters"
+    )]
+    StreamAddress {
+        /// The purpose of the address.
+        what: &'static str,
+        /// The malformed address.
+        address: String,
+    },
+    /// An agent on a [`StreamNetwork`](crate::peers::StreamNetwork) has no address, or has two.
+    #[error(
+        "an agent on a stream network opens no port, and needs the one address at which the others dial it; give `advertise`, and no other `listen`"
+    )]
+    StreamNetworkAddress,
+    /// A [`StreamNetwork`](crate::peers::StreamNetwork) has no TLS.
+    #[error(
+        "without TLS, every peer on the stream network can send any request, also if that network encrypts; give a secret or certificates, or permit plaintext (danger_plaintext) if it admits only trusted peers"
+    )]
+    StreamNetworkWithoutTls,
 }
 
 /// One fault in the certificates.

@@ -3,6 +3,7 @@
 
 mod address;
 mod error;
+mod peers;
 mod quotas;
 pub(crate) mod timers;
 mod timing;
@@ -11,11 +12,12 @@ pub(crate) use self::address::has_ipv6;
 #[cfg(feature = "http")]
 pub(crate) use self::address::without_missing_ipv6;
 pub(crate) use self::address::{
-    address_items, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
+    AddressKind, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
     split_address,
 };
 pub use self::{
     error::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
+    peers::Peers,
     quotas::Quotas,
     timing::Timing,
 };

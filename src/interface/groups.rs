@@ -49,6 +49,11 @@ pub mod settings {
     };
 }
 
+/// For peer-to-peer programs: their own list of peers, and their own network. See [the manual](crate::guide::peer_to_peer).
+pub mod peers {
+    pub use crate::{config::Peers, transport::StreamNetwork};
+}
+
 /// Secrets, tickets, certificates, roles, and permissions for the names of leases.
 pub mod security {
     #[cfg(feature = "tls")]

@@ -175,7 +175,7 @@ mod switch {
         ExpiriesPauseOnSlowLinks,
         /// A host counts as gone when one answer of the name service lacks it.
         ForgetsAfterOneAnswer,
-        /// A majority of the expected agents forms a cluster, without proof that the last one has ended.
+        /// A majority of the expected agents forms a cluster, although nobody has replaced the voters of the last one.
         FormsWithoutEvidence,
         /// Every agent at a listed address counts as one of the same fleet.
         JoinsStranger,
@@ -183,6 +183,8 @@ mod switch {
         EverythingAdmitted,
         /// A leader that hears of a later one only in a probe stops its work, but openraft goes on leading.
         ProbeHiddenFromRaft,
+        /// Hints count as a complete list.
+        HintsCountAsComplete,
     }
 
     thread_local! {

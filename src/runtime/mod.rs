@@ -10,6 +10,7 @@
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
+//! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kept_lock.rs` | file locks that stay until a lease has expired |
 //! | `tasks.rs` | the tasks of one agent or client |
 //! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
@@ -34,6 +35,7 @@ pub(crate) mod clock;
 mod dispatch;
 pub(crate) mod failpoint;
 pub(crate) mod file_system;
+mod foreign;
 mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
@@ -53,6 +55,7 @@ mod turns;
 pub(crate) mod watch;
 
 pub(crate) use self::{
+    foreign::run_foreign,
     host::{Host, HostSettings},
     kept_lock::KeptLock,
     recent_delay::RecentDelay,

@@ -363,15 +363,23 @@ pub enum BindError {
         /// The address of the other agent.
         other: String,
     },
+    /// Another agent listens on the [`StreamNetwork`](crate::peers::StreamNetwork).
+    #[error(
+        "can't listen as {address}: another agent has this stream network; shut it down first, or make a network for each agent"
+    )]
+    NetworkInUse {
+        /// The address of this agent.
+        address: String,
+    },
 }
 
 impl BindError {
     pub(super) fn new(address: &str, error: &io::Error) -> Self {
         let address = address.to_owned();
-        if error.kind() == io::ErrorKind::AddrInUse {
-            Self::AddressInUse { address }
-        } else {
-            Self::InvalidAddress { address, detail: error.to_string() }
+        match error.kind() {
+            io::ErrorKind::AddrInUse => Self::AddressInUse { address },
+            io::ErrorKind::ResourceBusy => Self::NetworkInUse { address },
+            _ => Self::InvalidAddress { address, detail: error.to_string() },
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Remote calls between agents, and between clients and agents: a method number and an opaque payload, over TCP or
-//! inside one process.
+//! Remote calls between agents, and between clients and agents: a method number and an opaque payload, over TCP, over
+//! the program's own streams, or inside one process.
 //!
 //! The frames and the handshake are our own. Rejected: an RPC framework, because every call must tell whether its request may
 //! have had an effect.
@@ -64,7 +64,7 @@ use bytes::Bytes;
 pub(crate) use self::tls::crypto_provider;
 #[cfg(feature = "tls")]
 pub use self::tls::{Certificate, Secret, Ticket, Tls};
-pub use self::{error::BindError, in_process::InProcessNetwork};
+pub use self::{error::BindError, in_process::InProcessNetwork, tcp::StreamNetwork};
 pub(crate) use self::{
     error::{CallError, NotSentReason, RequestRefusal},
     security::Security,

@@ -87,12 +87,12 @@ impl Security {
         faults.unwrap_or_default().into_iter().map(ConfigFault::Tls).collect()
     }
 
-    /// Whether this side may connect to the host. Without TLS only this machine is permitted.
+    /// Whether this side may connect to a host with this IP address, or without one. Without TLS only this machine is permitted.
     ///
     /// The addresses in the configuration were checked before. Others come from the membership, and the host of a DNS
     /// name can change.
-    pub(crate) fn permits_connecting_to(&self, host: IpAddr) -> bool {
-        self.is_tls() || self.plaintext_anywhere || host.to_canonical().is_loopback()
+    pub(crate) fn permits_connecting_to(&self, host: Option<IpAddr>) -> bool {
+        self.is_tls() || self.plaintext_anywhere || host.is_some_and(|host| host.to_canonical().is_loopback())
     }
 }
 
@@ -181,10 +181,11 @@ mod tests {
     #[test]
     fn plaintext_is_limited_to_this_machine_by_default() {
         let [local, mapped, remote, unspecified] =
-            ["127.3.2.1", "::ffff:127.0.0.1", "10.0.0.9", "0.0.0.0"].map(|host| host.parse().unwrap());
+            ["127.3.2.1", "::ffff:127.0.0.1", "10.0.0.9", "0.0.0.0"].map(|host| host.parse().ok());
         let security = Security::default();
         assert!(security.permits_connecting_to(local) && security.permits_connecting_to(mapped));
         assert!(!security.permits_connecting_to(remote) && !security.permits_connecting_to(unspecified));
+        assert!(!security.permits_connecting_to(None));
         let anywhere = Security { plaintext_anywhere: true, ..Security::default() };
         assert!(anywhere.permits_connecting_to(remote));
     }

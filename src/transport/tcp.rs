@@ -1,13 +1,15 @@
-//! The transport between processes, over TCP and optionally TLS.
+//! The transport between processes, over the streams of TCP or of the program (`tcp/network.rs`), and optionally TLS.
 
 mod client_connection;
 mod connection_limiter;
 mod connector;
 mod listener;
+mod network;
 mod packet_size;
 mod persistent_connection;
 mod server;
 mod stream;
+mod stream_network;
 #[cfg(feature = "tls")]
 mod tls_handshake;
 #[cfg(not(feature = "tls"))]
@@ -26,7 +28,6 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::join_all};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -34,8 +35,11 @@ use tokio_util::{
 
 pub(super) use self::connection_limiter::QuotaPermit;
 pub(crate) use self::connector::Resolver;
+pub use self::stream_network::StreamNetwork;
 use self::{
-    connection_limiter::ConnectionLimiter, connector::SystemResolver,
+    connection_limiter::ConnectionLimiter,
+    connector::SystemResolver,
+    network::{Listener, Network, Tcp},
     persistent_connection::PersistentConnection,
 };
 #[cfg(feature = "http")]
@@ -47,7 +51,7 @@ use super::{
     lookups::Lookups,
 };
 use crate::{
-    config::Quotas,
+    config::{AddressKind, Quotas},
     runtime::{RecentDelay, Spawner, select2, timeout, watch},
     types::limits::PEER_ADDRESSES_MAX,
 };
@@ -86,6 +90,8 @@ pub(crate) struct TcpSettings {
     pub(crate) is_short_lived: bool,
     /// Default: plaintext.
     pub(crate) security: Security,
+    /// Default: TCP.
+    pub(crate) network: Arc<dyn Network>,
     /// Default: that of the operating system.
     pub(crate) resolver: Arc<dyn Resolver>,
     /// The transports of an agent share them.
@@ -108,9 +114,23 @@ impl Default for TcpSettings {
             quotas: Quotas::default(),
             is_short_lived: false,
             security: Security::default(),
+            network: Arc::new(Tcp),
             resolver: Arc::new(SystemResolver),
             lookups: Arc::default(),
         }
+    }
+}
+
+impl TcpSettings {
+    /// The default settings for the program's network, if it has one. Its dial may include handshakes of its own.
+    pub(crate) fn on(network: Option<&StreamNetwork>) -> Self {
+        let default = Self::default();
+        let Some(network) = network else { return default };
+        Self { network: Arc::new(network.clone()), connect_timeout: default.handshake_timeout, ..default }
+    }
+
+    fn is_tcp(&self) -> bool {
+        self.network.addresses() == AddressKind::HostAndPort
     }
 }
 
@@ -164,7 +184,7 @@ impl TcpContext {
 pub(crate) struct TcpTransport {
     shared: Arc<TcpContext>,
     address: Option<String>,
-    listener: Mutex<Option<TcpListener>>,
+    listener: Mutex<Option<Box<dyn Listener>>>,
     /// Ends all tasks on drop.
     _stop: DropGuard,
 }
@@ -185,10 +205,9 @@ impl TcpTransport {
         identity: watch::Receiver<LocalIdentity>,
         settings: TcpSettings,
     ) -> Result<Self, BindError> {
-        let hosts = settings.resolve(listen).await.map_err(|error| BindError::new(listen, &error))?;
-        let listener = listener::listen(&hosts).map_err(|error| BindError::new(listen, &error))?;
-        let address = listener.local_addr().map_err(|error| BindError::new(listen, &error))?;
-        Ok(Self::new(identity, settings, Some((listener, address.to_string()))))
+        let hosts = settings.hosts(listen).await;
+        let bound = hosts.and_then(|hosts| settings.network.listen(&hosts));
+        Ok(Self::new(identity, settings, Some(bound.map_err(|error| BindError::new(listen, &error))?)))
     }
 
     /// Checks that this transport doesn't listen on loopback while one of the other agents is on another machine.
@@ -196,7 +215,8 @@ impl TcpTransport {
     /// # Errors
     /// [`BindError::OnlyLocal`]. Shut the transport down then.
     pub(crate) async fn check_reachable(&self, listen: &str, others: &[String]) -> Result<(), BindError> {
-        let bound: Option<SocketAddr> = self.address().and_then(|address| address.parse().ok());
+        let bound: Option<SocketAddr> =
+            self.address().filter(|_| self.shared.settings.is_tcp()).and_then(|address| address.parse().ok());
         let Some(host) = bound.map(|bound| bound.ip()).filter(|host| host.to_canonical().is_loopback())
         else {
             return Ok(());
@@ -221,7 +241,7 @@ impl TcpTransport {
     fn new(
         identity: watch::Receiver<LocalIdentity>,
         settings: TcpSettings,
-        bound: Option<(TcpListener, String)>,
+        bound: Option<(Box<dyn Listener>, String)>,
     ) -> Self {
         let stop = CancellationToken::new();
         let (listener, address) = bound.unzip();
@@ -241,7 +261,7 @@ impl TcpTransport {
         Self { shared, address, listener: Mutex::new(listener), _stop: stop.drop_guard() }
     }
 
-    fn take_listener(&self) -> Option<TcpListener> {
+    fn take_listener(&self) -> Option<Box<dyn Listener>> {
         self.listener.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -252,24 +272,6 @@ fn list_hosts(mut hosts: Vec<SocketAddr>) -> Vec<String> {
         hosts.retain(SocketAddr::is_ipv4);
     }
     hosts.iter().map(ToString::to_string).collect()
-}
-
-/// A socket that will connect to this address, or listen on it.
-fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    packet_size::limit_packet_size(&socket, address.ip());
-    Ok(socket)
-}
-
-async fn open_stream(host: SocketAddr) -> io::Result<TcpStream> {
-    let stream = new_socket(host)?.connect(host).await?;
-    set_nodelay(&stream)?;
-    Ok(stream)
-}
-
-/// Disables Nagle's algorithm, which would delay small messages.
-fn set_nodelay(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)
 }
 
 #[async_trait]
@@ -306,6 +308,9 @@ impl Transport for TcpTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        if !self.shared.settings.is_tcp() {
+            return Ok(vec![address.to_owned()]);
+        }
         self.shared.settings.resolve(address).await.map(list_hosts)
     }
 

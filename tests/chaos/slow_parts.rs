@@ -295,7 +295,7 @@ fn acquire_follows_a_renewal_that_has_left_a_silent_agent() {
     let script = async |sim: Sim| {
         let client = sim.client(3, "worker").connect().await.unwrap();
         let _short = client.lease("short").ttl(1_500 * MS).acquire().await.unwrap();
-        let silent = client.status().await.unwrap().agent["agent-".len()..].parse().unwrap();
+        let silent = client.status().await.unwrap().agent.as_str()["agent-".len()..].parse().unwrap();
         sim.nemesis(NemesisOp::Cut { from: 3, to: silent });
         let began = sim.now();
         let _lease = client.acquire("orders.db").await.unwrap();

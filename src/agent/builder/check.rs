@@ -6,11 +6,14 @@ use super::AgentBuilder;
 use crate::{
     admission::Admission,
     agent::{
-        fleet::{discovery::Discovery, older_leases::OlderLeaseWait},
+        fleet::{
+            discovery::{Discovery, Sources},
+            older_leases::OlderLeaseWait,
+        },
         membership::planner::MembershipPolicy,
         settings::{AgentSettings, OwnAddress, StartMode},
     },
-    config::{self, ConfigError, ConfigFault, Timing},
+    config::{self, AddressKind, ConfigError, ConfigFault, Peers, Timing},
     lease::Renewer,
     runtime::Host,
     transport::security::CurrentPermissions,
@@ -24,6 +27,25 @@ use crate::{
 const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
 
 impl AgentBuilder {
+    /// Splits the texts that have several addresses. Only the network knows whether a comma separates any.
+    pub(super) fn split_lists(&mut self) {
+        let kind = self.backends.address_kind();
+        for list in [&mut self.discover, &mut self.founders, &mut self.missing_founders, &mut self.join] {
+            kind.split_lists(list);
+        }
+        // An empty item of the others is a fault. If a variable is unset, a shorter list would hide agents.
+        self.missing_founders.retain(|address| !address.is_empty());
+        self.join.retain(|address| !address.is_empty());
+    }
+
+    fn has_complete_list(&self) -> bool {
+        !self.discover.is_empty() || self.peers.iter().any(Peers::is_complete)
+    }
+
+    fn has_discovery(&self) -> bool {
+        !self.discover.is_empty() || !self.peers.is_empty()
+    }
+
     /// Checks all settings. The error also contains `tls_faults`.
     pub(super) fn check(
         mut self,
@@ -49,7 +71,7 @@ impl AgentBuilder {
             name,
             cluster_name,
             listen,
-            address: OwnAddress::new(address, self.advertise.is_some()),
+            address: OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some()),
             start_mode,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
@@ -74,8 +96,10 @@ impl AgentBuilder {
     }
 
     fn check_security(&mut self, faults: &mut Vec<ConfigFault>) {
-        if !self.backends.security.is_tls() && self.backends.is_tcp() {
-            if !self.backends.security.plaintext_anywhere {
+        if !self.backends.security.is_tls() && self.backends.is_real_network() {
+            if !self.backends.security.plaintext_anywhere && self.backends.streams.is_some() {
+                faults.push(ConfigFault::StreamNetworkWithoutTls);
+            } else if !self.backends.security.plaintext_anywhere {
                 let own = self.listen.iter().chain(&self.advertise);
                 let addresses = own.chain(&self.founders).chain(&self.join).chain(&self.discover);
                 faults.extend(config::plaintext_fault(addresses));
@@ -97,15 +121,20 @@ impl AgentBuilder {
 
     /// Gives every address its usual text, and sorts the lists.
     fn normalize_addresses(&mut self, faults: &mut Vec<ConfigFault>) {
-        let mut normalize =
-            |what: &'static str, address: &mut String, allow_port_0| match config::normalize_address(
-                address,
-                allow_port_0,
-            ) {
-                Some(normal) => *address = normal,
-                None => faults.push(ConfigFault::Address { what, address: address.clone() }),
+        let kind = self.backends.address_kind();
+        let mut normalize = |what: &'static str, address: &mut String, allow_port_0| {
+            let normal = match kind {
+                AddressKind::HostAndPort => config::normalize_address(address, allow_port_0),
+                AddressKind::Text => kind.normalize(address),
             };
-        self.listen.iter_mut().for_each(|address| normalize("the listening address", address, true));
+            match normal {
+                Some(normal) => *address = normal,
+                None => faults.push(kind.fault(what, address.clone())),
+            }
+        };
+        if kind == AddressKind::HostAndPort || self.advertise.is_none() {
+            self.listen.iter_mut().for_each(|address| normalize("the listening address", address, true));
+        }
         self.advertise.iter_mut().for_each(|address| normalize("the advertised address", address, false));
         for (what, addresses) in [
             ("the founder", &mut self.founders),
@@ -119,8 +148,12 @@ impl AgentBuilder {
         self.missing_founders.dedup();
         self.join.dedup();
         self.discover.dedup();
-        // With discovery, it is missing only if the names are wrong.
-        if self.listen.is_none() && self.discover.is_empty() {
+        if kind == AddressKind::Text {
+            if self.listen.is_none() || self.advertise.is_some() && self.advertise != self.listen {
+                faults.push(ConfigFault::StreamNetworkAddress);
+            }
+        } else if self.listen.is_none() && self.discover.is_empty() {
+            // With names to discover, it is missing only if they are wrong.
             faults.push(ConfigFault::NoListenAddress);
         }
     }
@@ -141,24 +174,36 @@ impl AgentBuilder {
 
     /// How the agent finds its cluster. `address` is that at which others reach it.
     fn start_mode(&self, listen: &str, address: &str, faults: &mut Vec<ConfigFault>) -> StartMode {
-        let Self { founders, join, discover, .. } = self;
-        if !discover.is_empty() {
-            if !founders.is_empty() || !join.is_empty() {
-                faults.push(ConfigFault::DiscoverAndList);
-            }
-            return StartMode::Discover(Box::new(Discovery::new(
-                discover.clone(),
-                self.expect,
-                self.clock.clone(),
-            )));
+        let Self { founders, join, .. } = self;
+        if !self.has_discovery() {
+            return self.start_mode_of_lists(listen, address, faults);
         }
+        if !self.has_complete_list() && !founders.is_empty() {
+            self.start_mode_of_lists(listen, address, faults);
+        } else if self.has_complete_list() && !(founders.is_empty() && join.is_empty()) {
+            faults.push(ConfigFault::DiscoverAndList);
+        }
+        let sources = Sources {
+            names: self.discover.clone(),
+            peers: self.peers.clone(),
+            founders: founders.clone(),
+            join: join.clone(),
+            kind: self.backends.address_kind(),
+        };
+        StartMode::Discover(Box::new(Discovery::new(sources, self.expect, self.clock.clone())))
+    }
+
+    /// The same for founders, or members to join.
+    fn start_mode_of_lists(&self, listen: &str, address: &str, faults: &mut Vec<ConfigFault>) -> StartMode {
+        let Self { founders, join, .. } = self;
+        let has_port = self.backends.address_kind() == AddressKind::HostAndPort;
         // An invalid address is a fault of its own.
-        let is_founder =
-            founders.iter().any(|it| it == address) || config::normalize_address(address, true).is_none();
+        let is_founder = founders.iter().any(|it| it == address)
+            || has_port && config::normalize_address(address, true).is_none();
         faults.extend(match (founders.is_empty(), join.is_empty()) {
             (true, true) => Some(ConfigFault::NoFounders),
             (false, false) => Some(ConfigFault::FoundersAndJoin),
-            _ if config::is_unspecified(address) => {
+            _ if has_port && config::is_unspecified(address) => {
                 Some(ConfigFault::NoAdvertisedAddress { listen: listen.to_owned() })
             }
             (true, false) => None,
@@ -167,7 +212,7 @@ impl AgentBuilder {
             }
             _ if is_founder => self.learner_only.then_some(ConfigFault::LearnerAmongFounders),
             // Nobody can join a fixed membership, and nobody can reach port 0.
-            _ if self.fixed_membership || address.ends_with(":0") => {
+            _ if self.fixed_membership || has_port && address.ends_with(":0") => {
                 Some(ConfigFault::NotAFounder { advertise: address.to_owned(), founders: founders.clone() })
             }
             _ => None,
@@ -180,13 +225,21 @@ impl AgentBuilder {
     }
 
     fn check_membership(&self, faults: &mut Vec<ConfigFault>) {
-        if self.expect.is_some() && self.discover.is_empty() {
-            faults.push(ConfigFault::ExpectWithoutDiscover);
+        if self.expect.is_some() && !self.has_complete_list() {
+            let has_hints = !self.peers.is_empty();
+            faults.push(if has_hints {
+                ConfigFault::ExpectWithHints
+            } else {
+                ConfigFault::ExpectWithoutDiscover
+            });
+        }
+        if !self.peers.is_empty() && self.cluster_name.is_none() {
+            faults.push(ConfigFault::PeersWithoutClusterName);
         }
         if let Some(expect) = self.expect.filter(|expect| !(1..=MEMBERS_MAX).contains(expect)) {
             faults.push(ConfigFault::Expect { expect });
         }
-        if self.fixed_membership && (self.leaves_on_stop || !self.discover.is_empty()) {
+        if self.fixed_membership && (self.leaves_on_stop || self.has_discovery()) {
             faults.push(ConfigFault::FixedMembership);
         }
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
@@ -213,7 +266,10 @@ impl AgentBuilder {
                 faults.push(ConfigFault::Duration { setting: "ttl_max", value });
             }
             Some(max) if ttl > max => faults.push(ConfigFault::TtlMax { ttl, max }),
-            None if in_memory && self.discover.is_empty() && ttl > memory_ttl_max => {
+            None if in_memory
+                && !(self.has_discovery() && self.founders.is_empty())
+                && ttl > memory_ttl_max =>
+            {
                 faults.push(ConfigFault::MemoryTtl { ttl, max: memory_ttl_max });
             }
             _ => {}

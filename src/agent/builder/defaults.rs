@@ -13,6 +13,9 @@ impl AgentBuilder {
         if let Some(listen) = &self.listen {
             return vec![listen.clone()];
         }
+        if self.backends.streams.is_some() {
+            return Vec::from_iter(self.advertise.clone());
+        }
         let listed: Vec<(&str, u16)> = self.discover.iter().filter_map(|it| split_address(it)).collect();
         let is_local = listed.iter().all(|(host, _)| config::is_loopback(host));
         let mut candidates = Vec::new();
@@ -39,6 +42,9 @@ impl AgentBuilder {
         {
             return name.as_str().to_owned();
         }
+        if let Some(address) = self.listen.as_ref().filter(|_| self.backends.streams.is_some()) {
+            return name_on_stream_network(&config::host_name(), address);
+        }
         let usual_port =
             self.discover.first().and_then(|address| split_address(address)).map(|(_, port)| port);
         name_on_host(&config::host_name(), self.listen.as_deref().unwrap_or_default(), usual_port)
@@ -58,6 +64,16 @@ fn name_on_host(host: &str, listen: &str, usual_port: Option<u16>) -> String {
     if AgentName::new(&name).is_ok() { name } else { format!("agent/{listen}") }
 }
 
+/// The host's name and the address. A checksum stands for an address that doesn't fit.
+fn name_on_stream_network(host: &str, address: &str) -> String {
+    let name = format!("{host}/{address}");
+    if AgentName::new(&name).is_ok() {
+        name
+    } else {
+        format!("agent/{:08x}", crc32fast::hash(name.as_bytes()))
+    }
+}
+
 /// The unspecified address that accepts the most callers. On Unix, that of IPv6 accepts IPv4 as well.
 fn all_interfaces() -> &'static str {
     if cfg!(unix) && config::has_ipv6() { "[::]" } else { "0.0.0.0" }
@@ -74,11 +90,15 @@ mod tests {
         assert_eq!(name("0.0.0.0:7101"), "web-1/7101");
         assert_eq!(name("127.0.0.2:7100"), "web-1/127.0.0.2:7100");
         assert_eq!(name_on_host("", "[::]:7100", Some(7100)), "agent/[::]:7100");
+        assert_eq!(name_on_stream_network("web-1", "Key"), "web-1/Key");
+        let [one, other] = ["a", "b"].map(|letter| name_on_stream_network("web-1", &letter.repeat(200)));
+        assert!(one != other && AgentName::new(&one).is_ok());
     }
 
     #[test]
     fn agent_listens_on_loopback_only_if_all_listed_hosts_are_there() {
-        let candidates = |listed: &str| AgentBuilder::default().discover([listed]).listen_candidates();
+        let candidates =
+            |listed: &str| AgentBuilder::default().discover(listed.split(',')).listen_candidates();
         assert_eq!(candidates("localhost:7102,[::1]:7101"), ["127.0.0.1:7102", "[::1]:7101"]);
         let all = all_interfaces();
         assert_eq!(

@@ -7,6 +7,8 @@
 //!   miss it. An answer that equals the one before counts for nothing, because it may come from a cache.
 //! - **Any other answer** is taken for the whole list. A host is gone when it has been missing from all of them for some seconds.
 //!
+//! A host that no answer has had is never gone: its absence says nothing.
+//!
 //! A cache can repeat one sample for so long that it looks like the whole list. So with samples, all of this is only probable.
 
 use std::{
@@ -26,7 +28,7 @@ const LISTS_MIN: u32 = 3;
 /// answer for so long.
 const MISSING_FROM_SAMPLES: Duration = Duration::from_secs(30);
 const CHANCE_PPM_MAX: u64 = 100;
-/// A host is gone after this time, whatever the answers were like. Then it is also forgotten.
+/// A host is gone after this time, whatever the answers were like. After twice that time, it returns as a new one.
 const MISSING_MAX: Duration = Duration::from_secs(300);
 /// Answers are samples from this many swaps on. A single one also happens when a replica returns while another one stops.
 const SWAPS_MIN: u32 = 2;
@@ -116,8 +118,6 @@ impl Answers {
             };
             injected!(ForgetsAfterOneAnswer => host.is_gone = true);
         }
-        let is_old = |missing: &Missing| now.since(missing.since) >= 2 * MISSING_MAX;
-        self.hosts.retain(|_, host| !(host.is_gone && host.missing.as_ref().is_some_and(is_old)));
     }
 
     fn note_change(&mut self, now: Moment, answer: &BTreeSet<String>) {
@@ -127,8 +127,9 @@ impl Answers {
             self.swaps.take_if(|it| it.count < SWAPS_MIN);
             return;
         }
-        let is_swap =
-            answer.difference(&last).any(|host| self.hosts.get(host).is_some_and(|it| it.was_listed));
+        let is_recent = |missing: &Missing| now.since(missing.since) < 2 * MISSING_MAX;
+        let returns = |host: &Host| host.was_listed && host.missing.as_ref().is_none_or(is_recent);
+        let is_swap = answer.difference(&last).any(|host| self.hosts.get(host).is_some_and(returns));
         let before = self.swaps.as_ref().filter(|it| it.length == length && now < it.until);
         let count = before.map_or(0, |it| it.count).saturating_add(u32::from(is_swap));
         let steady = now.since(since).saturating_mul(STEADY_FACTOR).clamp(STEADY_TIME.0, STEADY_TIME.1);
@@ -147,7 +148,8 @@ impl Answers {
         self.is_sample
     }
 
-    /// Counts the answers without this host from now on, also if none has had it yet. It may be newer than a cache.
+    /// Counts the answers without this host from now on, also if none has had it yet. Only for a host that the name service is
+    /// known to have listed, to this agent or to another one.
     pub(crate) fn watch(&mut self, host: &str) {
         if !self.hosts.contains_key(host) {
             self.hosts.insert(host.to_owned(), Host::default());
@@ -159,9 +161,11 @@ impl Answers {
         self.hosts.get(host).is_some_and(|host| host.is_gone)
     }
 
-    /// Whether this host is gone, or missing from an answer that looks like the whole list.
+    /// Whether this host is gone, or was listed and is missing from an answer that looks like the whole list.
     pub(crate) fn is_missing(&self, host: &str) -> bool {
         self.is_gone(host)
-            || !self.is_sample && self.last.as_ref().is_some_and(|(last, _)| !last.contains(host))
+            || !self.is_sample
+                && self.hosts.contains_key(host)
+                && self.last.as_ref().is_some_and(|(last, _)| !last.contains(host))
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct OwnCluster {
 /// What an agent does next.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision {
-    /// It keeps its cluster.
+    /// It keeps its cluster, or goes on as a founder.
     Continue,
     Wait(Wait),
     /// It asks these agents for their promises.

@@ -1,8 +1,8 @@
-//! [`Discovery`]: lists the hosts behind the names in the settings. An answer may be late or incomplete, and changes at any time, so
-//! `answers.rs` combines many.
+//! [`Discovery`]: lists the hosts behind the names in the settings, and in the program's complete lists. An answer may be late or
+//! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`contacts.rs`).
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, Ordering},
@@ -11,10 +11,12 @@ use std::{
 
 use futures_util::future::join_all;
 
-use super::{answers::Answers, loopback, voters::Voters};
+use super::{answers::Answers, contacts::Contacts, loopback, voters::Voters};
 use crate::{
     agent::progress_log::Failures,
-    runtime::{clock::Clock, lock},
+    config::{AddressKind, Peers},
+    raft::Member,
+    runtime::{clock::Clock, injected_bug::injected, lock},
     transport::Transport,
     types::limits::MEMBERS_MAX,
 };
@@ -22,10 +24,30 @@ use crate::{
 /// The agent warns once, after this many samples in a row. Caches that disagree for a moment look like a few.
 const SAMPLES_BEFORE_WARNING: u32 = 10;
 
+/// What messages call the program's complete lists.
+const PEER_LIST: &str = "the list of peers";
+/// The most addresses in [`Discovery::were_listed`].
+const WERE_LISTED_MAX: usize = 2 * MEMBERS_MAX;
+
+/// Where an agent looks for others, according to its settings.
+pub(crate) struct Sources {
+    pub(crate) names: Vec<String>,
+    pub(crate) peers: Vec<Peers>,
+    /// These and `join` come only with hints.
+    pub(crate) founders: Vec<String>,
+    pub(crate) join: Vec<String>,
+    pub(crate) kind: AddressKind,
+}
+
 /// See the module's documentation. It outlives the nodes of an agent.
 pub(crate) struct Discovery {
     /// DNS names or addresses, sorted.
     pub(crate) names: Vec<String>,
+    complete_lists: Vec<Peers>,
+    pub(crate) contacts: Contacts,
+    /// If there are any, only they form a cluster.
+    pub(crate) founders: Vec<String>,
+    kind: AddressKind,
     /// With this many agents, a cluster forms by itself.
     pub(crate) expect: Option<usize>,
     clock: Arc<dyn Clock>,
@@ -34,6 +56,9 @@ pub(crate) struct Discovery {
     samples: AtomicU32,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
+    /// The addresses of agents that these names are known to have listed, the latest first. A cache may have hidden them from this
+    /// agent, and such an address may be a name that has no host any more.
+    were_listed: Mutex<VecDeque<String>>,
     /// The voters of the cluster in memory that the agent has survived, until it has another one.
     pub(crate) survived: Mutex<Option<Voters>>,
 }
@@ -47,6 +72,9 @@ pub(crate) struct Listing {
     pub(crate) failures: Failures,
     /// Whether each answer has only some of the hosts.
     pub(crate) is_sample: bool,
+    /// Whether the agent has no complete list. Then there are no hosts.
+    pub(crate) has_only_hints: bool,
+    pub(crate) kind: AddressKind,
 }
 
 /// How much a decision needs to know that a host is not listed any more.
@@ -58,16 +86,54 @@ pub(crate) enum Certainty {
 }
 
 impl Discovery {
-    pub(crate) fn new(names: Vec<String>, expect: Option<usize>, clock: Arc<dyn Clock>) -> Self {
-        let (answers, samples, last_hosts, survived) = Default::default();
-        Self { names, expect, clock, answers, samples, last_hosts, survived }
+    pub(crate) fn new(sources: Sources, expect: Option<usize>, clock: Arc<dyn Clock>) -> Self {
+        let Sources { names, peers, founders, join, kind } = sources;
+        let complete_lists: Vec<Peers> = peers.iter().filter(|list| list.is_complete()).cloned().collect();
+        injected!(HintsCountAsComplete => let complete_lists = peers.clone());
+        let contacts = Contacts::new(peers, founders.iter().cloned().chain(join).collect(), kind);
+        let (answers, samples, last_hosts, were_listed, survived) = Default::default();
+        Self {
+            names,
+            complete_lists,
+            contacts,
+            founders,
+            kind,
+            expect,
+            clock,
+            answers,
+            samples,
+            last_hosts,
+            were_listed,
+            survived,
+        }
+    }
+
+    pub(crate) fn has_complete_peers(&self) -> bool {
+        !self.complete_lists.is_empty()
+    }
+
+    pub(crate) fn has_only_hints(&self) -> bool {
+        self.names.is_empty() && !self.has_complete_peers()
+    }
+
+    /// The names and complete lists, for a message.
+    pub(crate) fn describe(&self) -> String {
+        let list = self.has_complete_peers().then_some(PEER_LIST);
+        self.names.iter().map(String::as_str).chain(list).collect::<Vec<_>>().join(",")
     }
 
     /// Resolves all names. Cancel-safe.
     pub(crate) async fn list(&self, transport: &dyn Transport) -> Listing {
-        let answers = join_all(self.names.iter().map(|name| transport.resolve(name))).await;
+        let (kind, has_only_hints) = (self.kind, self.has_only_hints());
         let (mut answer, mut failures) = (BTreeSet::new(), Failures::new());
-        for (name, hosts) in self.names.iter().zip(answers) {
+        let mut names: BTreeSet<String> = self.names.iter().cloned().collect();
+        for (addresses, fault) in self.complete_lists.iter().map(|list| list.read(kind)) {
+            let fault = fault.or_else(|| addresses.is_empty().then(|| "it is empty".to_owned()));
+            failures.extend(fault.map(|fault| (PEER_LIST.to_owned(), fault)));
+            names.extend(addresses);
+        }
+        let answers = join_all(names.iter().map(|name| transport.resolve(name))).await;
+        for (name, hosts) in names.iter().zip(answers) {
             let failure = match hosts {
                 Ok(hosts) if hosts.is_empty() => "the name has no address".to_owned(),
                 Ok(hosts) if answer.len() + hosts.len() > MEMBERS_MAX => {
@@ -91,9 +157,9 @@ impl Discovery {
             (answers.listed().cloned().collect::<Vec<_>>(), answers.is_sample())
         };
         self.warn_of_samples(is_sample, answer.len());
-        let hosts: BTreeSet<String> = loopback::as_seen_by(&hosts, hosts.clone()).into_iter().collect();
+        let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
-        Listing { hosts, failures, is_sample }
+        Listing { hosts, failures, is_sample, has_only_hints, kind }
     }
 
     fn warn_of_samples(&self, is_sample: bool, addresses: usize) {
@@ -115,25 +181,41 @@ impl Discovery {
         lock(&self.last_hosts).iter().cloned().collect()
     }
 
-    /// Those of these addresses that are not listed any more. None of them, unless all names resolve and list the `own`
-    /// address: a machine that is cut off gets no useful answer. Cancel-safe.
+    /// The last hosts, and the other addresses at which agents of this fleet have answered.
+    pub(crate) fn known_addresses(&self) -> Vec<String> {
+        self.contacts.kin().union(&lock(&self.last_hosts)).cloned().collect()
+    }
+
+    /// Notes that these names list the agent with this address, or will before it votes.
+    pub(crate) fn note_listed(&self, address: &str) {
+        let mut were_listed = lock(&self.were_listed);
+        if !were_listed.iter().any(|known| known == address) {
+            were_listed.truncate(WERE_LISTED_MAX - 1);
+            were_listed.push_front(address.to_owned());
+        }
+    }
+
+    /// The addresses of those of these members that were listed, and are not any more. None of them, unless all names resolve and
+    /// list the `own` address: a machine that is cut off gets no useful answer. Cancel-safe.
     pub(crate) async fn unlisted<'a>(
         &self,
         transport: &dyn Transport,
         own: &str,
-        addresses: impl IntoIterator<Item = &'a String>,
+        members: impl IntoIterator<Item = &'a Member>,
         certainty: Certainty,
     ) -> BTreeSet<&'a String> {
-        let addresses: Vec<&String> = addresses.into_iter().collect();
+        let members: Vec<&Member> = members.into_iter().collect();
         let listing = self.list(transport).await;
         let mut unlisted = BTreeSet::new();
         if !listing.failures.is_empty() || listing.hosts_of(transport, own).await.is_empty() {
             return unlisted;
         }
-        for address in addresses {
+        for Member { addr: address, learner_only, .. } in members {
             let hosts = listing.resolve(transport, address).await;
+            // An agent that never votes needs no listing.
+            let was_listed = !learner_only && lock(&self.were_listed).contains(address);
             let mut answers = lock(&self.answers);
-            hosts.iter().for_each(|host| answers.watch(host));
+            hosts.iter().filter(|_| was_listed).for_each(|host| answers.watch(host));
             // No answer has the address that a listing has in the place of a loopback address.
             let is_replacement = |host: &String| {
                 listing.hosts.contains(host) && !answers.listed().any(|listed| listed == host)
@@ -151,6 +233,15 @@ impl Discovery {
     }
 }
 
+/// See [`loopback::as_seen_by`]. Other networks have no loopback.
+fn as_seen_by<'a>(
+    kind: AddressKind,
+    others: impl IntoIterator<Item = &'a String>,
+    hosts: Vec<String>,
+) -> Vec<String> {
+    if kind == AddressKind::HostAndPort { loopback::as_seen_by(others, hosts) } else { hosts }
+}
+
 impl Listing {
     /// The hosts of an agent's address, which may be a name. A name without any stands for itself.
     async fn resolve(&self, transport: &dyn Transport, address: &str) -> Vec<String> {
@@ -163,7 +254,10 @@ impl Listing {
 
     /// The listed hosts that an agent's address leads to.
     pub(crate) async fn hosts_of(&self, transport: &dyn Transport, address: &str) -> Vec<String> {
-        let hosts = loopback::as_seen_by(&self.hosts, self.resolve(transport, address).await);
+        if self.hosts.is_empty() {
+            return Vec::new();
+        }
+        let hosts = as_seen_by(self.kind, &self.hosts, self.resolve(transport, address).await);
         hosts.into_iter().filter(|host| self.hosts.contains(host)).collect()
     }
 }

@@ -4,15 +4,17 @@
 //!
 //! - **by itself,** if at least the expected number of agents is listed, *all* hosts that any of them lists answer, none knows a
 //!   cluster, and no host has been added for a moment. The agent with the first address is the coordinator;
-//! - **by a survivor,** on the same conditions with a majority of the expected number, if it can prove that its last cluster has ended
-//!   (`voters.rs`). Silence is no proof: otherwise a voter that is cut off and one new agent would form a second cluster. The survivor is
+//! - **by a survivor,** on the same conditions with a majority of the expected number, if other agents have replaced a majority of the
+//!   voters that it knew (`voters.rs`). Silence isn't enough: otherwise a voter that is cut off and one new agent would form a second cluster. The survivor is
 //!   the coordinator;
 //! - **by command,** if no agent of the fleet that answers knows a cluster. The agent that got the command is the coordinator.
+//!
+//! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints have settled.
 //!
 //! Then the promises of `membership/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //! So two listings with a common agent form at most one cluster.
 //!
-//! Rejected: forming with a majority of the expected agents without a survivor's proof, or after a wait. An agent that is
+//! Rejected: forming with a majority of the expected agents without a survivor, or after a wait. An agent that is
 //! cut off with a running cluster looks the same as one that has ended.
 //!
 //! # Why there are never two clusters that grant
@@ -40,13 +42,14 @@ use std::{
 };
 
 use super::{
-    belonging::{Decision, OwnCluster, is_newer, members_of},
+    belonging::{Decision, OwnCluster, Wait, is_newer, members_of},
     kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
     loopback::is_loopback,
     voters::{Sightings, Voters},
 };
 use crate::{
     agent::{membership::manager::timing_difference, progress_log::Failures},
+    config::AddressKind,
     raft::Member,
     rpc::Introduction,
     runtime::injected_bug::injected,
@@ -70,6 +73,15 @@ pub(crate) struct Founders {
     pub(crate) voters: BTreeSet<NodeId>,
 }
 
+/// Whether the settings name founders, beside hints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Founding {
+    WithoutFounders,
+    /// [`Decision::Continue`] lets this agent form a cluster with the other founders.
+    AsFounder,
+    ByOthers,
+}
+
 /// An agent without a cluster, and what it has learned.
 pub(crate) struct Newcomer<'a> {
     pub(crate) view: View<'a>,
@@ -80,12 +92,66 @@ pub(crate) struct Newcomer<'a> {
     pub(crate) steady_for: Duration,
     /// The voters of the cluster that this agent has forgotten.
     pub(crate) survived: Option<&'a Voters>,
+    pub(crate) founding: Founding,
+    /// From where a member of any cluster calls this agent, and its description.
+    pub(crate) caller: Option<(String, String)>,
 }
 
 impl Newcomer<'_> {
     pub(super) fn decide(&self) -> Decision {
-        self.existing_cluster()
-            .unwrap_or_else(|| if self.is_commanded { self.by_command() } else { self.by_itself() })
+        if let Some(decision) = self.existing_cluster() {
+            return decision;
+        }
+        let decision = match self.founding {
+            Founding::WithoutFounders if self.is_commanded => self.by_command(),
+            Founding::WithoutFounders => self.by_itself(),
+            Founding::AsFounder => self.wait_for_hints().unwrap_or(Decision::Continue),
+            Founding::ByOthers => {
+                Decision::wait("waiting for the cluster of the founders", "start them", self.missing_agents())
+            }
+        };
+        let Some(caller) = self.caller.clone() else { return decision };
+        let (what, mut failures) = match decision {
+            Decision::Wait(Wait { what, failures, .. }) if self.view.own.expect.is_some() => (what, failures),
+            // A complete list may have an address that a member of another fleet had, and that fleet calls it for minutes.
+            Decision::Form(_) if !self.view.round.listing.has_only_hints => return decision,
+            _ => ("waiting for a cluster to join".to_owned(), self.missing_agents()),
+        };
+        failures.extend([caller]);
+        let remedy = "a member of an existing cluster calls this agent, so form no new one; if that is this fleet's cluster, let this \
+                      agent reach its members, list them, and give all the same --cluster-name";
+        Decision::wait(what, remedy, failures)
+    }
+
+    /// The addresses at which no agent of this fleet has answered, and why.
+    fn missing_agents(&self) -> Failures {
+        let round = self.view.round;
+        round.useless_hints.clone().into_iter().chain(round.silent.clone()).collect()
+    }
+
+    /// A hint that is still on its way may lead to a cluster.
+    fn wait_for_hints(&self) -> Option<Decision> {
+        let what = "waiting until the hints have had no new address for some seconds";
+        self.view
+            .round
+            .has_unsettled_hints
+            .then(|| Decision::wait(what, "this ends by itself", Failures::new()))
+    }
+
+    /// Why this agent can't join the cluster at this host: that one relies on a complete list, which lacks this agent.
+    fn wait_for_listing(&self, host: &str) -> Option<Decision> {
+        let View { own, round } = self.view;
+        let member = round.agents.get(host)?;
+        let is_listed = member.listed.iter().flatten().any(|listed| *listed == own.member.addr);
+        let is_hidden =
+            round.listing.has_only_hints && member.expect.is_some() && !is_listed && !own.member.learner_only;
+        is_hidden.then(|| {
+            Decision::wait(
+                "waiting until the list of the cluster has this agent",
+                "a cluster that forms by itself has only voters that its list has; give this agent that list, or --learner-only",
+                Failures::from([(host.to_owned(), "its list lacks this agent".to_owned())]),
+            )
+        })
     }
 
     /// Joins the newest cluster of this fleet that has a leader. Waits for one that has none.
@@ -107,7 +173,9 @@ impl Newcomer<'_> {
                 if is_newer(&it.known, than) { it } else { newest }
             });
         if let Some((host, cluster)) = newest.and_then(|it| Some((*it.hosts.first()?, it.known.id))) {
-            return Some(Decision::Join { host: host.clone(), cluster });
+            return self
+                .wait_for_listing(host)
+                .or_else(|| Some(Decision::Join { host: host.clone(), cluster }));
         }
         let mut failures = members_of(&clusters);
         if clusters.iter().any(|it| it.known.has_leader) {
@@ -119,8 +187,13 @@ impl Newcomer<'_> {
                 failures,
             ));
         }
-        let remedy = "start a majority of its voters; in memory they forget it when discovery no longer lists that majority; if \
-                      their data directories are lost, see `leasehold disaster-recovery --help`";
+        let remedy = if self.view.round.listing.has_only_hints {
+            "start or connect a majority of its voters, which `leasehold status` names; if they have ended for good, see \"Without a \
+             majority\" in the manual's page \"Peer-to-peer\""
+        } else {
+            "start a majority of its voters; in memory they forget it when discovery no longer lists that majority; if their data \
+             directories are lost, see `leasehold disaster-recovery --help`"
+        };
         (!failures.is_empty())
             .then(|| Decision::wait("waiting for a leader of the existing cluster", remedy, failures))
     }
@@ -132,16 +205,19 @@ impl Newcomer<'_> {
             return Decision::wait("this agent can't form a cluster", remedy, Failures::new());
         }
         let others = round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
-        Decision::Form(self.founders(others.map(|(_, agent)| agent)))
+        self.wait_for_hints().unwrap_or_else(|| Decision::Form(self.founders(others.map(|(_, agent)| agent))))
     }
 
     fn by_itself(&self) -> Decision {
         let View { own, round } = self.view;
         let Some(expect) = own.expect else {
             let what = "waiting for a cluster to join, or for `leasehold init`";
-            let remedy =
-                "if there is no cluster yet, run that command once, or start the agents with --expect";
-            return Decision::wait(what, remedy, round.silent.clone());
+            let remedy = if round.listing.has_only_hints {
+                "if no peer has a cluster, also none that is cut off, run that command once (in a program, Agent::init)"
+            } else {
+                "if there is no cluster yet, run that command once, or start the agents with --expect"
+            };
+            return Decision::wait(what, remedy, self.missing_agents());
         };
         let failures = self.hosts_in_the_way();
         if !failures.is_empty() {
@@ -169,7 +245,7 @@ impl Newcomer<'_> {
                     failures,
                 );
             }
-            (Some(place), _) if found > expect / 2 && self.has_proof_of_the_end() => {
+            (Some(place), _) if found > expect / 2 && self.has_seen_voters_replaced() => {
                 steady_time + SURVIVOR_TURN.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX))
             }
             _ => {
@@ -208,8 +284,8 @@ impl Newcomer<'_> {
         failures
     }
 
-    /// Whether the cluster that this agent has survived can't have a majority any more.
-    fn has_proof_of_the_end(&self) -> bool {
+    /// Whether the voters that this agent has survived can't be a majority any more.
+    fn has_seen_voters_replaced(&self) -> bool {
         injected!(FormsWithoutEvidence => return true);
         let View { own, round } = self.view;
         let everybody = || round.agents.values().chain([own]);
@@ -218,7 +294,7 @@ impl Newcomer<'_> {
             taken: everybody().map(|agent| agent.member.addr.clone()).collect(),
             unlisted: BTreeSet::new(),
         };
-        self.survived.is_some_and(|voters| voters.have_provably_ended(&sightings))
+        self.survived.is_some_and(|voters| voters.are_replaced(&sightings))
     }
 
     /// Why the agent at this host can't be in a new cluster with this one.
@@ -232,7 +308,10 @@ impl Newcomer<'_> {
             Some("it has founders or members to join; start it with --discover, too".to_owned())
         } else if agent.listed.is_none() {
             Some("it is starting, or discovery doesn't show it its own address yet".to_owned())
-        } else if is_loopback(&agent.member.addr) && !is_loopback(host) {
+        } else if round.listing.kind == AddressKind::HostAndPort
+            && is_loopback(&agent.member.addr)
+            && !is_loopback(host)
+        {
             let address = &agent.member.addr;
             Some(format!(
                 "it has the address {address}, which only its own machine can reach; give it --advertise"

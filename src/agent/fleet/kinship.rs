@@ -8,6 +8,9 @@
 //! - Other names prove nothing, because one fleet can have several. But the names of a fleet list all of its agents. So if its
 //!   discovery doesn't list this agent, it is a stranger.
 //! - One member's word doesn't decide for a cluster: it may have joined by mistake. The others are asked, too.
+//! - The cluster that an agent has forgotten is of its fleet, and so is the one for which it has given up its own.
+//! - An agent at an unlisted address needs more than a common name, which the fleets of two networks can have. It must list one of
+//!   the hosts of this fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +24,9 @@ use crate::{
 /// The start of the entry in [`Introduction::discover`] that has the cluster name. No address looks like it, so older releases only
 /// compare it.
 const CLUSTER_NAME_PREFIX: &str = "cluster-name=";
+
+/// The entry in [`Introduction::discover`] that stands for a complete list of the program. It comes only with a cluster name.
+pub(crate) const COMPLETE_PEERS: &str = "peers=complete";
 
 /// The value of [`Introduction::discover`].
 pub(crate) fn fleet_names(discover: &[String], cluster_name: Option<&ClusterName>) -> Vec<String> {
@@ -99,6 +105,25 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether an agent at an unlisted address is of this fleet.
+    pub(crate) fn is_kin(self, other: &Introduction) -> bool {
+        let Self { own, round } = self;
+        let is_known = |id| round.former_cluster == Some(id) || own.cluster.is_some_and(|it| it.id == id);
+        let is_ours = |host: &String| round.hosts.contains(host);
+        other.cluster.is_some_and(|it| is_known(it.id))
+            || cluster_name(own).is_some_and(|name| cluster_name(other) == Some(name))
+            || self.kinship(other) == Kinship::Same
+                && other.listed.as_ref().is_none_or(|it| it.iter().any(is_ours))
+    }
+
+    /// Whether such an agent counts for decisions. Beside a complete list it helps to form no cluster. And it stands in the way only if
+    /// its cluster can go on, or if it can find out that it can't.
+    pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
+        let votes_with_discovery = !other.member.learner_only && !other.discover.is_empty();
+        self.round.listing.has_only_hints
+            || other.cluster.is_some_and(|it| it.has_leader || votes_with_discovery)
+    }
+
     /// The clusters of the agents that answered.
     pub(crate) fn clusters(self) -> Vec<SeenCluster<'a>> {
         let mut clusters: BTreeMap<ClusterId, SeenCluster<'a>> = BTreeMap::new();
@@ -120,7 +145,8 @@ impl<'a> View<'a> {
         let agents = self.round.agents.values().chain(&self.round.witnesses);
         let members = agents.filter(|agent| agent.cluster.is_some_and(|it| it.id == cluster));
         let name = cluster_name(self.own);
-        if name.is_some() && members.clone().any(|agent| cluster_name(agent) == name) {
+        let has_name = name.is_some() && members.clone().any(|agent| cluster_name(agent) == name);
+        if has_name || self.round.former_cluster == Some(cluster) {
             return Verdict::Ours;
         }
         let members: BTreeMap<NodeId, Kinship> =

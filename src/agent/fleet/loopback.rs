@@ -1,5 +1,5 @@
 //! Addresses that only this machine can reach. Debian and Ubuntu resolve a machine's own name to 127.0.1.1, so a list of names has
-//! such an address on each machine.
+//! such an address on each machine. The routes of the machine show which address it has for others.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -29,6 +29,35 @@ fn source_for(remote: SocketAddr) -> Option<SocketAddr> {
         if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(remote).and_then(|()| socket.local_addr()).ok()
+}
+
+/// The address for others of an agent that is `bound` to all interfaces, if the `present` one isn't right.
+///
+/// It is the one from which this machine calls its `peers`. Without any, the agent keeps the present one while the machine has it.
+/// Otherwise it takes that of the default route, or the one for any of the `hints`.
+pub(crate) fn own_address<'a>(
+    (bound, present): (SocketAddr, &str),
+    peers: impl Iterator<Item = &'a String> + Clone,
+    hints: impl Iterator<Item = &'a String> + Clone,
+) -> Option<String> {
+    /// Reserved for documentation, so only a default route leads there.
+    const FAR_AWAY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 1);
+    let source = |remote: SocketAddr| {
+        let source = SocketAddr::new(source_for(remote)?.ip(), bound.port());
+        let is_link_local = matches!(source.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+        (!is_link_local && (source.is_ipv4() || bound.is_ipv6())).then(|| source.to_string())
+    };
+    let source_of = |address: &String| source(address.parse().ok()?);
+    let mut sources = peers.filter_map(source_of).filter(|source| !is_loopback(source));
+    if sources.clone().any(|source| source == present) {
+        return None;
+    }
+    let is_own = present
+        .parse()
+        .is_ok_and(|it: SocketAddr| !it.ip().is_unspecified() && UdpSocket::bind((it.ip(), 0)).is_ok());
+    let of_hints = hints.filter_map(source_of);
+    let any = || source(FAR_AWAY).or_else(|| of_hints.clone().find(|source| !is_loopback(source)));
+    sources.next().or_else(|| if is_own { None } else { any().or_else(|| of_hints.clone().next()) })
 }
 
 /// These hosts as the `others` see them, if one of those is on another machine: this machine has its address in their network.

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
@@ -12,8 +13,10 @@ use std::{
 use futures_util::future::join_all;
 
 use super::{
+    contacts::Turn,
     discovery::{Discovery, Listing},
-    kinship::{self, View, share_a_name},
+    kinship::{self, COMPLETE_PEERS, View, share_a_name},
+    loopback,
 };
 use crate::{
     agent::{
@@ -21,24 +24,26 @@ use crate::{
         progress_log::Failures,
         settings::AgentSettings,
     },
-    codec, config,
+    codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
     rpc::{Call, Introduction, KnownCluster, OlderLeases, RequestError},
     runtime::{clock, lock, watch},
-    transport::{LocalIdentity, Role, Transport},
+    transport::{Caller, LocalIdentity, Role, Transport},
     types::{ClusterId, NodeId, Token, limits::MEMBERS_MAX},
 };
 
 /// The shortest time that an agent has for its answer.
 const ANSWER_TIME_MIN: Duration = Duration::from_secs(1);
-/// The most agents of other clusters that are remembered.
-const CALLERS_MAX: usize = 16;
+/// Why an agent among the hints is of no use.
+const OTHER_NAME: &str = "it doesn't have the cluster name of this agent";
 
 /// See the module's documentation.
 pub(crate) struct Meetings {
     settings: Arc<AgentSettings>,
     node_id: NodeId,
+    /// The socket that the agent listens on.
+    bound: Option<SocketAddr>,
     bootstrapper: Arc<Bootstrapper>,
     transport: Arc<dyn Transport>,
     /// It never changes. The transport needs its sender to live.
@@ -47,8 +52,6 @@ pub(crate) struct Meetings {
     listed: Mutex<Option<Vec<String>>>,
     /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
     listed_by_others: Mutex<BTreeSet<String>>,
-    /// The addresses of agents that have called from another cluster with the same discovery. Discovery may hide them from this one.
-    callers: Mutex<BTreeSet<String>>,
     /// The last token in the data directory, for the time before the replica has it.
     stored_token: OnceLock<Token>,
     /// The listed hosts that didn't answer in the last round.
@@ -63,10 +66,18 @@ pub(crate) struct Round {
     pub(crate) hosts: BTreeSet<String>,
     /// The hosts of the listing that are this agent.
     pub(crate) own_hosts: Vec<String>,
-    /// The other agents that answered, by host. An unlisted one is here only if its cluster has a leader.
+    /// The other agents that answered, by host. An unlisted one is here only if it [counts](View::counts_although_unlisted).
     pub(crate) agents: BTreeMap<String, Introduction>,
-    /// The listed hosts that didn't answer, and why.
+    /// The listed hosts that didn't answer, and why. With only hints, the former members that didn't.
     pub(crate) silent: Failures,
+    /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.
+    pub(crate) useless_hints: Failures,
+    /// See [`Turn`].
+    pub(crate) has_unsettled_hints: bool,
+    /// The same.
+    pub(crate) former_cluster: Option<ClusterId>,
+    /// The number of addresses that were asked.
+    pub(crate) asked: usize,
     /// Further voters of [contested](View::contested) clusters.
     pub(crate) witnesses: Vec<Introduction>,
     /// How many voters of each such cluster didn't answer.
@@ -83,6 +94,7 @@ impl Meetings {
     pub(crate) fn new(
         settings: Arc<AgentSettings>,
         node_id: NodeId,
+        bound: Option<SocketAddr>,
         bootstrapper: Arc<Bootstrapper>,
     ) -> Arc<Self> {
         let (identity, identity_changes) = watch::channel(LocalIdentity {
@@ -94,16 +106,16 @@ impl Meetings {
             version: codec::newest_version(),
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
-        let (listed, listed_by_others, callers, stored_token, silent) = Default::default();
+        let (listed, listed_by_others, stored_token, silent) = Default::default();
         Arc::new(Self {
             settings,
             node_id,
+            bound,
             bootstrapper,
             transport,
             _identity: identity,
             listed,
             listed_by_others,
-            callers,
             stored_token,
             silent,
         })
@@ -139,9 +151,20 @@ impl Meetings {
         }
     }
 
+    /// The same for another agent. A member without discovery adds its cluster name, by which peers with hints know it.
+    pub(crate) fn answer(&self, running: Option<(&Consensus, &Replica)>) -> Introduction {
+        let mut own = self.introduction(running);
+        if own.discover.is_empty() && own.cluster.is_some() {
+            own.discover = kinship::fleet_names(&[], self.settings.cluster_name.as_ref());
+        }
+        own
+    }
+
     fn names(&self) -> Vec<String> {
-        let names = |it: &Discovery| kinship::fleet_names(&it.names, self.settings.cluster_name.as_ref());
-        self.settings.discovery().map(names).unwrap_or_default()
+        let Some(discovery) = self.settings.discovery() else { return Vec::new() };
+        let mut names = kinship::fleet_names(&discovery.names, self.settings.cluster_name.as_ref());
+        names.extend(discovery.has_complete_peers().then(|| COMPLETE_PEERS.to_owned()));
+        names
     }
 
     pub(crate) fn set_stored_token(&self, token: Token) {
@@ -155,65 +178,125 @@ impl Meetings {
 
     /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
     pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>, names: &[String]) {
-        if share_a_name(&self.names(), names)
-            && cluster.is_some()
-            && cluster != self.bootstrapper.cluster()
-            && let Some(address) = config::normalize_address(address, false)
-        {
-            let mut callers = lock(&self.callers);
-            if callers.len() < CALLERS_MAX {
-                callers.insert(address);
-            }
+        let Some(discovery) = self.settings.discovery() else { return };
+        let Some(address) = self.settings.backends.address_kind().normalize(address) else { return };
+        if !discovery.has_only_hints() && self.names() == names {
+            discovery.note_listed(&address);
+        }
+        if cluster.is_some() && cluster != self.bootstrapper.cluster() {
+            discovery.contacts.note_caller(address);
         }
     }
 
-    /// Asks all listed hosts, except the `known` ones. If this agent itself answers, and not at its present address, it takes the new
-    /// one. Cancel-safe.
-    pub(crate) async fn round(&self, discovery: &Discovery, known: &BTreeSet<String>) -> Round {
+    /// Notes any call. While a member of a cluster calls, an agent without a cluster advises no new one.
+    pub(crate) fn note_call(&self, caller: &Caller, cluster: Option<ClusterId>) {
+        if let (Some(discovery), Role::Member, Some(cluster)) =
+            (self.settings.discovery(), caller.role, cluster)
+            && caller.agent != self.settings.name
+        {
+            let description = format!("{}, a member of cluster {cluster}, calls from there", caller.agent);
+            discovery.contacts.note_call(self.settings.clock.now(), &caller.remote, description);
+        }
+    }
+
+    /// Asks all listed hosts, and the contacts whose turn it is. If this agent itself answers, and not at its present address, it takes
+    /// the new one. Cancel-safe.
+    pub(crate) async fn round(&self, discovery: &Discovery) -> Round {
+        self.round_of_member(discovery, &BTreeSet::new(), BTreeSet::new()).await
+    }
+
+    /// The same without the members that are `known` to be in this cluster, and with those that are `missed`.
+    pub(crate) async fn round_of_member(
+        &self,
+        discovery: &Discovery,
+        known: &BTreeSet<String>,
+        missed: BTreeSet<String>,
+    ) -> Round {
         let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };
         round.hosts = round.listing.hosts.union(&lock(&self.listed_by_others)).cloned().collect();
-        let own_address = &self.settings.address;
+        let own_address = self.settings.address.get();
         // A network may not lead an agent back to its own public address.
-        if own_address.is_advertised {
-            round.own_hosts = round.listing.hosts_of(&*self.transport, &own_address.get()).await;
+        if self.settings.address.is_advertised {
+            round.own_hosts = round.listing.hosts_of(&*self.transport, &own_address).await;
         }
-        let callers = lock(&self.callers).clone();
+        let is_known =
+            |host: &String| known.contains(host) || round.hosts.contains(host) || *host == own_address;
+        discovery.contacts.note_known(is_known);
+        let Turn { mut addresses, former_members, former_cluster, has_unsettled_hints } =
+            discovery.contacts.next_turn(self.settings.clock.now(), is_known, !known.is_empty());
+        addresses.extend(missed.into_iter().filter(|member| !is_known(member)));
         let is_asked = |host: &&String| !known.contains(*host) && !round.own_hosts.contains(host);
-        let hosts: Vec<String> = round.hosts.union(&callers).filter(is_asked).cloned().collect();
+        let hosts: Vec<String> = round.hosts.union(&addresses).filter(is_asked).cloned().collect();
+        (round.former_cluster, round.has_unsettled_hints, round.asked) =
+            (former_cluster, has_unsettled_hints, hosts.len());
         let answers = join_all(hosts.iter().map(|host| self.meet(host))).await;
-        let own = self.introduction(None);
-        let own_cluster = own.cluster.map(|cluster| cluster.id);
-        let leads_other = |agent: &Introduction| {
-            agent.cluster.is_some_and(|it| it.has_leader && Some(it.id) != own_cluster)
-        };
-        for (host, answer) in hosts.into_iter().zip(answers) {
-            let is_listed = round.hosts.contains(&host);
-            match answer {
-                Ok(agent) if agent.node == self.node_id => {
-                    round.own_hosts.extend(Some(host).filter(|host| round.listing.hosts.contains(host)));
-                }
-                Ok(agent) if is_listed || leads_other(&agent) => drop(round.agents.insert(host, agent)),
-                Err(reason) if is_listed => drop(round.silent.insert(host, reason)),
-                Ok(_) | Err(_) => {}
-            }
+        *lock(&self.silent) =
+            hosts.iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(host, _)| host.clone()).collect();
+        let (listed, unlisted): (Vec<_>, Vec<_>) =
+            hosts.into_iter().zip(answers).partition(|(host, _)| round.hosts.contains(host));
+        for (host, answer) in listed {
+            self.add_listed(discovery, &mut round, host, answer);
         }
-        lock(&self.callers)
-            .retain(|host| !callers.contains(host) || round.agents.get(host).is_some_and(leads_other));
-        *lock(&self.silent) = round.silent.keys().cloned().collect();
-        *lock(&self.listed_by_others) = listed_by_others(&own, &round);
-        self.follow_own_address(&round, known);
+        let own = self.introduction(None);
+        for (host, answer) in unlisted {
+            let is_kin = add_unlisted(&own, &mut round, (&host, former_members.contains(&host)), answer);
+            discovery.contacts.note_answer(&host, is_kin);
+        }
+        if round.listing.has_only_hints {
+            round
+                .useless_hints
+                .extend(discovery.contacts.fault().map(|fault| ("the hints".to_owned(), fault)));
+        } else {
+            *lock(&self.listed_by_others) = listed_by_others(&own, &round);
+        }
+        self.follow_own_address(discovery, &round, known);
         self.ask_witnesses(&own, &mut round).await;
         round
     }
 
-    fn follow_own_address(&self, round: &Round, known: &BTreeSet<String>) {
+    fn add_listed(
+        &self,
+        discovery: &Discovery,
+        round: &mut Round,
+        host: String,
+        answer: Result<Introduction, String>,
+    ) {
+        let is_in_listing = round.listing.hosts.contains(&host);
+        match answer {
+            Ok(agent) if agent.node == self.node_id => round.own_hosts.extend(is_in_listing.then_some(host)),
+            Ok(agent) => {
+                if is_in_listing {
+                    discovery.note_listed(&agent.member.addr);
+                }
+                round.agents.insert(host, agent);
+            }
+            Err(reason) => drop(round.silent.insert(host, reason)),
+        }
+    }
+
+    fn follow_own_address(&self, discovery: &Discovery, round: &Round, known: &BTreeSet<String>) {
         let own_address = &self.settings.address;
         let present = own_address.get();
-        let is_unasked = known.contains(&present) && round.listing.hosts.contains(&present);
-        let is_outdated = !own_address.is_advertised && !is_unasked && !round.own_hosts.contains(&present);
-        if let Some(address) = round.own_hosts.first().filter(|_| is_outdated) {
+        let found = match self.bound {
+            _ if own_address.is_advertised => None,
+            _ if !round.listing.has_only_hints => {
+                let is_unasked = known.contains(&present) && round.listing.hosts.contains(&present);
+                round
+                    .own_hosts
+                    .first()
+                    .filter(|_| !is_unasked && !round.own_hosts.contains(&present))
+                    .cloned()
+            }
+            Some(bound) if bound.ip().is_unspecified() => {
+                let peers = round.agents.keys().chain(known.iter().filter(|member| **member != present));
+                loopback::own_address((bound, &present), peers, discovery.contacts.hints().iter())
+            }
+            // The system has chosen the port.
+            bound => bound.filter(|_| present.ends_with(":0")).map(|bound| bound.to_string()),
+        };
+        if let Some(address) = found {
             tracing::info!(agent = %self.settings.name, address, "discovery has found the address of this agent");
-            own_address.set(address.clone());
+            own_address.set(address);
         }
     }
 
@@ -302,6 +385,32 @@ impl Meetings {
     pub(crate) async fn shutdown(&self) {
         self.transport.shutdown().await;
     }
+}
+
+/// Adds the answer of a contact. Returns whether it is another agent of this fleet.
+fn add_unlisted(
+    own: &Introduction,
+    round: &mut Round,
+    (host, was_member): (&str, bool),
+    answer: Result<Introduction, String>,
+) -> bool {
+    let view = View { own, round };
+    let (reason, is_silent_member) = match answer {
+        Ok(agent) if agent.node == own.node => return false,
+        Ok(agent) if view.is_kin(&agent) => {
+            if view.counts_although_unlisted(&agent) {
+                round.agents.insert(host.to_owned(), agent);
+            }
+            return true;
+        }
+        Ok(_) => (OTHER_NAME.to_owned(), false),
+        Err(reason) => (reason, was_member),
+    };
+    if round.listing.has_only_hints {
+        let failures = if is_silent_member { &mut round.silent } else { &mut round.useless_hints };
+        failures.insert(host.to_owned(), reason);
+    }
+    false
 }
 
 /// The hosts to ask in the next round, besides the own listing. Each agent passes on only what its own name service has said. Otherwise

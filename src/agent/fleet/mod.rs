@@ -7,7 +7,8 @@
 //! | `forming.rs` | an agent without a cluster: join one, form one, or wait |
 //! | `voters.rs` | whether a majority of the voters has ended |
 //! | `discovery.rs`, `answers.rs` | the hosts behind the names in the settings; what many answers of a name service prove |
-//! | `loopback.rs` | addresses that only this machine can reach |
+//! | `contacts.rs` | the other addresses that an agent knows: hints, former members, and callers |
+//! | `loopback.rs` | addresses that only this machine can reach; its address for others |
 //! | `meetings.rs` | asks those hosts who they are, and answers them |
 //! | `init.rs` | an operator's command to form a cluster |
 //! | `ttl_limit.rs` | no lease is longer than a new cluster waits |
@@ -20,6 +21,7 @@
 
 pub(super) mod answers;
 pub(super) mod belonging;
+pub(super) mod contacts;
 pub(super) mod discovery;
 pub(super) mod first_token;
 pub(super) mod forming;

@@ -1,7 +1,8 @@
 //! [`OtherClusters`]: a member looks for other clusters, and does what is needed when it meets one.
 //!
-//! With discovery it asks the listed agents that are no members, which are usually none. Without a leader it asks all that it
-//! knows. If its own cluster is the older one:
+//! With discovery it asks the listed agents that are no members, which are usually none, and its contacts. The leader also asks the
+//! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, a member asks all
+//! that it knows. If its own cluster is the older one:
 //!
 //! - it tells the newer one how long its leases are (`older_leases.rs`);
 //! - it gives its cluster up, if `belonging.rs` decides so.
@@ -76,17 +77,24 @@ impl OtherClusters {
 
     /// Asks the agents that may belong to another cluster.
     async fn meet_agents(&self) -> Round {
-        let (members, has_leader) =
-            (self.consensus.membership().members.into_values(), self.consensus.has_quorum());
+        let (members, has_leader) = (self.consensus.membership().members, self.consensus.has_quorum());
         if let Some(discovery) = self.settings.discovery() {
-            let known = members.filter(|_| has_leader).map(|(member, _)| member.addr).collect();
-            return self.meetings.round(discovery, &known).await;
+            let (replication, _) = self.consensus.replication();
+            let is_recent = |age: Duration| age < self.settings.timing.reachable_within();
+            let (mut known, mut missed) = (BTreeSet::new(), BTreeSet::new());
+            for (node, (member, _)) in members {
+                let is_known = has_leader
+                    && replication.get(&node).is_none_or(|it| it.last_ack_age.is_some_and(is_recent));
+                let group = if is_known { &mut known } else { &mut missed };
+                group.insert(member.addr);
+            }
+            return self.meetings.round_of_member(discovery, &known, missed).await;
         }
         // An election is no reason to ask.
         if self.consensus.replica_age() < self.settings.timing.reachable_within() {
             return Round::default();
         }
-        let voters = members.filter(|(_, is_voter)| *is_voter).map(|(member, _)| member.addr);
+        let voters = members.into_values().filter(|(_, is_voter)| *is_voter).map(|(member, _)| member.addr);
         let mut addresses: BTreeSet<String> = voters.chain(self.settings.start_mode.addresses()).collect();
         addresses.remove(&self.settings.address.get());
         let answers = join_all(addresses.iter().map(|address| self.meetings.meet(address))).await;

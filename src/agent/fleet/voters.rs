@@ -2,11 +2,14 @@
 //!
 //! There are two kinds of evidence about a voter:
 //!
-//! - **Proof.** An agent with its name answers under another node id, or another node answers at its address.
-//! - **Absence.** It is silent, and many answers of discovery lack it. That is only probable.
+//! - **Replacement.** An agent with its name answers under another node id, or another node answers at its address.
+//! - **Absence.** It is silent, and many answers of a complete list lack it, which once had it.
 //!
-//! Both make an agent forget its cluster, which is the same as a crash, and safe at any time. Only proof lets it form the next one with
-//! fewer agents than expected (`forming.rs`).
+//! Both make an agent forget its cluster, which is the same as a crash, and safe at any time. Only replacements let it form the next one
+//! with fewer agents than expected (`forming.rs`).
+//!
+//! Neither proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the cluster may have gone on
+//! with others. To that agent, a voter that gave up its vote and then restarted looks the same as one that crashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +35,7 @@ pub(crate) struct Sightings {
 }
 
 impl Sightings {
-    fn proves_end(&self, node: NodeId, voter: &Member) -> bool {
+    fn is_replaced(&self, node: NodeId, voter: &Member) -> bool {
         self.running.get(&voter.agent).map_or(self.taken.contains(&voter.addr), |present| *present != node)
     }
 
@@ -44,12 +47,12 @@ impl Sightings {
 impl Voters {
     /// Whether too few of them are left, by any evidence. True without voters.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
-        self.lack_majority(|node, voter| sightings.proves_end(node, voter) || sightings.is_absent(voter))
+        self.lack_majority(|node, voter| sightings.is_replaced(node, voter) || sightings.is_absent(voter))
     }
 
-    /// The same by proof alone. A voter with a data directory may come back.
-    pub(crate) fn have_provably_ended(&self, sightings: &Sightings) -> bool {
-        self.lack_majority(|node, voter| voter.in_memory && sightings.proves_end(node, voter))
+    /// The same by replacements alone. A voter with a data directory may come back.
+    pub(crate) fn are_replaced(&self, sightings: &Sightings) -> bool {
+        self.lack_majority(|node, voter| voter.in_memory && sightings.is_replaced(node, voter))
     }
 
     fn lack_majority(&self, has_ended: impl Fn(NodeId, &Member) -> bool) -> bool {

@@ -3,12 +3,17 @@
 use super::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request};
 use crate::{
     agent::fleet::loopback,
+    config::AddressKind,
     raft::Consensus,
     rpc::RequestError,
     runtime::injected_bug::injected,
     transport::{CallError, NotSentReason, Transport},
     types::{AgentName, NodeId},
 };
+
+/// The remedy for an agent that the others can't call.
+pub(crate) const BEHIND_NAT: &str = "if nobody can call this machine, as behind NAT, use a client there in place of an agent, or a \
+                                     network that passes NAT (a VPN, or AgentBuilder::stream_network)";
 
 /// Checks a member that wants to register this address: the address must lead to it, and no other agent may run under
 /// its name. Otherwise two agents with one address or name would replace each other again and again.
@@ -17,7 +22,7 @@ pub(crate) async fn check_new_address(
     transport: &dyn Transport,
     node: NodeId,
     agent: &AgentName,
-    address: &str,
+    (address, kind): (&str, AddressKind),
 ) -> Result<(), RequestError> {
     let members = consensus.membership().members;
     let listed = members.get(&node);
@@ -25,7 +30,8 @@ pub(crate) async fn check_new_address(
         return Ok(());
     }
     let others = members.iter().filter(|(other, _)| **other != node).map(|(_, (member, _))| &member.addr);
-    if let Some(remote) = loopback::is_loopback(address).then(|| loopback::find_remote(others)).flatten() {
+    let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
+    if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
         return Err(RequestError::Unavailable(format!(
             "the member at {remote} is on another machine, and can't reach this agent at {address}; advertise an address that it can use"
         )));
@@ -45,7 +51,7 @@ pub(crate) async fn check_new_address(
         }
         Err(error) => {
             return Err(RequestError::Unavailable(format!(
-                "no connection to this agent at its address {address} ({}); advertise one that others can use",
+                "no connection to this agent at its address {address} ({}); advertise one that others can use; {BEHIND_NAT}",
                 error.reason()
             )));
         }

@@ -19,7 +19,7 @@ use crate::{
         context::NodeContext,
         fleet::{
             belonging::{self, Decision, Evidence, Loss},
-            discovery::Certainty,
+            discovery::{Certainty, Discovery},
             voters::{Sightings, Voters},
         },
         settings::AgentSettings,
@@ -126,12 +126,17 @@ impl LostClusterDetector {
         let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
         let mut sightings = Sightings::default();
         if let Some(discovery) = discovery {
-            let unlisted =
-                discovery.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
+            let unlisted = discovery.unlisted(
+                &*self.transport,
+                &own_address,
+                voters.members.values(),
+                Certainty::ManyAnswers,
+            );
             sightings.unlisted = unlisted.await.into_iter().cloned().collect();
             sightings.taken.insert(own_address.clone());
         }
-        let known = self.settings.start_mode.addresses();
+        // An agent that is only among the hints may be a stranger with the name of a voter.
+        let known = discovery.map_or_else(|| self.settings.start_mode.addresses(), Discovery::last_hosts);
         let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
         addresses.remove(&own_address);
         let found = futures_util::future::join_all(addresses.into_iter().map(|address| async move {

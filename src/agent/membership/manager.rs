@@ -36,7 +36,7 @@ use super::planner::{MembershipChange, MembershipPolicy};
 use crate::{
     agent::{context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, settings::AgentSettings},
     codec::OutdatedProgram,
-    config::{self, Timing},
+    config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership},
     rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock, lock},
@@ -167,8 +167,8 @@ impl MembershipManager {
         let Some(discovery) = self.settings.discovery() else { return };
         let members = self.consensus.membership().members;
         let unreachable = lock(&self.unreachable).clone();
-        let silent: Vec<&String> =
-            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| &member.addr).collect();
+        let silent: Vec<&Member> =
+            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| member).collect();
         let mut unlisted = BTreeSet::new();
         if !silent.is_empty() && self.consensus.leadership().is_leader {
             let own = self.settings.address.get();
@@ -305,8 +305,11 @@ impl MembershipManager {
         member: Member,
         timing: Timing,
     ) -> Result<(), RequestError> {
-        if config::normalize_address(&member.addr, false).as_ref() != Some(&member.addr) {
-            return refused(format!("{:?} is not an address; give one as host:port", member.addr));
+        if self.settings.backends.address_kind().normalize(&member.addr).as_ref() != Some(&member.addr) {
+            let address = &member.addr;
+            return refused(format!(
+                "{address:?} is not an address of this cluster's network; for TCP, give one as host:port"
+            ));
         }
         if let Some(difference) = timing_difference(&timing, &self.timing) {
             return refused(format!(

@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::{
+    address_check::BEHIND_NAT,
     bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
     directory_check::START_NUMBER_INTERVAL,
 };
@@ -175,7 +176,9 @@ impl Registration {
                 } else {
                     ("waiting to become a member of the cluster", "the other agents give the reasons")
                 };
-                progress.report(self.settings.clock.as_ref(), wait, remedy, &failures);
+                // The others say it if they have tried to call a new member. They never try for a founder.
+                let remedy = if can_wait { format!("{remedy}; {BEHIND_NAT}") } else { remedy.to_owned() };
+                progress.report(self.settings.clock.as_ref(), wait, &remedy, &failures);
             }
             sleep_between(if is_silent { CHECK_PAUSE } else { RETRY_PAUSE }).await;
         }

@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::{Notify, futures::Notified};
 
 use crate::{
-    config::{is_loopback, split_address},
+    config::{AddressKind, is_loopback, split_address},
     runtime::{self, lock},
     transport::Peer,
     types::limits::PEER_ADDRESSES_MAX,
@@ -43,6 +43,7 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct State {
+    addresses: AddressKind,
     voters: Vec<Peer>,
     /// The latest first.
     answered: VecDeque<String>,
@@ -65,16 +66,16 @@ pub(super) struct SearchTurn {
     address: String,
 }
 
-fn is_on_loopback(address: &str) -> bool {
-    split_address(address).is_some_and(|(host, _)| is_loopback(host))
-}
-
 impl State {
     /// The agents that may pass calls on to this peer.
     fn relays(&self, to: &Peer) -> Vec<Peer> {
         let is_voter = |address: &&String| self.voters.iter().any(|voter| voter.address == **address);
         let answered = self.answered.iter().filter(|address| !is_voter(address));
         let answered = answered.map(|address| Peer { address: address.clone(), node: None });
+        let is_on_loopback = |address: &str| {
+            self.addresses == AddressKind::HostAndPort
+                && split_address(address).is_some_and(|(host, _)| is_loopback(host))
+        };
         // On another machine, a loopback address leads to another agent.
         let fits = |relay: &Peer| {
             relay.address != to.address
@@ -86,6 +87,10 @@ impl State {
 }
 
 impl Routes {
+    pub(crate) fn new(addresses: AddressKind) -> Self {
+        Self { state: Mutex::new(State { addresses, ..State::default() }), ..Self::default() }
+    }
+
     /// Sets the other voters. They relay from now on.
     pub(crate) fn set_voters(&self, voters: Vec<Peer>) {
         let mut state = lock(&self.state);

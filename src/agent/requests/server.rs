@@ -25,7 +25,7 @@ use crate::{
         node::Node,
         startup::StartHandle,
     },
-    codec, config,
+    codec,
     lease::{FinalResponse, Requester as _},
     raft,
     rpc::{
@@ -142,10 +142,11 @@ impl AgentServer {
             }
             Request::Meet { address, cluster, discover } => {
                 require_member(caller)?;
+                self.meetings.note_call(caller, *cluster);
                 self.meetings.note_caller(address, *cluster, discover);
                 let running =
                     self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica()));
-                return respond(caller, &Response::Met(Box::new(self.meetings.introduction(running))));
+                return respond(caller, &Response::Met(Box::new(self.meetings.answer(running))));
             }
             Request::Init => {
                 let reply = Box::pin(self.start.init(timeout.min(REQUEST_TIMEOUT_MAX))).await;
@@ -168,12 +169,14 @@ impl AgentServer {
                     let text = "a member can register and remove only itself with this request";
                     return Err(RequestRefusal::new(code::NOT_PERMITTED, text));
                 }
+                let kind = self.start.settings.backends.address_kind();
                 if let Request::Join { agent, address, .. } = &request
-                    && config::normalize_address(address, false).as_ref() == Some(address)
+                    && kind.normalize(address).as_ref() == Some(address)
                 {
                     node.consensus().remember_address(*member, address);
                     if let Err(error) =
-                        check_new_address(node.consensus(), &**transport, *member, agent, address).await
+                        check_new_address(node.consensus(), &**transport, *member, agent, (address, kind))
+                            .await
                     {
                         return respond(caller, &Response::Failed(error));
                     }
@@ -333,6 +336,11 @@ impl Handler for AgentServer {
             DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),
         }
+    }
+
+    fn admit(&self, caller: &Caller) -> Result<(), RequestRefusal> {
+        self.meetings.note_call(caller, caller.cluster);
+        Ok(())
     }
 
     fn disconnected(&self, caller: &Caller) {

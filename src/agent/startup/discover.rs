@@ -3,13 +3,16 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{StartFailure, Startup, find_cluster::Admission};
+use super::{
+    StartFailure, Startup,
+    find_cluster::{Admission, agree_on_plan},
+};
 use crate::{
     agent::{
         fleet::{
             belonging::{self, Decision, Evidence, Loss, Wait},
             discovery::Discovery,
-            forming::{Founders, Newcomer},
+            forming::{Founders, Founding, Newcomer},
             kinship::{Verdict, View},
             meetings::Round,
         },
@@ -20,40 +23,69 @@ use crate::{
     },
     error::StartError,
     rpc::{InitReply, RequestError},
-    runtime::{self, injected_bug::injected, lock},
+    runtime::{self, Either, injected_bug::injected, lock, watch},
 };
 
 /// Every agent asks every other one. So the pause between two rounds grows with each of this many hosts.
 const HOSTS_PER_PAUSE: usize = 8;
 
 pub(super) async fn pause_after(round: &Round) {
-    let factor = u32::try_from(1 + round.listing.hosts.len() / HOSTS_PER_PAUSE).unwrap_or(1);
+    let factor = u32::try_from(1 + round.asked.max(round.listing.hosts.len()) / HOSTS_PER_PAUSE).unwrap_or(1);
     sleep_between((RETRY_PAUSE.0 * factor, RETRY_PAUSE.1 * factor)).await;
 }
 
 pub(super) async fn run(startup: &Startup, discovery: &Discovery) -> Result<Admission, StartFailure> {
-    let admission = find_admission(startup, discovery).await;
+    let (may_found, founding) = watch::channel(false);
+    let rounds = find_admission(startup, discovery, &may_found);
+    let admission = match runtime::select2(rounds, found_while_allowed(startup, founding)).await {
+        Either::First(admission) => admission,
+        Either::Second(error) => Err(error.into()),
+    };
     startup.meetings.set_listed(None);
     drop(startup.init_requests.take());
     admission
 }
 
-async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admission, StartFailure> {
+/// For a founder with hints: talks to the other founders while no peer knows a cluster. Returns only an error, because the rounds
+/// notice a promise.
+async fn found_while_allowed(startup: &Startup, mut may_found: watch::Receiver<bool>) -> StartError {
+    loop {
+        let _ = may_found.wait_for(|may_found| *may_found).await;
+        let is_forbidden = async { drop(may_found.wait_for(|may_found| !*may_found).await) };
+        match runtime::select2(agree_on_plan(startup, false), is_forbidden).await {
+            // The rounds find that cluster, too.
+            Either::First(Ok(_) | Err(StartError::AlreadyBootstrapped { .. })) => {
+                runtime::sleep(REQUEST_TIMEOUT).await
+            }
+            Either::First(Err(error)) => return error,
+            Either::Second(()) => {}
+        }
+    }
+}
+
+async fn find_admission(
+    startup: &Startup,
+    discovery: &Discovery,
+    may_found: &watch::Sender<bool>,
+) -> Result<Admission, StartFailure> {
     let Startup { settings, transport, bootstrapper, meetings, init_requests, progress, .. } = startup;
     #[cfg(feature = "chaos")]
     let began = settings.clock.now();
     let (mut hosts, mut grown_at) = (BTreeSet::new(), settings.clock.now());
+    let founding = match settings.own_founders() {
+        Some(_) => Founding::AsFounder,
+        None if discovery.founders.is_empty() => Founding::WithoutFounders,
+        None => Founding::ByOthers,
+    };
     loop {
         // Taken first, so that the agents answer after the command.
         let commands = init_requests.take();
-        let known = BTreeSet::new();
-        let round = match runtime::select2(bootstrapper.wait_for_promise(), meetings.round(discovery, &known))
-            .await
-        {
-            runtime::Either::First(plan) => return Ok(Admission::Founder(plan.ok_or(StartError::Stopped)?)),
-            runtime::Either::Second(round) => round,
+        let round = match runtime::select2(bootstrapper.wait_for_promise(), meetings.round(discovery)).await {
+            Either::First(plan) => return Ok(Admission::Founder(plan.ok_or(StartError::Stopped)?)),
+            Either::Second(round) => round,
         };
-        meetings.set_listed(round.has_met_itself().then(|| round.listing.hosts.iter().cloned().collect()));
+        let is_listed = round.has_met_itself() || round.listing.has_only_hints;
+        meetings.set_listed(is_listed.then(|| round.listing.hosts.iter().cloned().collect()));
         let (own, is_commanded) = (meetings.introduction(None), commands.is_awaited());
         let (voters_max, forms_now) = (settings.membership_policy.voters_max, is_commanded);
         injected!(FormsAfterTimeout => let forms_now = settings.clock.now().since(began).as_secs() >= 5);
@@ -72,7 +104,11 @@ async fn find_admission(startup: &Startup, discovery: &Discovery) -> Result<Admi
             is_commanded: forms_now,
             steady_for: now.since(grown_at),
             survived: lock(&discovery.survived).as_ref(),
+            founding,
+            caller: discovery.contacts.calling_member(now),
         }));
+        let is_allowed = founding == Founding::AsFounder && decision == Decision::Continue;
+        may_found.send_if_modified(|may_found| std::mem::replace(may_found, is_allowed) != is_allowed);
         match decision {
             // It has just promised, which the next round shows.
             _ if own.cluster.is_some() => {}

@@ -7,6 +7,7 @@
 //! | is a founder without data, and the others have a cluster | theirs, as a new member |
 //! | has addresses to join, or founders without itself | that of the first member that answers |
 //! | has discovery | that of the listed agents, or one that it forms with them (`discover.rs`) |
+//! | has hints, and is a founder | that of a peer, or else the one that the founders agree on |
 
 use std::time::Duration;
 
@@ -61,7 +62,15 @@ pub(super) async fn run(startup: &Startup, has_log: bool) -> Result<FoundCluster
         None => {
             let admission = match &settings.start_mode {
                 StartMode::Bootstrap(_) => admission_with_founders(startup, has_log).await?,
-                StartMode::Discover(discovery) if !has_log => discover::run(startup, discovery).await?,
+                StartMode::Discover(discovery) if !has_log => {
+                    match discover::run(startup, discovery).await? {
+                        // The coordinator still needs the promises of the others.
+                        Admission::Founder(plan) if plan.fleet.is_none() => {
+                            admission_with_founders(startup, false).await?
+                        }
+                        admission => admission,
+                    }
+                }
                 _ => admission_with_join(startup, has_log).await?,
             };
             match admission {
@@ -82,7 +91,7 @@ pub(super) async fn run(startup: &Startup, has_log: bool) -> Result<FoundCluster
     Ok(FoundCluster { id, plan, grants_in, older_leases_end })
 }
 
-async fn agree_on_plan(startup: &Startup, has_log: bool) -> Result<BootstrapPlan, StartError> {
+pub(super) async fn agree_on_plan(startup: &Startup, has_log: bool) -> Result<BootstrapPlan, StartError> {
     let Startup { settings, transport, bootstrapper, progress, .. } = startup;
     bootstrapper.agree_on_plan(transport.as_ref(), settings.clock.as_ref(), progress, has_log).await
 }
@@ -110,7 +119,7 @@ async fn admission_with_founders(startup: &Startup, has_log: bool) -> Result<Adm
         }
         // Another founder has started again since it answered, so the plan can't succeed.
         Err(StartError::AlreadyBootstrapped { .. } | StartError::FounderChanged { .. })
-            if !startup.is_durable() && has_promised() =>
+            if (!startup.is_durable() || startup.settings.discovery().is_some()) && has_promised() =>
         {
             Err(StartFailure::ClusterLost(Loss::NeverFormed))
         }

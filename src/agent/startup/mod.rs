@@ -136,8 +136,8 @@ impl StartHandle {
                 Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader")))
             }
             Some(cluster) => Ok(InitReply::Exists(cluster)),
-            None if self.settings.discovery().is_none() => Err(RequestError::Refused(
-                "the agent has founders or members to join, and needs no command; only agents with --discover do".to_owned(),
+            None if self.settings.discovery().is_none_or(|it| !it.founders.is_empty()) => Err(RequestError::Refused(
+                "the agent has founders or members to join, and needs no command; only agents with --discover, or with peers and without founders, do".to_owned(),
             )),
             None => {
                 drop(bootstrapper);

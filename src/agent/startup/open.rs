@@ -5,11 +5,8 @@ use std::sync::Arc;
 use super::Startup;
 use crate::{
     agent::{
-        backends::MemberStorage,
-        fleet::meetings::Meetings,
-        membership::bootstrap::Bootstrapper,
-        progress_log::ProgressLog,
-        settings::{AgentSettings, StartMode},
+        backends::MemberStorage, fleet::meetings::Meetings, membership::bootstrap::Bootstrapper,
+        progress_log::ProgressLog, settings::AgentSettings,
     },
     codec,
     error::StartError,
@@ -27,7 +24,7 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         version: codec::newest_version(),
     });
     let others = match settings.discovery() {
-        Some(discovery) => discovery.names.clone(),
+        Some(discovery) => discovery.names.iter().chain(&discovery.founders).cloned().collect(),
         None => settings.start_mode.addresses(),
     };
     let others = (settings.address.get() == settings.listen).then_some(&others[..]);
@@ -50,16 +47,17 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         node_id,
         settings.name.as_str().to_owned(),
         settings.address.get(),
-        match &settings.start_mode {
-            StartMode::Bootstrap(founders) => (founders.clone(), settings.missing_founders.clone()),
-            _ => Default::default(),
-        },
+        settings
+            .own_founders()
+            .map(|it| (it.to_vec(), settings.missing_founders.clone()))
+            .unwrap_or_default(),
         (plan, joined),
         (save_cluster, !is_durable),
         settings.seen_token.clone(),
     );
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
-    let meetings = Meetings::new(settings.clone(), node_id, bootstrapper.clone());
+    let bound = transport.address().and_then(|address| address.parse().ok());
+    let meetings = Meetings::new(settings.clone(), node_id, bound, bootstrapper.clone());
     Ok(Startup {
         node_id,
         settings,

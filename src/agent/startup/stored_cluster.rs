@@ -3,7 +3,7 @@
 //! The others may have formed a newer one while its members were off. The agent must know that before it votes: with a majority of
 //! old directories, the old cluster would grant again. `fleet/belonging.rs` decides.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use super::{StartFailure, Startup};
 use crate::{
@@ -31,17 +31,16 @@ impl StoredCluster {
     /// `None` without discovery, and without a cluster.
     pub(super) fn read(startup: &Startup, check: &DirectoryCheck) -> Result<Option<Self>, StartFailure> {
         let Startup { settings, bootstrapper, meetings, .. } = startup;
-        if settings.discovery().is_none() {
-            return Ok(None);
-        }
+        let Some(discovery) = settings.discovery() else { return Ok(None) };
         bootstrapper.set_may_forget(!check.has_commands());
         let Some(id) = bootstrapper.cluster() else { return Ok(None) };
         // The cluster may never have been formed, and no majority counts on this member.
         if !check.has_log() {
             return Err(StartFailure::ClusterLost(Loss::NeverFormed));
         }
-        let table =
-            StoppedMember::read(&startup.recovered).map_err(|error| startup.unreadable_log(&error))?.table;
+        let StoppedMember { table, members, .. } =
+            StoppedMember::read(&startup.recovered).map_err(|error| startup.unreadable_log(&error))?;
+        discovery.contacts.remember(None, members.into_values().map(|(member, _)| member.addr));
         let (last_token, longest_ttl) = (table.last_token(), Duration::from_millis(table.longest_ttl_ms()));
         settings.seen_token.note(last_token);
         if let Some(token) = last_token {
@@ -85,7 +84,7 @@ impl StoredCluster {
     pub(super) async fn wait_until_given_up(&self, startup: &Startup, discovery: &Discovery) -> StartFailure {
         loop {
             runtime::sleep(startup.settings.timing.reachable_within()).await;
-            let round = startup.meetings.round(discovery, &BTreeSet::new()).await;
+            let round = startup.meetings.round(discovery).await;
             if let Err(failure) = self.judge(startup, &round, true) {
                 return failure;
             }

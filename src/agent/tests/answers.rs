@@ -48,9 +48,10 @@ fn host_is_gone_only_after_several_whole_lists_and_some_seconds() {
 }
 
 #[test]
-fn host_that_no_answer_has_had_gets_the_same_time() {
+fn host_that_no_answer_has_had_is_gone_only_if_it_is_watched() {
     let mut answers = Answers::default();
     (0..60).for_each(|second| answers.add(at(1_000 * second), &hosts("ab")));
+    assert!(!answers.is_missing("c") && !answers.is_gone("c"));
     answers.watch("c");
     for second in 60..70 {
         answers.add(at(1_000 * second), &hosts("ab"));

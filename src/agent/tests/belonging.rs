@@ -8,7 +8,7 @@ use crate::{
     agent::fleet::{
         belonging::{Decision, Evidence, Loss, OwnCluster, decide},
         discovery::Listing,
-        forming::Newcomer,
+        forming::{Founding, Newcomer},
         kinship::{View, fleet_names},
         meetings::Round,
         voters::{Sightings, Voters},
@@ -91,7 +91,15 @@ impl Scene {
     }
 
     fn newcomer(&self) -> Newcomer<'_> {
-        Newcomer { view: self.view(), voters_max: 5, is_commanded: false, steady_for: LONG, survived: None }
+        Newcomer {
+            view: self.view(),
+            voters_max: 5,
+            is_commanded: false,
+            steady_for: LONG,
+            survived: None,
+            founding: Founding::WithoutFounders,
+            caller: None,
+        }
     }
 
     fn as_member_of(&self, number: u8) -> String {
@@ -208,7 +216,7 @@ fn voters(hosts: &str) -> Voters {
 }
 
 #[test]
-fn survivor_forms_with_a_majority_of_the_expected_agents_only_with_proof() {
+fn survivor_forms_with_a_majority_of_the_expected_agents_only_if_the_voters_are_replaced() {
     let after = |words, survived: &Voters| {
         let scene = Scene::drawn(words);
         step(Newcomer { survived: Some(survived), ..scene.newcomer() })
@@ -306,6 +314,80 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
             assert_eq!(is_given_up, is_lost && !has_living_member, "{sightings:?}");
         }
     }
+}
+
+/// The same agents, which are known only from hints.
+fn with_hints(words: &str) -> Scene {
+    let mut scene = Scene::drawn(words);
+    scene.round.listing = Listing { has_only_hints: true, ..Listing::default() };
+    scene.round.useless_hints = std::mem::take(&mut scene.round.silent);
+    for agent in scene.round.agents.values_mut().chain([&mut scene.own]) {
+        agent.discover = fleet_names(&[], Some(&ClusterName::new("chat").unwrap()));
+        (agent.expect, agent.listed) = (None, Some(Vec::new()));
+    }
+    scene
+}
+
+#[test]
+fn hints_form_a_cluster_only_by_command_or_by_founders_when_they_have_settled() {
+    use Founding::{AsFounder, ByOthers, WithoutFounders};
+    for (words, founding, is_commanded, is_settled, expected) in [
+        ("k k k k", WithoutFounders, false, true, "or for `leasehold init`"),
+        ("k k -", WithoutFounders, true, false, "no new address"),
+        ("k k -", WithoutFounders, true, true, "form 3 of 3"),
+        ("k k1?", WithoutFounders, true, true, "waiting for a leader"),
+        ("- - - k1", WithoutFounders, true, false, "join 1"),
+        ("k k", AsFounder, false, false, "no new address"),
+        ("k k", AsFounder, false, true, "continue"),
+        ("k k1?", AsFounder, false, true, "waiting for a leader"),
+        ("k k1", AsFounder, false, true, "join 1"),
+        ("k k", ByOthers, true, true, "the cluster of the founders"),
+    ] {
+        let mut scene = with_hints(words);
+        scene.round.has_unsettled_hints = !is_settled;
+        let found = step(Newcomer { founding, is_commanded, ..scene.newcomer() });
+        assert!(found.contains(expected), "{words}, {founding:?}: {found}");
+    }
+}
+
+#[test]
+fn nothing_advises_init_while_a_member_calls() {
+    let caller = Some(("x".to_owned(), "a member calls".to_owned()));
+    let mut by_command = Scene::drawn("k");
+    by_command.own.expect = None;
+    for (scene, is_commanded) in [
+        (Scene::drawn("k"), false),
+        (Scene::drawn("k -"), false),
+        (by_command, false),
+        (with_hints("k"), false),
+        (with_hints("k"), true),
+    ] {
+        let newcomer = Newcomer { caller: caller.clone(), is_commanded, ..scene.newcomer() };
+        let Decision::Wait(wait) = decide(&Evidence::Newcomer(newcomer)) else { panic!("{scene:?}") };
+        assert!(wait.failures.contains_key("x") && !format!("{wait:?}").contains("init"), "{wait:?}");
+    }
+    assert_eq!(step(Newcomer { caller, ..Scene::drawn("k k").newcomer() }), "form 3 of 3");
+}
+
+#[test]
+fn peer_that_a_complete_list_lacks_joins_only_without_a_vote() {
+    let mut scene = with_hints("k1");
+    scene.round.agents.get_mut("b").unwrap().expect = Some(3);
+    assert!(step(scene.newcomer()).contains("its list lacks this agent"));
+    scene.own.member.learner_only = true;
+    assert_eq!(step(scene.newcomer()), "join 1");
+}
+
+#[test]
+fn agent_at_an_unlisted_address_needs_more_than_a_common_name() {
+    let mut scene = Scene::drawn("k1 s2");
+    let [mut same, stranger] = ["b", "c"].map(|host| scene.round.agents[host].clone());
+    assert!(scene.view().is_kin(&same) && !scene.view().is_kin(&stranger));
+    same.listed = Some(vec!["y".to_owned(), "z".to_owned()]);
+    assert!(!scene.view().is_kin(&same), "it has the same name in another network");
+    scene.round.former_cluster = Some(cluster(2));
+    assert!(scene.view().is_kin(&stranger));
+    assert_eq!(step(scene.newcomer()), "join 2");
 }
 
 /// The words of a [`Scene`]. Strangers have the cluster 9.

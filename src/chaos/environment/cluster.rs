@@ -2,6 +2,7 @@
 //!
 //! Agent `n` runs on machine `n + 1` of the executor. Machine 0 is the harness.
 
+mod hints;
 mod process;
 
 use std::{
@@ -18,6 +19,7 @@ use super::{
     disk::{DiskCopy, DiskLatency, SimDisk},
     dns::DNS_NAME,
     failpoints::{FailpointEffect, Failpoints},
+    gossip::{CLUSTER_NAME, Gossip},
     link_conditions::LinkConditions,
     nemesis_op::NemesisOp,
     network::{ProcessEnd, SimNetwork},
@@ -48,6 +50,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) in_memory: bool,
     /// How many agents form a cluster by discovery. `None`: the agents have a list of founders.
     pub(crate) expect: Option<usize>,
+    /// Whether the agents have hints in place of founders or DNS.
+    pub(crate) has_hints: bool,
     /// The maximum number of voters.
     pub(crate) voters_max: usize,
     pub(crate) timing: Timing,
@@ -108,6 +112,7 @@ struct Shared {
     /// Notified when an agent has opened its port, or failed to.
     stoppable: Notify,
     failpoints: Failpoints,
+    gossip: RefCell<Gossip>,
     /// The present address of each agent.
     addresses: RefCell<Vec<String>>,
     /// Members whose disks were wiped or replaced.
@@ -184,6 +189,7 @@ impl SimCluster {
             addresses: RefCell::new((0..config.agents + config.spares).map(first_address).collect()),
             without_data: RefCell::default(),
             copies: RefCell::default(),
+            gossip: RefCell::new(Gossip::new(seed)),
             config,
             network,
             disks,
@@ -436,8 +442,15 @@ impl SimCluster {
             (0..self.0.config.agents).filter(|other| *other != agent).map(|other| self.address(other));
         let discovers = self.0.slots.borrow().get(agent).is_some_and(|slot| slot.discovers);
         let network = self.0.network.clone();
-        Client::builder(name)
-            .agents(if discovers { vec![DNS_NAME.to_owned()] } else { others.collect() })
+        let builder = match self.hints_of(agent) {
+            Some(hints) => Client::builder(name).peers(&hints).cluster_name(CLUSTER_NAME),
+            None => Client::builder(name).agents(if discovers {
+                vec![DNS_NAME.to_owned()]
+            } else {
+                others.collect()
+            }),
+        };
+        builder
             .clock(Arc::new(clock))
             .any_network(Arc::new(move |name, identity| Arc::new(network.caller(agent, name, identity))))
     }

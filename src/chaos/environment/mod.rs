@@ -6,6 +6,7 @@
 //! | `link_conditions.rs` | delay, loss, duplication and reordering of messages |
 //! | `network.rs`, `connection.rs`, `transport.rs` | listening agents; connections and their messages; the transport |
 //! | `dns.rs` | the DNS name of all agents |
+//! | `gossip.rs`, `cluster/hints.rs` | hints that follow the partitions |
 //! | `failpoint_layers.rs`, `failpoints.rs` | failpoints around journal and transport; the faults that happen there |
 //! | `backend.rs` | the storage and network of one agent |
 //! | `cluster.rs`, `nemesis_op.rs` | the agents and their machines; the operations of the nemesis |
@@ -18,6 +19,7 @@ mod disk;
 mod dns;
 mod failpoint_layers;
 mod failpoints;
+mod gossip;
 mod journal;
 mod link_conditions;
 mod middleboxes;

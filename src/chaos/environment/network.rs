@@ -140,6 +140,11 @@ impl SimNetwork {
         change(&mut lock(&self.shared.links));
     }
 
+    /// Whether messages get through in both directions.
+    pub(super) fn connects(&self, one: usize, other: usize) -> bool {
+        !self.shared.is_cut(one, other) && !self.shared.is_cut(other, one)
+    }
+
     pub(super) fn set_message_time(&self, time: Duration) {
         *lock(&self.shared.message_time) = time;
     }

@@ -40,6 +40,8 @@ pub(crate) enum RngStream {
     Dns,
     /// The faults that never heal.
     LastingFaults,
+    /// The hints of the agents.
+    Gossip,
 }
 
 impl RngStream {
@@ -61,6 +63,7 @@ impl RngStream {
             Self::SwarmCopies => (12, 0, 0),
             Self::Dns => (14, 0, 0),
             Self::LastingFaults => (15, 0, 0),
+            Self::Gossip => (16, 0, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

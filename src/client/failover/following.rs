@@ -28,8 +28,10 @@ impl FailoverClient {
         loop {
             let old = self.connection();
             let allowance = slow_link_allowance(&*old.transport);
-            let mut successor =
-                self.connector.find_successor(old.cluster, renewer.longest_ttl(), allowance).await;
+            let mut successor = self
+                .connector
+                .find_successor((old.cluster, self.hosts()), renewer.longest_ttl(), allowance)
+                .await;
             if let Some((_, new)) = &successor
                 && old.cluster != ClusterId::NONE
                 && !old.cluster.is_earlier_generation(new.cluster)
@@ -95,13 +97,21 @@ impl FailoverClient {
         let mut looked_up = self.hosts.borrow().all().to_vec();
         let mut members: Vec<String> = Vec::new();
         loop {
-            let is_fleet = !members.is_empty() || self.connector.lookup.has_many_hosts();
+            let is_fleet = !members.is_empty()
+                || !self.connector.peers.is_empty()
+                || self.connector.lookup.has_many_hosts();
             let interval = (self.timing().ttl / LOOKS_PER_WAIT).max(FOLLOW_PAUSE);
             let is_due = async {
                 if is_fleet { runtime::sleep(interval).await } else { std::future::pending().await }
             };
             match runtime::select2(self.agent_failed.notified(), is_due).await {
-                Either::First(()) => looked_up = self.connector.hosts(&*self.connection().transport).await,
+                Either::First(()) => {
+                    let found = self.connector.hosts(&*self.connection().transport).await.hosts;
+                    // A list of peers may be empty for a while.
+                    if !found.is_empty() {
+                        looked_up = found;
+                    }
+                }
                 Either::Second(()) if !renewer.has_entries() => continue,
                 Either::Second(()) => {
                     // One attempt: after a failure, the lookup must not wait for it.

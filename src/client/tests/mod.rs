@@ -97,6 +97,8 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         name: AgentName::new("c").unwrap(),
         role: Role::Client,
         network: None,
+        streams: None,
+        peers: Vec::new(),
         security: Security::default(),
         is_short_lived: false,
         lookup: Default::default(),

@@ -24,10 +24,13 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::super::{
-    Caller, ConnectionClass,
-    framed::SMALL_FRAME_BYTES_MAX,
-    open_files::{self, Room},
+use super::{
+    super::{
+        Caller, ConnectionClass,
+        framed::SMALL_FRAME_BYTES_MAX,
+        open_files::{self, Room},
+    },
+    network::Origin,
 };
 use crate::{
     config::Quotas,
@@ -60,7 +63,7 @@ pub(super) struct ConnectionLimiter {
 #[derive(Default)]
 struct LimiterState {
     /// The handshakes in progress by host, the oldest first. Cancelling the token evicts the handshake.
-    handshakes: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    handshakes: BTreeMap<Origin, BTreeMap<u64, CancellationToken>>,
     /// The number of the last handshake.
     last_handshake: u64,
     /// The start of the interval in which refusals are counted.
@@ -68,7 +71,7 @@ struct LimiterState {
     refusals_logged: u32,
     refusals_not_logged: u64,
     /// The refusals that were logged a short time ago, by host and reason.
-    logged_refusals: BTreeMap<(IpAddr, String), Moment>,
+    logged_refusals: BTreeMap<(Origin, String), Moment>,
     /// Without the spare ones.
     connections: usize,
     spare_connections: usize,
@@ -119,8 +122,13 @@ impl ConnectionLimiter {
     ///
     /// If all handshakes are in use, the new one evicts the oldest one of the host that has most, unless that host
     /// would then have fewer than this one. So a flood from some hosts doesn't keep others out.
-    pub(super) fn admit_handshake(self: &Arc<Self>, host: IpAddr, room: Room) -> Option<HandshakeSlot> {
-        let (host, files, default) = (network_of(host), open_files::handshakes_max(), Quotas::default());
+    pub(super) fn admit_handshake(
+        self: &Arc<Self>,
+        host: impl Into<Origin>,
+        room: Room,
+    ) -> Option<HandshakeSlot> {
+        let (host, files, default) =
+            (network_of(host.into()), open_files::handshakes_max(), Quotas::default());
         // Only the defaults follow the open files.
         let limit = |quota: usize, default, files| if quota == default { quota.min(files) } else { quota };
         let mut state = self.lock();
@@ -146,16 +154,16 @@ impl ConnectionLimiter {
         }
         state.last_handshake += 1;
         let (number, eviction) = (state.last_handshake, CancellationToken::new());
-        state.handshakes.entry(host).or_default().insert(number, eviction.clone());
+        state.handshakes.entry(host.clone()).or_default().insert(number, eviction.clone());
         drop(state);
         Some(HandshakeSlot { limiter: self.clone(), host, number, eviction })
     }
 
     /// Counts a refused connection. Returns `None` if it must not be logged, because unknown callers could fill the
     /// log. Otherwise returns how many refusals were not logged since the last one that was.
-    pub(super) fn count_refusal(&self, now: Moment, host: IpAddr, reason: &str) -> Option<u64> {
+    pub(super) fn count_refusal(&self, now: Moment, host: impl Into<Origin>, reason: &str) -> Option<u64> {
         let mut state = self.lock();
-        let refusal = (host, reason.to_owned());
+        let refusal = (host.into(), reason.to_owned());
         let is_recent = |logged: &Moment| now.since(*logged) < SAME_REFUSAL_LOG_INTERVAL;
         if state.logged_refusals.get(&refusal).is_some_and(is_recent) {
             state.refusals_not_logged += 1;
@@ -233,17 +241,18 @@ impl ConnectionLimiter {
 
 /// The host of an address. An IPv4 address is the same host in its IPv6 form. An IPv6 host is everything that shares
 /// the first 64 bits.
-fn network_of(host: IpAddr) -> IpAddr {
-    match host.to_canonical() {
+fn network_of(host: Origin) -> Origin {
+    let Origin::Ip(host) = host else { return host };
+    Origin::Ip(match host.to_canonical() {
         IpAddr::V6(host) => IpAddr::V6((host.to_bits() >> 64 << 64).into()),
         host @ IpAddr::V4(_) => host,
-    }
+    })
 }
 
 /// A handshake in progress. It counts until this is dropped.
 pub(super) struct HandshakeSlot {
     limiter: Arc<ConnectionLimiter>,
-    host: IpAddr,
+    host: Origin,
     number: u64,
     eviction: CancellationToken,
 }

@@ -17,7 +17,7 @@ use super::{
         framed::{self, HandshakeReadError},
         handshake::{self, Callee},
     },
-    TcpContext, TcpSettings, open_stream,
+    TcpContext, TcpSettings,
     stream::{self, PeerCertificate, Stream},
 };
 use crate::{
@@ -55,6 +55,11 @@ impl TcpSettings {
         }
     }
 
+    /// The same for any network.
+    pub(super) async fn hosts(&self, address: &str) -> io::Result<Vec<String>> {
+        if self.is_tcp() { self.resolve(address).await.map(as_texts) } else { Ok(vec![address.to_owned()]) }
+    }
+
     fn look_up(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let (resolver, address) = (self.resolver.clone(), address.to_owned());
         Box::pin(async move {
@@ -67,6 +72,10 @@ impl TcpSettings {
             Ok(hosts)
         })
     }
+}
+
+fn as_texts(hosts: Vec<SocketAddr>) -> Vec<String> {
+    hosts.iter().map(ToString::to_string).collect()
 }
 
 fn has_name(address: &str) -> bool {
@@ -91,17 +100,17 @@ pub(super) async fn connect(
     let settings = &shared.settings;
     let unresolved = |error: io::Error| NotSentReason::Unresolved { detail: error.to_string() };
     let cluster = shared.identity.borrow().cluster;
-    if cluster.is_some() && has_name(address) {
+    if cluster.is_some() && settings.is_tcp() && has_name(address) {
         let found = settings.lookups.for_connection(address, || settings.look_up(address)).await;
         let (hosts, are_old) = found.map_err(unresolved)?;
-        match connect_to_any(shared, address, hosts, class).await {
+        match connect_to_any(shared, address, as_texts(hosts), class).await {
             // Whoever has the old address now says nothing about the name.
             Ok(connected) if are_old && connected.callee.cluster != cluster => {}
             Err(reason) if are_old && !is_silence(&reason) => {}
             result => return result,
         }
     }
-    connect_to_any(shared, address, settings.resolve(address).await.map_err(unresolved)?, class).await
+    connect_to_any(shared, address, settings.hosts(address).await.map_err(unresolved)?, class).await
 }
 
 fn is_silence(reason: &NotSentReason) -> bool {
@@ -111,7 +120,7 @@ fn is_silence(reason: &NotSentReason) -> bool {
 async fn connect_to_any(
     shared: &TcpContext,
     address: &str,
-    hosts: Vec<SocketAddr>,
+    hosts: Vec<String>,
     class: ConnectionClass,
 ) -> Result<Connected, NotSentReason> {
     let mut hosts = hosts.into_iter();
@@ -144,30 +153,34 @@ async fn connect_to_any(
 /// Connects to a host and makes the handshake.
 async fn connect_to(
     shared: &TcpContext,
-    host: SocketAddr,
+    host: String,
     class: ConnectionClass,
 ) -> Result<Connected, NotSentReason> {
     let TcpContext { settings, identity, .. } = shared;
     let security = &settings.security;
     let unreachable = |detail: String| NotSentReason::Unreachable { detail };
-    if !security.permits_connecting_to(host.ip()) {
+    // No address of another network counts as loopback.
+    let ip = host.parse().ok().filter(|_| settings.is_tcp()).map(|host: SocketAddr| host.ip());
+    if !security.permits_connecting_to(ip) {
         let detail = "it is on another machine, and this side has no certificates: configure TLS (tls(…), --tls-…), or permit plaintext (danger_plaintext(), --danger-plaintext)";
         return Err(unreachable(detail.to_owned()));
     }
     let (within, began) = (settings.connect_timeout, Stopwatch::start());
-    let stream = timeout(within, open_stream(host)).await;
+    let stream = timeout(within, settings.network.dial(&host)).await;
     let stream = stream.map_err(|_| NotSentReason::ConnectTimedOut { within })?;
     let stream = stream.map_err(|error| unreachable(error.to_string()))?;
-    // The other kernel answers this, also while its process is busy or stopped.
-    shared.round_trip.note(began.elapsed());
+    if settings.is_tcp() {
+        // The other kernel answers this, also while its process is busy or stopped.
+        shared.round_trip.note(began.elapsed());
+    }
 
     let identity = identity.borrow().clone();
     let within = settings.handshake_timeout;
     let failed = |detail| NotSentReason::Handshake { detail };
     let handshake = async {
-        let (mut stream, certificate) = stream::connect(security, stream, identity.role).await?;
+        let (mut stream, certificate) = stream::connect(settings, &host, stream, identity.role).await?;
         let class = if settings.is_short_lived { ConnectionClass::OF_SHORT_LIVED_CLIENT } else { class };
-        let hello = handshake::encode_hello(&identity, class);
+        let (hello, sent) = (handshake::encode_hello(&identity, class), Stopwatch::start());
         stream.write_all(&hello).await.map_err(|error| failed(error.to_string()))?;
         stream.flush().await.map_err(|error| failed(error.to_string()))?;
         let reply = framed::read_handshake_message(&mut stream).await;
@@ -177,6 +190,10 @@ async fn connect_to(
             }
             other => failed(other.to_string()),
         })?;
+        if !settings.is_tcp() {
+            // A dial may take several round trips, or none if it opens a stream in a connection that exists.
+            shared.round_trip.note(sent.elapsed());
+        }
         let callee = handshake::check_reply(&identity, &header, &body)?;
         if let Some(certified) = certificate.identity() {
             // Only members answer calls.

@@ -17,7 +17,7 @@ pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 }
 
 fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = super::new_socket(address)?;
+    let socket = super::network::new_socket(address)?;
     // A restarted agent gets its port back at once. On Windows, this would let other programs take the port.
     #[cfg(not(windows))]
     socket.set_reuseaddr(true)?;

@@ -1,7 +1,5 @@
 //! Replaces `tls_handshake` in a build without the feature `tls`. There is no [`Tls`] value, so none of this code runs.
 
-use tokio::net::TcpStream;
-
 use super::{
     super::{Role, error::NotSentReason, security::PeerIdentity, tls::Tls},
     stream::{PeerCertificate, Stream},
@@ -23,18 +21,18 @@ impl VerifiedCertificate {
     }
 }
 
-pub(super) async fn accept(tls: &Tls, _: TcpStream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), String> {
     match *tls {}
 }
 
 #[cfg(feature = "http")]
-pub(super) async fn accept_http(tls: &Tls, _: TcpStream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept_http(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), String> {
     match *tls {}
 }
 
 pub(super) async fn connect(
     tls: &Tls,
-    _: TcpStream,
+    _: Stream,
     _: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     match *tls {}

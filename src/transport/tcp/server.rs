@@ -7,7 +7,6 @@
 //! `connection_limiter.rs` limits the connections and bytes of known callers.
 
 use std::{
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,7 +18,6 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     io::AsyncWriteExt as _,
-    net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 use tokio_util::sync::CancellationToken;
@@ -39,7 +37,7 @@ use super::{
     },
     TcpContext, TcpSettings,
     connection_limiter::{ConnectionSlot, HandshakeSlot, QuotaExceeded},
-    set_nodelay,
+    network::{Accepted, Listener, Remote},
     stream::{self, PeerCertificate, Reader, Stream},
 };
 use crate::{
@@ -61,16 +59,20 @@ const RESPONSE_QUOTA_EXCEEDED: &str = "the client has not read its earlier respo
 const CANNOT_WRITE: &str = "its frames can't be written any more";
 
 /// Accepts connections until the transport stops.
-pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handler: Arc<dyn Handler>) {
+pub(super) async fn accept(
+    shared: Arc<TcpContext>,
+    mut listener: Box<dyn Listener>,
+    handler: Arc<dyn Handler>,
+) {
     let stop = shared.stop.clone();
     let mut is_failing = false;
     let accepting = async {
         loop {
             match listener.accept().await {
-                Ok((stream, remote)) => {
+                Ok(accepted) => {
                     is_failing = false;
-                    let room = Room::of(&stream);
-                    let Some(slot) = shared.limiter.admit_handshake(remote.ip(), room) else {
+                    let (remote, room) = (&accepted.remote, accepted.room);
+                    let Some(slot) = shared.limiter.admit_handshake(remote.origin.clone(), room) else {
                         if matches!(room, Room::LastReserve | Room::Exhausted) {
                             log_refusal(&shared, remote, &open_files::describe_shortage());
                         } else {
@@ -78,7 +80,7 @@ pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handl
                         }
                         continue;
                     };
-                    let handshake = admit(Arc::clone(&shared), stream, remote, Arc::clone(&handler), slot);
+                    let handshake = admit(Arc::clone(&shared), accepted, Arc::clone(&handler), slot);
                     shared.spawn_until_shutdown(handshake);
                 }
                 Err(error) => {
@@ -97,14 +99,13 @@ pub(super) async fn accept(shared: Arc<TcpContext>, listener: TcpListener, handl
 /// Makes the handshake, and starts the tasks of the connection. They don't keep the memory that a handshake needs.
 async fn admit(
     shared: Arc<TcpContext>,
-    stream: TcpStream,
-    remote: SocketAddr,
+    accepted: Accepted,
     handler: Arc<dyn Handler>,
     handshake_slot: HandshakeSlot,
 ) {
-    let shared = &shared;
+    let (shared, remote) = (&shared, accepted.remote.clone());
     let within = shared.settings.handshake_timeout;
-    let handshake = timeout(within, accept_handshake(shared, stream, remote, &*handler));
+    let handshake = timeout(within, accept_handshake(shared, accepted, &*handler));
     let handshake_result = match select2(handshake_slot.evicted(), handshake).await {
         Either::First(()) => {
             tracing::debug!(%remote, "closed a connection: the quota `handshakes` is used up, and its host has most of them");
@@ -118,8 +119,8 @@ async fn admit(
         Ok(Err(reason)) if is_ordinary_refusal(&reason) => {
             return tracing::debug!(%remote, reason, "refused a connection");
         }
-        Ok(Err(reason)) => return log_refusal(shared, remote, &reason),
-        Err(_) => return log_refusal(shared, remote, &format!("its handshake took longer than {within:?}")),
+        Ok(Err(reason)) => return log_refusal(shared, &remote, &reason),
+        Err(_) => return log_refusal(shared, &remote, &format!("its handshake took longer than {within:?}")),
     };
     tracing::debug!(%remote, peer = %caller.agent, node = ?caller.node, class = ?caller.class, "accepted");
     let TcpSettings { write_timeout, keepalive_interval, client_keepalive_interval, .. } = shared.settings;
@@ -159,8 +160,8 @@ async fn admit(
 
 /// Logs why a connection was refused. If it was logged a short time ago, or after several others, it is a debug message
 /// only.
-fn log_refusal(shared: &TcpContext, remote: SocketAddr, reason: &str) {
-    match shared.limiter.count_refusal(SystemClock.now(), remote.ip(), reason) {
+fn log_refusal(shared: &TcpContext, remote: &Remote, reason: &str) {
+    match shared.limiter.count_refusal(SystemClock.now(), remote.origin.clone(), reason) {
         Some(not_logged) => {
             tracing::warn!(%remote, reason, refused_before = not_logged, "refused a connection");
         }
@@ -172,12 +173,9 @@ fn log_refusal(shared: &TcpContext, remote: SocketAddr, reason: &str) {
 /// the log.
 async fn accept_handshake(
     shared: &TcpContext,
-    stream: TcpStream,
-    remote: SocketAddr,
+    Accepted { stream, remote, room }: Accepted,
     handler: &dyn Handler,
 ) -> Result<(Caller, ConnectionSlot, Stream, PeerCertificate), String> {
-    let room = Room::of(&stream);
-    set_nodelay(&stream).map_err(|error| error.to_string())?;
     let (mut stream, certificate) = stream::accept(&shared.settings.security, stream).await?;
     let (header, body) = framed::read_handshake_message(&mut stream).await.map_err(|error| match error {
         HandshakeReadError::Io(error) => describe_caller_error(&error),

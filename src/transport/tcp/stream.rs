@@ -6,10 +6,9 @@
 //!
 //! While a cluster moves from plaintext to a secret, a side can speak both. As a caller it tries TLS first.
 
-use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use std::future::poll_fn;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::{
     super::{
@@ -18,6 +17,8 @@ use super::{
         handshake::HandshakeRejection,
         security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, PeerIdentity, Security},
     },
+    TcpSettings,
+    network::RawStream,
     tls_handshake::{self, VerifiedCertificate},
 };
 use crate::{
@@ -39,13 +40,6 @@ pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Splits the stream into its two directions. The connection is closed when both are dropped.
     fn into_split(self: Box<Self>) -> (Reader, Writer);
-}
-
-impl ByteStream for TcpStream {
-    fn into_split(self: Box<Self>) -> (Reader, Writer) {
-        let (reader, writer) = Self::into_split(*self);
-        (Box::new(reader), Box::new(writer))
-    }
 }
 
 /// The certificate of the other side. `None` without TLS.
@@ -82,15 +76,12 @@ impl PeerCertificate {
 /// if it can read it.
 pub(super) async fn accept(
     security: &Security,
-    mut stream: TcpStream,
+    mut stream: Box<dyn RawStream>,
 ) -> Result<(Stream, PeerCertificate), String> {
-    let mut first = [0];
-    if stream.peek(&mut first).await.map_err(|error| describe_caller_error(&error))? == 0 {
-        return Err(CALLER_HAS_LEFT.to_owned());
-    }
-    if first[0] != TLS_HANDSHAKE {
+    let first = poll_fn(|cx| stream.poll_peek(cx)).await.map_err(|error| describe_caller_error(&error))?;
+    if first.ok_or(CALLER_HAS_LEFT)? != TLS_HANDSHAKE {
         if !security.is_tls() || security.also_speaks_plaintext() {
-            return Ok((Box::new(stream), PeerCertificate(None)));
+            return Ok((stream, PeerCertificate(None)));
         }
         // Other protocols than ours get no answer.
         framed::read_handshake_message(&mut stream).await.map_err(|error| error.to_string())?;
@@ -109,7 +100,7 @@ pub(super) async fn accept(
 #[cfg(feature = "http")]
 pub(crate) async fn accept_http(
     security: &Security,
-    mut stream: TcpStream,
+    mut stream: tokio::net::TcpStream,
     permits_plaintext: bool,
 ) -> Result<(Stream, PeerCertificate), String> {
     const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
@@ -126,10 +117,10 @@ pub(crate) async fn accept_http(
         let _ = stream.shutdown().await;
         return Err("the caller speaks HTTP without TLS".to_owned());
     }
-    tls_handshake::accept_http(tls, stream).await
+    tls_handshake::accept_http(tls, Box::new(stream)).await
 }
 
-async fn reject(stream: &mut TcpStream, text: &str) -> String {
+async fn reject(stream: &mut Box<dyn RawStream>, text: &str) -> String {
     let rejection = HandshakeRejection { code: RejectionCode::Tls, text: text.to_owned() };
     if stream.write_all(&rejection.encode()).await.is_ok() {
         let _ = stream.shutdown().await;
@@ -139,25 +130,25 @@ async fn reject(stream: &mut TcpStream, text: &str) -> String {
 
 /// Makes the TLS handshake as the caller, if this side uses TLS.
 pub(super) async fn connect(
-    security: &Security,
-    stream: TcpStream,
+    TcpSettings { security, network, .. }: &TcpSettings,
+    host: &str,
+    stream: Box<dyn RawStream>,
     role: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     let Some(tls) = &security.tls else {
         if security.is_tls() {
             return Err(NotSentReason::Tls { detail: "no certificate was made from the secret".to_owned() });
         }
-        return Ok((Box::new(stream), PeerCertificate(None)));
+        return Ok((stream, PeerCertificate(None)));
     };
-    let host = stream.peer_addr();
     match tls_handshake::connect(tls, stream, role).await {
         Err(NotSentReason::Tls { detail })
             if detail == ONLY_THIS_SIDE_USES_TLS && security.also_speaks_plaintext() =>
         {
             let unreachable =
                 |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
-            let stream = super::open_stream(host.map_err(unreachable)?).await.map_err(unreachable)?;
-            Ok((Box::new(stream), PeerCertificate(None)))
+            let stream: Stream = network.dial(host).await.map_err(unreachable)?;
+            Ok((stream, PeerCertificate(None)))
         }
         result => result,
     }

@@ -8,10 +8,7 @@ use std::{
 };
 
 use rustls::{CommonState, ServerConfig, pki_types::CertificateDer};
-use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, server};
 
 use super::{
@@ -103,7 +100,7 @@ impl PeerCertificate {
 ///
 /// TLS reports such an end as an error, because an attacker could cut off a part of the data. Here that does no harm:
 /// every frame has its length, and a connection may be lost between two frames at any time.
-struct EncryptedStream(TlsStream<TcpStream>);
+struct EncryptedStream(TlsStream<Stream>);
 
 impl ByteStream for EncryptedStream {
     fn into_split(self: Box<Self>) -> (Reader, Writer) {
@@ -145,7 +142,7 @@ impl AsyncWrite for EncryptedStream {
 }
 
 /// Makes the handshake as the answering side. The error is for the log.
-pub(super) async fn accept(tls: &Tls, stream: TcpStream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), String> {
     let credentials = tls.credentials().ok_or(NOT_READ)?;
     let stream = accept_with(tls, &credentials.server_config, stream).await?;
     let connection = stream.get_ref().1;
@@ -156,7 +153,7 @@ pub(super) async fn accept(tls: &Tls, stream: TcpStream) -> Result<(Stream, Peer
 
 /// The same for HTTP. The caller may have no certificate.
 #[cfg(feature = "http")]
-pub(super) async fn accept_http(tls: &Tls, stream: TcpStream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept_http(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), String> {
     let credentials = tls.credentials().ok_or(NOT_READ)?;
     let stream = accept_with(tls, &credentials.http_config, stream).await?;
     let connection = stream.get_ref().1;
@@ -170,8 +167,8 @@ pub(super) async fn accept_http(tls: &Tls, stream: TcpStream) -> Result<(Stream,
 async fn accept_with(
     tls: &Tls,
     config: &Arc<ServerConfig>,
-    stream: TcpStream,
-) -> Result<server::TlsStream<TcpStream>, String> {
+    stream: Stream,
+) -> Result<server::TlsStream<Stream>, String> {
     match runtime::in_turns(TlsAcceptor::from(config.clone()).accept(stream).into_fallible()).await {
         Ok(stream) => Ok(stream),
         Err((error, stream)) => {
@@ -193,7 +190,7 @@ fn check_protocol(connection: &CommonState) -> Result<(), String> {
 
 /// Reads the rest of what the caller has sent. If it is left unread, the system resets the connection, and the caller
 /// may lose the alert with the reason. The handshake timeout limits this.
-async fn drain(mut stream: TcpStream) {
+async fn drain(mut stream: Stream) {
     let mut rest = [0; 4096];
     let _ = stream.shutdown().await;
     for _ in 0..16 {
@@ -211,7 +208,7 @@ fn is_tls_error(error: &io::Error) -> bool {
 /// Makes the handshake as the caller. That of a member doesn't wait behind those of clients, because all their renewals may need it.
 pub(super) async fn connect(
     tls: &Tls,
-    stream: TcpStream,
+    stream: Stream,
     role: Role,
 ) -> Result<(Stream, PeerCertificate), NotSentReason> {
     let refused = |detail| NotSentReason::Tls { detail };

@@ -8,6 +8,7 @@ mod names;
 mod performance;
 #[cfg(feature = "chaos")]
 mod simulated;
+mod streams;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport_contract;

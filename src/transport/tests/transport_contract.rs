@@ -16,6 +16,10 @@ macro_rules! test_every_network {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() { super::$name(&super::tls::OverTls::new()).await })*
         }
+        mod over_streams {
+            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn $name() { super::$name(&super::streams::Pipes::default()).await })*
+        }
         mod in_process {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() { super::$name(&super::InProcess::new()).await })*

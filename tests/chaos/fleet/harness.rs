@@ -11,7 +11,7 @@ use futures_util::{
 };
 use leasehold::{
     Client, ClusterHandle, ClusterId, Lease,
-    chaos::{InjectedBug, NemesisOp, Sim, TraceEvent},
+    chaos::{InjectedBug, NemesisOp, Sim, SimBuilder, TraceEvent},
 };
 use tracing_subscriber::{Layer as _, filter::Targets, layer::SubscriberExt as _};
 
@@ -58,8 +58,17 @@ pub(super) fn tell(storage: Storage, story: impl AsyncFn(&Fleet) + Sync) {
 impl Setup {
     /// Runs a script. The first line of the error is the reason.
     pub(super) fn run(self, script: impl AsyncFnOnce(&Fleet)) -> Result<(), String> {
+        self.run_on(Sim::builder(), script)
+    }
+
+    /// The same for peers that have hints in place of DNS. A second fleet still has its name.
+    pub(super) fn run_with_hints(self, script: impl AsyncFnOnce(&Fleet)) -> Result<(), String> {
+        self.run_on(Sim::builder().hints(), script)
+    }
+
+    fn run_on(self, builder: SimBuilder, script: impl AsyncFnOnce(&Fleet)) -> Result<(), String> {
         let mut builder =
-            Sim::builder().seed(self.seed).spares(MACHINES - EXPECT).discover(EXPECT).start_no_agents();
+            builder.seed(self.seed).spares(MACHINES - EXPECT).discover(EXPECT).start_no_agents();
         if self.storage == Storage::Memory {
             builder = builder.in_memory();
         }

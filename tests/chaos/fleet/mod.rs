@@ -12,6 +12,8 @@
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
 //! | `any_pace.rs` | random scaling with random faults |
+//! | `unlisted.rs` | members that a list lacks, and the way back without a list |
+//! | `hints.rs`, `random_hints.rs` | peers that have only hints: stories, and random faults |
 
 use leasehold::chaos::InjectedBug;
 
@@ -20,16 +22,19 @@ use self::harness::{Setup, Storage};
 mod any_pace;
 mod forming;
 mod harness;
+mod hints;
 mod name_services;
 mod observer;
 mod older_clusters;
+mod random_hints;
 mod returning;
 mod scaling;
 mod small_sizes;
+mod unlisted;
 mod wrong_clocks;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 10] = [
+pub(crate) const BUGS: [InjectedBug; 11] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -40,6 +45,7 @@ pub(crate) const BUGS: [InjectedBug; 10] = [
     InjectedBug::ForgetsAfterOneAnswer,
     InjectedBug::FormsWithoutEvidence,
     InjectedBug::JoinsStranger,
+    InjectedBug::HintsCountAsComplete,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -62,6 +68,7 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::ForgetsAfterOneAnswer => memory.run(name_services::grow_beyond_an_answer),
         InjectedBug::FormsWithoutEvidence => memory.run(small_sizes::hide_the_only_voter),
         InjectedBug::JoinsStranger => memory.run(name_services::meet_strangers),
+        InjectedBug::HintsCountAsComplete => memory.run_with_hints(hints::split_in_halves),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -75,7 +82,9 @@ fn bugs_of_a_fleet_are_found() {
             InjectedBug::FormsAfterTimeout
             | InjectedBug::FormsWithoutListedAgent
             | InjectedBug::FormsWithoutEvidence => "two clusters",
-            InjectedBug::ForgetsAfterOneAnswer => "has forgotten its cluster",
+            InjectedBug::ForgetsAfterOneAnswer | InjectedBug::HintsCountAsComplete => {
+                "has forgotten its cluster"
+            }
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
             _ => "two holders",

@@ -10,6 +10,8 @@ use crate::{
     chaos::{
         environment::{
             backend::{ApplyRecorder, SimBackend},
+            dns::DNS_NAME,
+            gossip::CLUSTER_NAME,
             network::ProcessEnd,
         },
         executor::{MachineClock, MachineState},
@@ -118,15 +120,21 @@ impl SimCluster {
             .clock(Arc::new(clock))
             .apply_listener(Arc::new(apply_recorder))
             .backend(Arc::new(backend));
-        let builder = match joins {
+        let hints = self.hints_of(agent).filter(|_| dns_name == DNS_NAME);
+        let builder = match (hints, joins) {
+            (Some(hints), _) => {
+                let founders = self.0.slots.borrow()[agent].founders.clone().unwrap_or_default();
+                let builder = builder.peers(&hints).cluster_name(CLUSTER_NAME).learner_only(learner_only);
+                builder.founders(founders.into_iter().map(first_address))
+            }
             _ if discovers => {
                 let builder = builder.discover([dns_name]).learner_only(learner_only);
                 if let Some(expect) = expect { builder.expect(expect) } else { builder }
             }
-            false => builder
+            (None, false) => builder
                 .founders(founders.into_iter().map(first_address))
                 .missing_founders(missing.into_iter().map(first_address)),
-            true => {
+            (None, true) => {
                 let known = (0..self.count().min(config.agents + OTHER_ADDRESSES_MAX)).map(first_address);
                 builder.join(known.filter(|other| *other != address)).learner_only(learner_only)
             }

@@ -1,0 +1,240 @@
+//! [`StreamNetwork`]: a [`Network`] whose streams come from the program.
+//!
+//! The program's function may hang, block or panic, and its streams may panic. Each of these costs one attempt or one connection.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::{Future, pending},
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll},
+};
+
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use tokio::{
+    io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf},
+    sync::mpsc::{self, error::TrySendError},
+};
+
+use super::{
+    super::{error::sanitize, open_files::Room},
+    network::{Accepted, Listener, Network, RawStream, Remote},
+    stream::{ByteStream, Reader, Writer},
+};
+use crate::{
+    config::AddressKind,
+    runtime::{self, BoxFuture, lock},
+};
+
+/// The streams that may wait until the agent takes them.
+const BACKLOG: usize = 4_096;
+/// The most calls of the program's function at a time, for one address and for all. Each has a thread.
+const DIALS_MAX: (usize, usize) = (16, 256);
+
+type Dial = dyn Fn(String) -> LocalBoxFuture<'static, io::Result<Box<dyn RawStream>>> + Send + Sync;
+
+/// The program's own network, in place of TCP: for example iroh, libp2p, or upgraded connections of an HTTP server. Clones are the
+/// same network.
+///
+/// It [opens](Self::new) reliable, ordered byte streams, and the program [hands in](Self::accept) those that others have opened. An
+/// address is any text of up to 259 bytes. TLS, permissions and limits work as over TCP.
+///
+/// Give it to [`AgentBuilder::stream_network`](crate::AgentBuilder::stream_network) for one agent, and to
+/// [`ClientBuilder::stream_network`](crate::ClientBuilder::stream_network) for any number of clients.
+///
+/// ```no_run
+/// # #[cfg(unix)] async fn example() -> std::io::Result<()> {
+/// use tokio::net::{UnixListener, UnixStream};
+///
+/// let network = leasehold::peers::StreamNetwork::new(UnixStream::connect::<String>);
+/// let builder = leasehold::Agent::builder("a").stream_network(&network).advertise("/run/app/a.sock");
+/// let listener = UnixListener::bind("/run/app/a.sock")?;
+/// loop {
+///     let (stream, _) = listener.accept().await?;
+///     let _ = network.accept(stream, "this machine");
+/// }
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct StreamNetwork(Arc<Shared>);
+
+struct Shared {
+    dial: Box<Dial>,
+    /// The calls of `dial` that have not ended, by address.
+    dials: Mutex<BTreeMap<String, usize>>,
+    /// The way to the agent. It is closed while none listens.
+    incoming: Mutex<Option<mpsc::Sender<Accepted>>>,
+}
+
+impl StreamNetwork {
+    /// A network that calls `dial` to open a stream to the agent at an address. An agent opens a few streams to each other one, and
+    /// keeps them.
+    ///
+    /// `dial` runs on a thread of its own, in a tokio runtime. Its future is dropped after 6 s. If it fails, hangs or panics, it is
+    /// called again later. The streams are polled on the agent's thread, so they must not block.
+    pub fn new<F, S>(dial: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<S>> + 'static,
+        S: AsyncRead + AsyncWrite + Send + 'static,
+    {
+        let dial: Box<Dial> = Box::new(move |address| dial(address).map(|it| it.map(guard)).boxed_local());
+        Self(Arc::new(Shared { dial, dials: Mutex::default(), incoming: Mutex::default() }))
+    }
+
+    /// Hands a stream that a peer has opened to the agent on this network. Immediate; call it from any thread.
+    ///
+    /// `from` names the peer's machine, by its socket address or its key. It is shown in the log, and counts for the quota
+    /// [`handshakes_per_host`](crate::Quotas::handshakes_per_host). It gives no rights.
+    ///
+    /// # Errors
+    /// No agent listens at the moment, or it has too many waiting streams. The stream is dropped, and the peer dials again.
+    pub fn accept(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+        from: impl fmt::Display,
+    ) -> io::Result<()> {
+        self.hand_in(guard(stream), &from.to_string())
+    }
+
+    fn hand_in(&self, stream: Box<dyn RawStream>, from: &str) -> io::Result<()> {
+        // The program owns the open files of its network.
+        let accepted = Accepted { stream, remote: Remote::new(sanitize(from)), room: Room::Plenty };
+        let incoming = lock(&self.0.incoming).clone();
+        let reason = match incoming.map(|incoming| incoming.try_send(accepted)) {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(TrySendError::Full(_))) => "too many streams wait for the agent",
+            Some(Err(TrySendError::Closed(_))) | None => "no agent listens on this network at the moment",
+        };
+        Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason))
+    }
+}
+
+impl fmt::Debug for StreamNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StreamNetwork").finish_non_exhaustive()
+    }
+}
+
+/// A call of the program's function. It counts until this is dropped.
+struct RunningDial {
+    shared: Arc<Shared>,
+    address: String,
+}
+
+impl RunningDial {
+    fn begin(shared: &Arc<Shared>, address: &str) -> io::Result<Self> {
+        let mut dials = lock(&shared.dials);
+        if dials.get(address).is_some_and(|count| *count >= DIALS_MAX.0)
+            || dials.values().sum::<usize>() >= DIALS_MAX.1
+        {
+            return Err(io::Error::other(
+                "too many earlier calls of the program's dial function have not ended",
+            ));
+        }
+        *dials.entry(address.to_owned()).or_default() += 1;
+        Ok(Self { shared: shared.clone(), address: address.to_owned() })
+    }
+
+    async fn run(self) -> io::Result<Box<dyn RawStream>> {
+        (self.shared.dial)(self.address.clone()).await
+    }
+}
+
+impl Drop for RunningDial {
+    fn drop(&mut self) {
+        lock(&self.shared.dials).retain(|address, count| {
+            *count -= usize::from(*address == self.address);
+            *count > 0
+        });
+    }
+}
+
+impl Network for StreamNetwork {
+    fn addresses(&self) -> AddressKind {
+        AddressKind::Text
+    }
+
+    fn dial<'a>(&'a self, host: &'a str) -> BoxFuture<'a, io::Result<Box<dyn RawStream>>> {
+        Box::pin(async move {
+            let dial = RunningDial::begin(&self.0, host)?;
+            let panicked = || Err(io::Error::other("the program's dial function has panicked"));
+            runtime::run_foreign(move || dial.run()).await.unwrap_or_else(panicked)
+        })
+    }
+
+    fn listen(&self, hosts: &[String]) -> io::Result<(Box<dyn Listener>, String)> {
+        let mut incoming = lock(&self.0.incoming);
+        if incoming.as_ref().is_some_and(|incoming| !incoming.is_closed()) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        *incoming = Some(sender);
+        Ok((Box::new(receiver), hosts.concat()))
+    }
+}
+
+impl Listener for mpsc::Receiver<Accepted> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(async move {
+            let Some(accepted) = self.recv().await else { return pending().await };
+            Ok(accepted)
+        })
+    }
+}
+
+trait Duplex: AsyncRead + AsyncWrite + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
+
+/// A stream of the program. Its panics become errors, so the connection ends in the usual way.
+struct Guarded(Pin<Box<dyn Duplex>>);
+
+/// The buffer has room for the one byte that is looked at. Larger reads pass it.
+fn guard(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Box<dyn RawStream> {
+    Box::new(BufReader::with_capacity(1, Guarded(Box::pin(stream))))
+}
+
+fn without_panic<T>(poll: impl FnOnce() -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    let panicked = |_| Poll::Ready(Err(io::Error::other("the program's stream has panicked")));
+    catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(panicked)
+}
+
+impl AsyncRead for Guarded {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        without_panic(|| self.0.as_mut().poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for Guarded {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        without_panic(|| self.0.as_mut().poll_write(cx, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        without_panic(|| self.0.as_mut().poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        without_panic(|| self.0.as_mut().poll_shutdown(cx))
+    }
+}
+
+impl ByteStream for BufReader<Guarded> {
+    fn into_split(self: Box<Self>) -> (Reader, Writer) {
+        let (reader, writer) = tokio::io::split(*self);
+        (Box::new(reader), Box::new(writer))
+    }
+}
+
+impl RawStream for BufReader<Guarded> {
+    fn poll_peek(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<u8>>> {
+        Pin::new(self).poll_fill_buf(cx).map_ok(|bytes| bytes.first().copied())
+    }
+}

@@ -1,0 +1,98 @@
+//! With hints and one `init`, all rules hold. Each seed has random faults, faults that last, or peers that come and go.
+
+use std::time::Duration;
+
+use leasehold::chaos::{FaultPlan, NemesisOp, workload};
+
+use super::{
+    harness::{CLIENT, Fleet, Setup, Storage},
+    hints::create,
+};
+use crate::{
+    S,
+    seeds::{run_seeds, seeds},
+};
+
+const PEERS_MAX: usize = 9;
+const ROUNDS: usize = 4;
+
+fn below(fleet: &Fleet, end: usize) -> usize {
+    fleet.random_below(end as u64) as usize
+}
+
+/// Crashes a peer and starts it again, if the others are a majority without it.
+fn restart_one(fleet: &Fleet) {
+    let running = fleet.running();
+    let can_spare_one = |witness: &usize| {
+        let voters = fleet.voters(*witness);
+        voters.len() >= 3
+            && voters.windows(2).all(|pair| pair[0] != pair[1])
+            && voters.iter().all(|it| running.contains(it))
+    };
+    if running.iter().all(can_spare_one) {
+        let agent = running[below(fleet, running.len())];
+        fleet.apply(NemesisOp::PowerLoss(agent));
+        fleet.start([agent]);
+    }
+}
+
+/// In each round the network splits, and peers start on both sides. When it is whole again, some leave.
+async fn come_and_go(fleet: &Fleet) {
+    let mut unused = 1 + below(fleet, 5);
+    let cluster = create(fleet, unused).await;
+    if below(fleet, 2) == 0 {
+        fleet.start_strangers(vec![70, 71, 72], Vec::new());
+    }
+    for _ in 0..ROUNDS {
+        let new = unused..unused + below(fleet, PEERS_MAX + 1 - fleet.running().len());
+        unused = new.end;
+        let machines = fleet.running().into_iter().chain(new.clone()).chain([CLIENT]);
+        let (one, other): (Vec<_>, Vec<_>) = machines.partition(|_| below(fleet, 2) == 0);
+        fleet.partition(&one, &other);
+        if below(fleet, 2) == 0 {
+            restart_one(fleet);
+        }
+        fleet.start(new);
+        fleet.sleep(fleet.random_duration(Duration::ZERO, 20 * S)).await;
+        fleet.apply(NemesisOp::HealAll);
+        assert_eq!(fleet.settled().await, cluster);
+        fleet.sleep(3 * S).await;
+        let staying = if fleet.storage == Storage::Disks { 3 } else { 1 };
+        for _ in 0..below(fleet, fleet.running().len().saturating_sub(staying) + 1) {
+            let running = fleet.running();
+            fleet.stop([running[below(fleet, running.len())]]);
+            fleet.stopped().await;
+        }
+        assert_eq!(fleet.settled().await, cluster);
+        fleet.sleep(3 * S).await;
+    }
+}
+
+fn run(seed: u64) -> Result<(), String> {
+    let (kind, variant) = (seed % 4, seed / 4);
+    let checked = match kind {
+        // With the spare agents, up to nine.
+        2 => {
+            let cluster = workload::cluster(seed, [3, 5, 3, 7][variant as usize % 4], FaultPlan::swarm());
+            cluster.hints().fault_time(30 * S).workload(workload::leases).run()
+        }
+        3 => {
+            let cluster = workload::cluster(seed, [3, 5][variant as usize % 2], FaultPlan::lasting());
+            cluster.hints().voters_max(5).fault_time(70 * S).workload(workload::lasting).run()
+        }
+        _ => {
+            let storage = if kind == 0 { Storage::Memory } else { Storage::Disks };
+            let script = async |fleet: &Fleet| fleet.with_client(come_and_go(fleet)).await;
+            return Setup { seed, storage, bug: None }.run_with_hints(script);
+        }
+    };
+    checked.map(drop).map_err(|failure| {
+        let faults: Vec<String> = failure.history.faults.iter().map(ToString::to_string).collect();
+        format!("{failure}\n{}", faults.join("\n"))
+    })
+}
+
+#[test]
+fn all_rules_hold_with_hints() {
+    run_seeds(seeds(1, 200), run);
+}

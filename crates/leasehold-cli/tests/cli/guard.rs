@@ -6,11 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Cluster, LONG_TTL, Process, SHORT_TTL, is_alive, parent_of, pause, proc_stat, wait_for},
+    harness::{
+        Cluster, LONG_TTL, Process, SHORT_TTL, is_alive, parent_of, pause, proc_stat, send_signal, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -57,7 +59,7 @@ impl Drop for Pids {
             let Ok(pid) = fs::read_to_string(file.unwrap().path()).unwrap().trim().parse() else { continue };
             // The process id may have been reused.
             if fs::read_to_string(format!("/proc/{pid}/environ")).is_ok_and(|all| all.contains(&variable)) {
-                signal(pid, Signal::KILL);
+                send_signal(pid, Signal::KILL);
             }
         }
     }
@@ -66,10 +68,6 @@ impl Drop for Pids {
 fn group_and_session(pid: i32) -> (String, String) {
     let fields = proc_stat(pid).unwrap();
     (fields[2].clone(), fields[3].clone())
-}
-
-fn signal(pid: i32, signal: Signal) {
-    kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
 }
 
 fn all_ended(pids: &[i32]) -> Option<()> {
@@ -122,7 +120,7 @@ fn the_lease_is_kept_while_a_daemon_of_the_command_runs() {
     let (run, daemon) = run_daemon(&agent);
     pause(Duration::from_secs(5));
     assert!(is_alive(daemon) && agent.json(&["holder", "x"])["held"] == true);
-    signal(daemon, Signal::TERM);
+    send_signal(daemon, Signal::TERM);
     assert_eq!(run.wait().code, 128 + 15);
     assert_eq!(agent.json(&["holder", "x"])["held"], false);
 
@@ -160,7 +158,7 @@ fn the_command_ends_when_the_guard_is_killed() {
     let agent = SingleAgent::start("20s");
     let (run, pids) = run_stubborn(&agent, &[], KEEP_RUNNING);
     let all = pids.wait_started(&run);
-    signal(parent_of(all[0]), Signal::KILL);
+    send_signal(parent_of(all[0]), Signal::KILL);
     let output = run.wait();
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stderr.contains("guard process was killed"), "{}", output.stderr);
@@ -176,7 +174,7 @@ fn the_command_ends_when_the_guard_is_stopped_and_no_agent_answers() {
     let mut command = cluster.command(&["run", "x", "--", "sh", "-c", &script]);
     let run = Process::spawn(command.env("DIR", pids.path()));
     let all = pids.wait_started(&run);
-    signal(parent_of(all[0]), Signal::STOP);
+    send_signal(parent_of(all[0]), Signal::STOP);
     cluster.signal_all(Signal::STOP);
     let silent = Instant::now();
     wait_for("the end of all processes", || all_ended(&all));

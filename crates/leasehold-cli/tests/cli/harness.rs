@@ -205,6 +205,17 @@ pub(crate) fn is_alive(pid: i32) -> bool {
 /// Waits until a stop has taken effect. Until one thread of the process has seen that signal, the others go on.
 pub(crate) fn send_signal(pid: i32, signal: Signal) {
     kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+    wait_for_effect(pid, signal);
+}
+
+/// The same for a process that may have ended.
+#[cfg(target_os = "linux")]
+pub(crate) fn send_signal_if_alive(pid: i32, signal: Signal) {
+    let _ = kill_process(Pid::from_raw(pid).unwrap(), signal);
+    wait_for_effect(pid, signal);
+}
+
+fn wait_for_effect(pid: i32, signal: Signal) {
     if signal == Signal::STOP {
         let has_stopped = || proc_stat(pid).is_none_or(|fields| matches!(&*fields[0], "T" | "Z" | "X"));
         wait_for("the process to stop", || has_stopped().then_some(()));

@@ -22,11 +22,14 @@ use rustix::{
         AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg,
         sockopt::socket_domain,
     },
-    process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open},
+    process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open},
 };
 
 use crate::{
-    harness::{Cluster, SHORT_TTL, is_alive, leasehold, parent_of, proc_stat, report_skipped, wait_for},
+    harness::{
+        Cluster, SHORT_TTL, is_alive, leasehold, parent_of, proc_stat, report_skipped, send_signal_if_alive,
+        wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -83,11 +86,6 @@ fn find_guard(run: i32) -> Option<i32> {
     None
 }
 
-/// The process may have ended.
-fn signal(pid: i32, signal: Signal) {
-    let _ = kill_process(Pid::from_raw(pid).unwrap(), signal);
-}
-
 fn has_children(pid: i32) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse::<i32>().ok());
@@ -107,10 +105,10 @@ fn a_guard_that_was_stopped_until_the_lease_expired_does_not_start_the_command()
             first.process.kill();
             return None;
         };
-        signal(guard, Signal::STOP);
+        send_signal_if_alive(guard, Signal::STOP);
         wait_for("the guard to stop", || proc_stat(guard).filter(|fields| fields[0] == "T"));
         if first.started().is_some() || has_children(guard) {
-            signal(guard, Signal::CONT);
+            send_signal_if_alive(guard, Signal::CONT);
             first.process.kill();
             return None;
         }
@@ -118,7 +116,7 @@ fn a_guard_that_was_stopped_until_the_lease_expired_does_not_start_the_command()
     });
     let second = cluster.run(&name, "second", &[]);
     second.wait_started();
-    signal(guard, Signal::CONT);
+    send_signal_if_alive(guard, Signal::CONT);
     assert_eq!(first.process.wait().code, 76);
     wait_for("the guard to end", || (!is_alive(guard)).then_some(()));
     assert!(!cluster.path(&name).exists(), "two commands at once");
@@ -151,9 +149,9 @@ fn run_ends_the_command_if_the_guard_is_stopped_and_its_socket_is_full() {
     let mut run = agent.spawn(&["run", "x", "--", "sh", "-c", script]);
     let pid: i32 = wait_for("the command to start", || run.stdout().trim().parse().ok());
     let guard = parent_of(pid);
-    signal(guard, Signal::STOP);
+    send_signal_if_alive(guard, Signal::STOP);
     if let Err(error) = fill_unix_sockets(run.pid()) {
-        signal(guard, Signal::CONT);
+        send_signal_if_alive(guard, Signal::CONT);
         return report_skipped("a guard whose socket is full", &format!("can't access the socket: {error}"));
     }
     let next = agent.queue("x", "next", &[]);

@@ -224,7 +224,7 @@ impl AgentBuilder {
     /// An agent that is not among the founders joins their cluster. An agent that lost its data joins the others again.
     ///
     /// Hazard: if *all* founders lost their data, they form a new
-    /// cluster, even if agents that joined later still run the old one. Then a name can have two holders, so stop those
+    /// cluster, even if agents that joined later still run the old one, unless its leader calls them in time. Then a name can have two holders, so stop those
     /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
     /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {

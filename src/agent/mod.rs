@@ -207,7 +207,7 @@ impl Agent {
 
     /// Forms a new cluster of this agent and those that it has [discovered](AgentBuilder::discover), which grants at once. Call it
     /// once, after [`AgentBuilder::start_in_background`]; then [`ready`](Self::ready) returns. With
-    /// [hints](crate::peers::Peers::hints), it first waits until they have had no new address for 3 s.
+    /// [hints](crate::peers::Peers::hints), it first waits until they have had no new address for some seconds.
     ///
     /// Hazard: you vouch that there is no cluster which these agents can't reach, and that the leases of an older one have ended.
     /// So never call it at every start: use [`AgentBuilder::expect`] for that.

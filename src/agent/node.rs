@@ -191,14 +191,12 @@ impl Node {
                  agent that runs"
             ),
         }
-        if let Some(discovery) = settings.discovery() {
-            let cluster = match loss {
-                Loss::MajorityEnded => Some(self.context.cluster),
-                Loss::Replaced(newer) => Some(newer),
-                Loss::NeverFormed | Loss::NoMemberFound => None,
-            };
-            let members = self.context.consensus.membership().members.into_values();
-            discovery.contacts.remember(cluster, members.map(|(member, _)| member.addr));
+        let members =
+            self.context.consensus.membership().members.into_values().map(|(member, _)| member.addr);
+        match loss {
+            Loss::MajorityEnded => settings.contacts.remember(Some(self.context.cluster), members),
+            Loss::Replaced(newer) => settings.contacts.remember(Some(newer), members),
+            Loss::NeverFormed | Loss::NoMemberFound => {}
         }
         settings.older_leases.exit();
         settings.older_leases.note(settings, self.other_clusters.leases());

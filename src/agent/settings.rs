@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     backends::Backends,
-    fleet::{discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
+    fleet::{contacts::Contacts, discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
     membership::{departure::Departure, planner::MembershipPolicy},
 };
 use crate::{
@@ -33,6 +33,8 @@ pub(crate) struct AgentSettings {
     pub(super) listen: String,
     pub(super) address: OwnAddress,
     pub(super) start_mode: StartMode,
+    /// With discovery, its own.
+    pub(super) contacts: Arc<Contacts>,
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
@@ -84,6 +86,11 @@ impl AgentSettings {
 
     fn is_formed_by_command(&self) -> bool {
         self.discovery().is_some_and(|discovery| discovery.expect.is_none() && discovery.founders.is_empty())
+    }
+
+    /// The agents in the settings or in the last listing, and the contacts that have answered. This agent may be one of them.
+    pub(super) fn known_addresses(&self) -> Vec<String> {
+        self.start_mode.addresses().into_iter().chain(self.contacts.kin()).collect()
     }
 
     /// The founders, if this agent is one of them.
@@ -179,7 +186,7 @@ impl StartMode {
             Self::Bootstrap(addresses) | Self::Join(addresses) | Self::JoinFounders(addresses) => {
                 addresses.clone()
             }
-            Self::Discover(discovery) => discovery.known_addresses(),
+            Self::Discover(discovery) => discovery.last_hosts(),
         }
     }
 }

@@ -192,7 +192,7 @@ impl Connector {
             }
             // A slow name must not delay the others. It is looked up again for its connection.
             let times = (NEXT_AGENT_DELAY.min(remaining / 4), ATTEMPT_TIMEOUT.min(remaining / 2));
-            let Found { hosts, failure: why_none } = self.search(transport, times, FIRST_WAVE).await;
+            let Found { hosts, failure: why_none, .. } = self.search(transport, times, FIRST_WAVE).await;
             if hosts.is_empty() {
                 failure = failure.filter(|_| times.1 < SHORT_ATTEMPT).or(Some(self.unreachable(why_none)));
                 runtime::sleep(PAUSE).await;
@@ -317,7 +317,7 @@ impl Connector {
         let (caller, may_have_formed) = (transport.as_ref(), &AtomicBool::new(false));
         let result = repeat_init(clock, within, |timeout| async move {
             // Sorted, so that two commands at the same time reach the same agent.
-            let Found { mut hosts, failure } = self.hosts(caller).await;
+            let Found { mut hosts, failure, .. } = self.hosts(caller).await;
             hosts.sort();
             let mut failures = Vec::from_iter(hosts.is_empty().then_some(failure));
             for host in hosts {
@@ -367,7 +367,8 @@ impl Connector {
             return self.connect(&runtime::clock::SystemClock, time).await.ok();
         }
         let (transport, identity) = self.transport();
-        let mut hosts = self.hosts(transport.as_ref()).await.hosts;
+        let times = (ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT + allowance);
+        let mut hosts = self.search(transport.as_ref(), times, FIRST_WAVE).await.hosts;
         if self.has_hints() {
             hosts.retain(|host| !known.contains(host));
             hosts.extend(known);

@@ -18,6 +18,8 @@ use crate::{
 pub(super) const FIRST_WAVE: usize = 4;
 /// How many hints are asked first for an operator, who wants to see all agents.
 pub(super) const FIRST_WAVE_OF_OPERATOR: usize = 64;
+/// The most hints that are asked at a time.
+const OPEN_MAX: usize = 128;
 /// How long the hints of a wave may be silent until the next ones are asked as well.
 const WAVE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -45,7 +47,7 @@ pub(super) async fn probe(
     };
     let (mut probed, mut open) = (Probed::default(), FuturesUnordered::new());
     while probed.agents.is_empty() && !(hints.is_empty() && open.is_empty()) {
-        open.extend(hints.drain(..wave.min(hints.len())).map(ask));
+        open.extend(hints.drain(..wave.min(hints.len()).min(OPEN_MAX - open.len())).map(ask));
         wave = wave.saturating_mul(2);
         let began = Stopwatch::start();
         loop {

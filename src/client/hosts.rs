@@ -39,6 +39,8 @@ impl Lookup {
             join_all(addresses.iter().map(|address| runtime::timeout(within, transport.resolve(address))))
                 .await;
         let (mut last, mut expanded) = (runtime::lock(&self.last), Vec::new());
+        // A list of peers changes.
+        last.retain(|address, _| addresses.contains(address));
         for (address, answer) in addresses.iter().zip(answers) {
             // A slow lookup goes on, and the transport keeps its answer.
             if let Some(mut hosts) =

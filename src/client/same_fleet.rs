@@ -143,7 +143,8 @@ impl Connector {
     pub(super) async fn statuses(&self, within: Duration) -> Statuses {
         let (transport, _identity) = self.transport();
         self.wait_for_peers(within / 2).await;
-        let mut hosts = self.search(&*transport, (within, within / 2), FIRST_WAVE_OF_OPERATOR).await.hosts;
+        let found = self.search(&*transport, (within, within / 2), FIRST_WAVE_OF_OPERATOR).await;
+        let mut hosts = if found.hosts.is_empty() { found.failed } else { found.hosts };
         hosts.sort();
         let question = Call::status();
         let answers =

@@ -19,7 +19,9 @@ const STEADY_TIME: Duration = Duration::from_millis(300);
 pub(super) struct Found {
     /// The hosts to ask. Empty only if the client has nothing but lists of peers.
     pub(super) hosts: Vec<String>,
-    /// Why there are none.
+    /// Some of the hints at which no agent has answered.
+    pub(super) failed: Vec<String>,
+    /// Why there are no hosts.
     pub(super) failure: String,
 }
 
@@ -52,7 +54,7 @@ impl Connector {
         );
         let mut hosts = self.lookup.expand(transport, &listed, lookup).await;
         if self.peers.is_empty() {
-            return Found { hosts, failure: String::new() };
+            return Found { hosts, failed: Vec::new(), failure: String::new() };
         }
         let mut hints = Peers::union(&self.peers, false, kind);
         hints.retain(|hint| !hosts.contains(hint));
@@ -63,7 +65,8 @@ impl Connector {
         hosts.extend(probed.agents.iter().chain(refusing.map(|(hint, _)| hint)).cloned());
         let fault = self.peers.iter().find_map(|list| list.read(kind).1);
         let failure = probed.failures.first().map(|(_, error)| error.to_string()).or(fault);
-        Found { hosts, failure: failure.unwrap_or_else(|| "the list of peers is empty".to_owned()) }
+        let failed = probed.failures.into_iter().map(|(hint, _)| hint).collect();
+        Found { hosts, failed, failure: failure.unwrap_or_else(|| "the list of peers is empty".to_owned()) }
     }
 
     /// Waits until the lists have addresses and stay the same, at most for this time. For a search that isn't repeated.

@@ -23,7 +23,7 @@ pub(crate) struct Introduction {
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
     /// The hosts that discovery lists for it. Without a cluster, only if it is one of them and is looking for one. With a cluster,
-    /// release 0.1.1 sends none.
+    /// release 0.1.1 sends none. An agent with only hints sends an empty list when it is ready to form a cluster.
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,

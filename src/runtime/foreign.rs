@@ -1,21 +1,44 @@
 //! Runs a future of the program so that it can't harm the library's thread.
 
-use std::future::Future;
+use std::{
+    io,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+};
 
-use tokio::runtime::Handle;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Notify;
 
-use super::tokio_runtime::spawn_blocking;
+use super::{BoxFuture, tokio_runtime::spawn_blocking};
 
-/// Makes a future and polls it on a thread of its own, where it may block or panic. `None` after a panic. Dropping the result drops
-/// that future at its next await.
+#[derive(Default)]
+struct Wakeup(Notify);
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Makes each poll of a future on a thread for blocking work, where it may block or panic. `None` after a panic. A future that only
+/// waits takes no thread. Its sockets and timers belong to the current runtime, so they work while the program's own runtime is busy.
 ///
-/// Its sockets and timers belong to the current runtime, so they work while the program's own runtime is busy.
-pub(crate) async fn run_foreign<F>(make: impl FnOnce() -> F + Send + 'static) -> Option<F::Output>
-where
-    F: Future<Output: Send + 'static>,
-{
-    let (stop, runtime) = (CancellationToken::new(), Handle::current());
-    let _stop_on_drop = stop.clone().drop_guard();
-    spawn_blocking(move || runtime.block_on(stop.run_until_cancelled(make()))).await.ok().flatten()
+/// `admit` limits the threads: its result is kept until the poll has ended. Cancel-safe.
+pub(crate) async fn run_foreign<T: Send + 'static, Permit: Send + 'static>(
+    mut future: BoxFuture<'static, T>,
+    admit: impl Fn() -> io::Result<Permit>,
+) -> io::Result<Option<T>> {
+    let wakeup = Arc::new(Wakeup::default());
+    loop {
+        let (permit, waker) = (admit()?, Waker::from(wakeup.clone()));
+        let poll = spawn_blocking(move || {
+            let _permit = permit;
+            (future.as_mut().poll(&mut Context::from_waker(&waker)), future)
+        });
+        match poll.await {
+            Ok((Poll::Ready(output), _)) => return Ok(Some(output)),
+            Ok((Poll::Pending, waiting)) => future = waiting,
+            Err(_) => return Ok(None),
+        }
+        wakeup.0.notified().await;
+    }
 }

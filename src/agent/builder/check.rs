@@ -7,6 +7,7 @@ use crate::{
     admission::Admission,
     agent::{
         fleet::{
+            contacts::Contacts,
             discovery::{Discovery, Sources},
             older_leases::OlderLeaseWait,
         },
@@ -67,12 +68,17 @@ impl AgentBuilder {
         self.check_membership(&mut faults);
         let (timing, ttl_max) = self.checked_timing(&mut faults);
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
+        let contacts = match &start_mode {
+            StartMode::Discover(discovery) => discovery.contacts.clone(),
+            _ => Arc::new(Contacts::new(Vec::new(), Vec::new(), self.backends.address_kind(), false)),
+        };
         Ok(AgentSettings {
             name,
             cluster_name,
             listen,
             address: OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some()),
             start_mode,
+            contacts,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
             is_standby: false.into(),

@@ -50,8 +50,6 @@ pub(crate) struct Answers {
 
 #[derive(Debug, Default)]
 struct Host {
-    /// False if no answer has had it, and it is only [watched](Answers::watch).
-    was_listed: bool,
     missing: Option<Missing>,
     is_gone: bool,
 }
@@ -78,7 +76,7 @@ impl Answers {
     /// Adds the hosts of some names, while other names have failed. This proves nothing about other hosts.
     pub(crate) fn add_part(&mut self, answer: &BTreeSet<String>) {
         for host in answer {
-            self.hosts.insert(host.clone(), Host { was_listed: true, ..Host::default() });
+            self.hosts.insert(host.clone(), Host::default());
         }
         let extra = self.hosts.len().saturating_sub(HOSTS_MAX);
         let others = self.hosts.iter().filter(|(host, _)| extra > 0 && !answer.contains(*host));
@@ -128,7 +126,7 @@ impl Answers {
             return;
         }
         let is_recent = |missing: &Missing| now.since(missing.since) < 2 * MISSING_MAX;
-        let returns = |host: &Host| host.was_listed && host.missing.as_ref().is_none_or(is_recent);
+        let returns = |host: &Host| host.missing.as_ref().is_none_or(is_recent);
         let is_swap = answer.difference(&last).any(|host| self.hosts.get(host).is_some_and(returns));
         let before = self.swaps.as_ref().filter(|it| it.length == length && now < it.until);
         let count = before.map_or(0, |it| it.count).saturating_add(u32::from(is_swap));
@@ -140,7 +138,7 @@ impl Answers {
 
     /// The hosts that count as listed.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &String> {
-        self.hosts.iter().filter(|(_, host)| host.was_listed && !host.is_gone).map(|(name, _)| name)
+        self.hosts.iter().filter(|(_, host)| !host.is_gone).map(|(name, _)| name)
     }
 
     /// Whether the last answer was a sample.
@@ -148,12 +146,9 @@ impl Answers {
         self.is_sample
     }
 
-    /// Counts the answers without this host from now on, also if none has had it yet. Only for a host that the name service is
-    /// known to have listed, to this agent or to another one.
-    pub(crate) fn watch(&mut self, host: &str) {
-        if !self.hosts.contains_key(host) {
-            self.hosts.insert(host.to_owned(), Host::default());
-        }
+    /// Whether any answer has had this host.
+    pub(crate) fn has_had(&self, host: &str) -> bool {
+        self.hosts.contains_key(host)
     }
 
     /// Whether this host has been missing for long enough.
@@ -165,7 +160,7 @@ impl Answers {
     pub(crate) fn is_missing(&self, host: &str) -> bool {
         self.is_gone(host)
             || !self.is_sample
-                && self.hosts.contains_key(host)
+                && self.has_had(host)
                 && self.last.as_ref().is_some_and(|(last, _)| !last.contains(host))
     }
 }

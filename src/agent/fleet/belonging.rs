@@ -80,13 +80,13 @@ pub(crate) enum Decision {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Wait {
     pub(crate) what: String,
-    pub(crate) remedy: &'static str,
+    pub(crate) remedy: String,
     pub(crate) failures: Failures,
 }
 
 impl Decision {
-    pub(super) fn wait(what: impl Into<String>, remedy: &'static str, failures: Failures) -> Self {
-        Self::Wait(Wait { what: what.into(), remedy, failures })
+    pub(super) fn wait(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
+        Self::Wait(Wait { what: what.into(), remedy: remedy.into(), failures })
     }
 }
 

@@ -3,7 +3,7 @@
 //! | contact | is asked |
 //! | --- | --- |
 //! | a hint: from the program, or a founder or a member to join beside those | in turn, a limited number in each round |
-//! | a member of the cluster that the agent has forgotten, or has in its data directory | until the agent is ready |
+//! | a member of the cluster that the agent has forgotten, or has in its data directory | until the agent is ready; beside a complete list only now and then, because a round waits for silent ones |
 //! | an agent that has called from another cluster | once |
 //! | any of these that has answered as an agent of this fleet | until it fails to |
 //!
@@ -31,7 +31,11 @@ const FORMER_HINTS_MAX: usize = MEMBERS_MAX;
 /// The most callers that wait for the next round.
 const CALLERS_MAX: usize = 16;
 /// Hints have settled when none was new for this long. Gossip needs a few of its rounds to reach a new peer.
-pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The same on the program's own network, while a hint hasn't answered. Its dial may take 6 s.
+const SETTLE_TIME_WITH_SLOW_DIALS: Duration = Duration::from_secs(7);
+/// Beside a complete list, the former members are asked once in this time.
+const FORMER_MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 /// A member counts as calling for this long after its last call.
 const CALL_MEMORY: Duration = Duration::from_secs(5);
 
@@ -40,6 +44,7 @@ pub(crate) struct Contacts {
     lists: Vec<Peers>,
     fixed: Vec<String>,
     kind: AddressKind,
+    has_complete_list: bool,
     state: Mutex<State>,
 }
 
@@ -51,6 +56,7 @@ struct State {
     last_new_hint: Option<Moment>,
     former_cluster: Option<ClusterId>,
     former_members: BTreeSet<String>,
+    former_members_asked: Option<Moment>,
     callers: BTreeSet<String>,
     /// The agents of this fleet that have answered.
     kin: BTreeSet<String>,
@@ -70,8 +76,13 @@ pub(crate) struct Turn {
 
 impl Contacts {
     /// Only the hints among the `lists` count. `fixed` are more of them.
-    pub(crate) fn new(lists: Vec<Peers>, fixed: Vec<String>, kind: AddressKind) -> Self {
-        Self { lists, fixed, kind, state: Mutex::default() }
+    pub(crate) fn new(
+        lists: Vec<Peers>,
+        fixed: Vec<String>,
+        kind: AddressKind,
+        has_complete_list: bool,
+    ) -> Self {
+        Self { lists, fixed, kind, has_complete_list, state: Mutex::default() }
     }
 
     pub(crate) fn hints(&self) -> BTreeSet<String> {
@@ -88,7 +99,7 @@ impl Contacts {
     /// Chooses the contacts to ask now, except those that are `skipped`.
     pub(crate) fn next_turn(&self, now: Moment, skipped: impl Fn(&String) -> bool, has_leader: bool) -> Turn {
         let (hints, mut state) = (self.hints(), lock(&self.state));
-        let State { hints: asked, rounds, last_new_hint, .. } = &mut *state;
+        let State { hints: asked, rounds, last_new_hint, kin, .. } = &mut *state;
         if asked.len() > hints.len() + FORMER_HINTS_MAX {
             asked.retain(|hint, _| hints.contains(hint));
         }
@@ -103,19 +114,28 @@ impl Contacts {
             waiting.push((last_round, hint));
         }
         waiting.sort();
+        let may_be_dialing =
+            self.kind == AddressKind::Text && waiting.iter().any(|(_, hint)| !kin.contains(hint));
+        let settle_time = if may_be_dialing { SETTLE_TIME_WITH_SLOW_DIALS } else { SETTLE_TIME };
         let count = if has_leader { HINTS_PER_ROUND_OF_MEMBER } else { HINTS_PER_ROUND };
         let has_unasked = waiting.get(count).is_some_and(|(last_round, _)| *last_round == 0);
         let mut addresses: BTreeSet<String> = waiting.into_iter().take(count).map(|(_, hint)| hint).collect();
         (*rounds, *last_new_hint) = (*rounds + 1, Some(last_new));
         asked.extend(addresses.iter().map(|hint| (hint.clone(), *rounds)));
-        let State { former_cluster, former_members, callers, kin, .. } = &*state;
-        addresses.extend(former_members.iter().chain(callers).chain(kin).filter(|it| !skipped(it)).cloned());
+        let State { former_cluster, former_members, former_members_asked, callers, kin, .. } = &mut *state;
+        let is_recent = |at: Moment| at <= now && now.since(at) < FORMER_MEMBERS_INTERVAL;
+        let is_due = !self.has_complete_list || !former_members_asked.is_some_and(is_recent);
+        if is_due {
+            *former_members_asked = Some(now);
+        }
+        let others = former_members.iter().filter(|_| is_due).chain(&*callers).chain(&*kin);
+        addresses.extend(others.filter(|it| !skipped(it)).cloned());
         let has_hints = self.lists.iter().any(|list| !list.is_complete());
         Turn {
             addresses,
             former_members: former_members.clone(),
             former_cluster: *former_cluster,
-            has_unsettled_hints: has_hints && (has_unasked || now.since(last_new) < SETTLE_TIME),
+            has_unsettled_hints: has_hints && (has_unasked || now.since(last_new) < settle_time),
         }
     }
 
@@ -146,6 +166,15 @@ impl Contacts {
     pub(crate) fn remember(&self, cluster: Option<ClusterId>, members: impl IntoIterator<Item = String>) {
         let mut state = lock(&self.state);
         (state.former_cluster, state.former_members) = (cluster, members.into_iter().collect());
+        state.former_members_asked = None;
+    }
+
+    /// Adds a member of the cluster that the agent is about to join. It may be cut off again before it learns of the others.
+    pub(crate) fn remember_member(&self, address: &str) {
+        let members = &mut lock(&self.state).former_members;
+        if members.len() < 2 * MEMBERS_MAX {
+            members.insert(address.to_owned());
+        }
     }
 
     /// Notes the address of an agent that has called from another cluster. A list may hide it from this one.
@@ -174,7 +203,7 @@ mod tests {
 
     fn contacts() -> (Peers, Contacts) {
         let hints = Peers::hints();
-        (hints.clone(), Contacts::new(vec![hints], Vec::new(), AddressKind::Text))
+        (hints.clone(), Contacts::new(vec![hints], Vec::new(), AddressKind::HostAndPort, false))
     }
 
     fn turn(contacts: &Contacts, seconds: u64) -> Turn {
@@ -184,7 +213,7 @@ mod tests {
     #[test]
     fn many_hints_are_asked_in_turn_and_settle_when_all_were_asked() {
         let (hints, contacts) = contacts();
-        hints.set(0..200);
+        hints.set((1..=200).map(|port| format!("a:{port}")));
         let turns: Vec<Turn> = (0..4).map(|round| turn(&contacts, 10 * round)).collect();
         assert!(turns.iter().all(|turn| turn.addresses.len() == HINTS_PER_ROUND));
         assert_eq!(turns.iter().flat_map(|turn| &turn.addresses).collect::<BTreeSet<_>>().len(), 200);
@@ -202,7 +231,7 @@ mod tests {
             (6, "abc", true),
             (9, "", false),
         ] {
-            hints.set(listed.chars());
+            hints.set(listed.chars().map(|host| format!("{host}:1")));
             assert_eq!(turn(&contacts, second).has_unsettled_hints, is_unsettled, "at {second} s");
         }
     }
@@ -221,7 +250,7 @@ mod tests {
     fn endless_new_hints_take_limited_memory() {
         let (hints, contacts) = contacts();
         for round in 0..20 {
-            hints.set(round * 500..);
+            hints.set((1..).map(|port| format!("host-{round}:{port}")));
             turn(&contacts, round);
         }
         assert!(lock(&contacts.state).hints.len() <= 3 * MEMBERS_MAX);

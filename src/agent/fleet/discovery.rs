@@ -7,16 +7,17 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU32, Ordering},
     },
+    time::Duration,
 };
 
 use futures_util::future::join_all;
+use tokio::sync::Notify;
 
 use super::{answers::Answers, contacts::Contacts, loopback, voters::Voters};
 use crate::{
     agent::progress_log::Failures,
     config::{AddressKind, Peers},
-    raft::Member,
-    runtime::{clock::Clock, injected_bug::injected, lock},
+    runtime::{self, clock::Clock, injected_bug::injected, lock},
     transport::Transport,
     types::limits::MEMBERS_MAX,
 };
@@ -26,8 +27,10 @@ const SAMPLES_BEFORE_WARNING: u32 = 10;
 
 /// What messages call the program's complete lists.
 const PEER_LIST: &str = "the list of peers";
-/// The most addresses in [`Discovery::were_listed`].
-const WERE_LISTED_MAX: usize = 2 * MEMBERS_MAX;
+/// The most entries in [`Discovery::answered_at`].
+const ALIASES_MAX: usize = 2 * MEMBERS_MAX;
+/// The shortest time between two listings for new agents.
+const LISTING_PAUSE: Duration = Duration::from_millis(200);
 
 /// Where an agent looks for others, according to its settings.
 pub(crate) struct Sources {
@@ -44,7 +47,7 @@ pub(crate) struct Discovery {
     /// DNS names or addresses, sorted.
     pub(crate) names: Vec<String>,
     complete_lists: Vec<Peers>,
-    pub(crate) contacts: Contacts,
+    pub(crate) contacts: Arc<Contacts>,
     /// If there are any, only they form a cluster.
     pub(crate) founders: Vec<String>,
     kind: AddressKind,
@@ -56,9 +59,11 @@ pub(crate) struct Discovery {
     samples: AtomicU32,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
-    /// The addresses of agents that these names are known to have listed, the latest first. A cache may have hidden them from this
-    /// agent, and such an address may be a name that has no host any more.
-    were_listed: Mutex<VecDeque<String>>,
+    /// The addresses of agents that have answered at another listed host, each with that host. The latest comes first. Such an
+    /// address is usually a name, which has no host any more when its agent is gone.
+    answered_at: Mutex<VecDeque<(String, String)>>,
+    /// Notified when an agent calls that the last listing lacks.
+    unlisted_caller: Notify,
     /// The voters of the cluster in memory that the agent has survived, until it has another one.
     pub(crate) survived: Mutex<Option<Voters>>,
 }
@@ -90,8 +95,10 @@ impl Discovery {
         let Sources { names, peers, founders, join, kind } = sources;
         let complete_lists: Vec<Peers> = peers.iter().filter(|list| list.is_complete()).cloned().collect();
         injected!(HintsCountAsComplete => let complete_lists = peers.clone());
-        let contacts = Contacts::new(peers, founders.iter().cloned().chain(join).collect(), kind);
-        let (answers, samples, last_hosts, were_listed, survived) = Default::default();
+        let has_complete_list = !names.is_empty() || !complete_lists.is_empty();
+        let fixed = founders.iter().cloned().chain(join).collect();
+        let contacts = Arc::new(Contacts::new(peers, fixed, kind, has_complete_list));
+        let (answers, samples, last_hosts, answered_at, unlisted_caller, survived) = Default::default();
         Self {
             names,
             complete_lists,
@@ -103,7 +110,8 @@ impl Discovery {
             answers,
             samples,
             last_hosts,
-            were_listed,
+            answered_at,
+            unlisted_caller,
             survived,
         }
     }
@@ -181,41 +189,54 @@ impl Discovery {
         lock(&self.last_hosts).iter().cloned().collect()
     }
 
-    /// The last hosts, and the other addresses at which agents of this fleet have answered.
-    pub(crate) fn known_addresses(&self) -> Vec<String> {
-        self.contacts.kin().union(&lock(&self.last_hosts)).cloned().collect()
-    }
-
-    /// Notes that these names list the agent with this address, or will before it votes.
-    pub(crate) fn note_listed(&self, address: &str) {
-        let mut were_listed = lock(&self.were_listed);
-        if !were_listed.iter().any(|known| known == address) {
-            were_listed.truncate(WERE_LISTED_MAX - 1);
-            were_listed.push_front(address.to_owned());
+    /// Notes that the agent with this address has answered at a listed host.
+    pub(crate) fn note_answer(&self, address: &str, host: &str) {
+        let mut answered_at = lock(&self.answered_at);
+        answered_at.retain(|(known, _)| known != address);
+        if address != host {
+            answered_at.truncate(ALIASES_MAX - 1);
+            answered_at.push_front((address.to_owned(), host.to_owned()));
         }
     }
 
-    /// The addresses of those of these members that were listed, and are not any more. None of them, unless all names resolve and
-    /// list the `own` address: a machine that is cut off gets no useful answer. Cancel-safe.
+    pub(crate) fn note_caller(&self, address: &str) {
+        if !self.has_only_hints() && !lock(&self.last_hosts).contains(address) {
+            self.unlisted_caller.notify_one();
+        }
+    }
+
+    /// Resolves the names soon after a new agent has called. It may get a vote and end before the next round, and its end would never
+    /// count if no answer has had it. Runs until it is dropped.
+    pub(crate) async fn list_new_agents(&self, transport: &dyn Transport) {
+        loop {
+            self.unlisted_caller.notified().await;
+            self.list(transport).await;
+            runtime::sleep(LISTING_PAUSE).await;
+        }
+    }
+
+    /// Those of these addresses that were listed, and are not any more. None of them, unless all names resolve and list the `own`
+    /// address: a machine that is cut off gets no useful answer. Cancel-safe.
     pub(crate) async fn unlisted<'a>(
         &self,
         transport: &dyn Transport,
         own: &str,
-        members: impl IntoIterator<Item = &'a Member>,
+        addresses: impl IntoIterator<Item = &'a String>,
         certainty: Certainty,
     ) -> BTreeSet<&'a String> {
-        let members: Vec<&Member> = members.into_iter().collect();
+        let addresses: Vec<&String> = addresses.into_iter().collect();
         let listing = self.list(transport).await;
         let mut unlisted = BTreeSet::new();
         if !listing.failures.is_empty() || listing.hosts_of(transport, own).await.is_empty() {
             return unlisted;
         }
-        for Member { addr: address, learner_only, .. } in members {
-            let hosts = listing.resolve(transport, address).await;
-            // An agent that never votes needs no listing.
-            let was_listed = !learner_only && lock(&self.were_listed).contains(address);
-            let mut answers = lock(&self.answers);
-            hosts.iter().filter(|_| was_listed).for_each(|host| answers.watch(host));
+        for address in addresses {
+            let mut hosts = listing.resolve(transport, address).await;
+            hosts.extend(
+                lock(&self.answered_at).iter().filter(|(of, _)| of == address).map(|(_, host)| host.clone()),
+            );
+            let answers = lock(&self.answers);
+            hosts.retain(|host| answers.has_had(host) || listing.hosts.contains(host));
             // No answer has the address that a listing has in the place of a loopback address.
             let is_replacement = |host: &String| {
                 listing.hosts.contains(host) && !answers.listed().any(|listed| listed == host)
@@ -225,7 +246,7 @@ impl Discovery {
                 Certainty::LastAnswer => answers.is_missing(host),
                 Certainty::ManyAnswers => answers.is_gone(host),
             };
-            if hosts.iter().all(is_unlisted) {
+            if !hosts.is_empty() && hosts.iter().all(is_unlisted) {
                 unlisted.insert(address);
             }
         }

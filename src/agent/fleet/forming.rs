@@ -9,7 +9,8 @@
 //!   the coordinator;
 //! - **by command,** if no agent of the fleet that answers knows a cluster. The agent that got the command is the coordinator.
 //!
-//! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints have settled.
+//! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints of every peer that
+//! answers have settled, and none of them knows of a cluster.
 //!
 //! Then the promises of `membership/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //! So two listings with a common agent form at most one cluster.
@@ -48,12 +49,15 @@ use super::{
     voters::{Sightings, Voters},
 };
 use crate::{
-    agent::{membership::manager::timing_difference, progress_log::Failures},
+    agent::{
+        membership::{address_check::BEHIND_NAT, manager::timing_difference},
+        progress_log::Failures,
+    },
     config::AddressKind,
     raft::Member,
     rpc::Introduction,
     runtime::injected_bug::injected,
-    types::NodeId,
+    types::{ClusterId, NodeId},
 };
 
 /// A cluster forms by itself when no host has been added for this long. That gives each agent several answers.
@@ -138,14 +142,21 @@ impl Newcomer<'_> {
             .then(|| Decision::wait(what, "this ends by itself", Failures::new()))
     }
 
-    /// Why this agent can't join the cluster at this host: that one relies on a complete list, which lacks this agent.
-    fn wait_for_listing(&self, host: &str) -> Option<Decision> {
+    /// Whether this agent may take part in a new cluster, as far as its contacts show. With only hints, the others wait for that.
+    pub(crate) fn is_ready_to_form(&self) -> bool {
+        self.existing_cluster().is_none() && self.caller.is_none() && self.wait_for_hints().is_none()
+    }
+
+    /// Why this agent can't join this cluster: that one relies on a complete list, which lacks this agent.
+    fn wait_for_listing(&self, cluster: ClusterId) -> Option<Decision> {
         let View { own, round } = self.view;
-        let member = round.agents.get(host)?;
-        let is_listed = member.listed.iter().flatten().any(|listed| *listed == own.member.addr);
-        let is_hidden =
-            round.listing.has_only_hints && member.expect.is_some() && !is_listed && !own.member.learner_only;
-        is_hidden.then(|| {
+        let relies_on_list =
+            |it: &&Introduction| it.expect.is_some() && it.cluster.is_some_and(|it| it.id == cluster);
+        let mut members = round.agents.values().chain(&round.witnesses).filter(relies_on_list);
+        let is_listed =
+            members.clone().flat_map(|it| it.listed.iter().flatten()).any(|it| *it == own.member.addr);
+        let host = &members.next()?.member.addr;
+        (round.listing.has_only_hints && !is_listed && !own.member.learner_only).then(|| {
             Decision::wait(
                 "waiting until the list of the cluster has this agent",
                 "a cluster that forms by itself has only voters that its list has; give this agent that list, or --learner-only",
@@ -174,7 +185,7 @@ impl Newcomer<'_> {
             });
         if let Some((host, cluster)) = newest.and_then(|it| Some((*it.hosts.first()?, it.known.id))) {
             return self
-                .wait_for_listing(host)
+                .wait_for_listing(cluster)
                 .or_else(|| Some(Decision::Join { host: host.clone(), cluster }));
         }
         let mut failures = members_of(&clusters);
@@ -191,7 +202,7 @@ impl Newcomer<'_> {
             "start or connect a majority of its voters, which `leasehold status` names; if they have ended for good, see \"Without a \
              majority\" in the manual's page \"Peer-to-peer\""
         } else {
-            "start a majority of its voters; in memory they forget it when discovery no longer lists that majority; if their data \
+            "start a majority of its voters; in memory they forget it when discovery no longer lists that majority, or else at a restart; if their data \
              directories are lost, see `leasehold disaster-recovery --help`"
         };
         (!failures.is_empty())
@@ -203,6 +214,13 @@ impl Newcomer<'_> {
         if own.listed.is_none() || own.member.learner_only {
             let remedy = "give the command to an agent that may vote, and that discovery lists";
             return Decision::wait("this agent can't form a cluster", remedy, Failures::new());
+        }
+        let hesitating =
+            round.agents.iter().filter(|(_, agent)| round.listing.has_only_hints && agent.listed.is_none());
+        let reason = "it has new hints, or knows of a cluster that this agent doesn't reach";
+        let failures: Failures = hesitating.map(|(host, _)| (host.clone(), reason.to_owned())).collect();
+        if !failures.is_empty() {
+            return Decision::wait("waiting for other peers", "if this lasts, see their logs", failures);
         }
         let others = round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
         self.wait_for_hints().unwrap_or_else(|| Decision::Form(self.founders(others.map(|(_, agent)| agent))))
@@ -241,7 +259,7 @@ impl Newcomer<'_> {
                     Failures::from([((*first).clone(), "it has not asked for a promise yet".to_owned())]);
                 return Decision::wait(
                     "waiting for the agent that forms the cluster",
-                    "see its log",
+                    format!("see its log; {BEHIND_NAT}"),
                     failures,
                 );
             }

@@ -117,11 +117,10 @@ impl<'a> View<'a> {
     }
 
     /// Whether such an agent counts for decisions. Beside a complete list it helps to form no cluster. And it stands in the way only if
-    /// its cluster can go on, or if it can find out that it can't.
+    /// its cluster can go on, or if its own list lets it find out that the cluster has ended.
     pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
-        let votes_with_discovery = !other.member.learner_only && !other.discover.is_empty();
-        self.round.listing.has_only_hints
-            || other.cluster.is_some_and(|it| it.has_leader || votes_with_discovery)
+        let lists_itself = other.listed.iter().flatten().any(|host| *host == other.member.addr);
+        self.round.listing.has_only_hints || other.cluster.is_some_and(|it| it.has_leader || lists_itself)
     }
 
     /// The clusters of the agents that answered.
@@ -164,13 +163,21 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The clusters whose voters must be asked, too: an agent of this fleet vouches for them, and there is another cluster.
+    /// The clusters whose voters must be asked, too: an agent of this fleet vouches for them, and there is another cluster. Or this
+    /// agent has only hints, and knows no member that may vote. Those say whether the cluster relies on a complete list.
     pub(crate) fn contested(self) -> Vec<SeenCluster<'a>> {
         let own = self.own.cluster.map(|it| it.id);
         let mut clusters = self.clusters();
         let ids: BTreeSet<ClusterId> = clusters.iter().map(|it| it.known.id).chain(own).collect();
+        let never_votes =
+            |host: &&String| self.round.agents.get(*host).is_some_and(|it| it.member.learner_only);
         clusters.retain(|it| {
-            ids.len() > 1 && Some(it.known.id) != own && it.known.has_leader && it.verdict == Verdict::Ours
+            let lacks_voter =
+                own.is_none() && self.round.listing.has_only_hints && it.hosts.iter().all(never_votes);
+            (ids.len() > 1 || lacks_voter)
+                && Some(it.known.id) != own
+                && it.known.has_leader
+                && it.verdict == Verdict::Ours
         });
         clusters
     }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     net::SocketAddr,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
@@ -177,15 +178,22 @@ impl Meetings {
     }
 
     /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
-    pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>, names: &[String]) {
-        let Some(discovery) = self.settings.discovery() else { return };
+    pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>) {
         let Some(address) = self.settings.backends.address_kind().normalize(address) else { return };
-        if !discovery.has_only_hints() && self.names() == names {
-            discovery.note_listed(&address);
+        if let Some(discovery) = self.settings.discovery() {
+            discovery.note_caller(&address);
         }
         if cluster.is_some() && cluster != self.bootstrapper.cluster() {
-            discovery.contacts.note_caller(address);
+            self.settings.contacts.note_caller(address);
         }
+    }
+
+    /// See [`Discovery::list_new_agents`]. Never resolves.
+    pub(crate) async fn list_new_agents(&self) -> Infallible {
+        if let Some(discovery) = self.settings.discovery() {
+            discovery.list_new_agents(&*self.transport).await;
+        }
+        std::future::pending().await
     }
 
     /// Notes any call. While a member of a cluster calls, an agent without a cluster advises no new one.
@@ -266,7 +274,7 @@ impl Meetings {
             Ok(agent) if agent.node == self.node_id => round.own_hosts.extend(is_in_listing.then_some(host)),
             Ok(agent) => {
                 if is_in_listing {
-                    discovery.note_listed(&agent.member.addr);
+                    discovery.note_answer(&agent.member.addr, &host);
                 }
                 round.agents.insert(host, agent);
             }

@@ -1,6 +1,6 @@
 //! [`OtherClusters`]: a member looks for other clusters, and does what is needed when it meets one.
 //!
-//! With discovery it asks the listed agents that are no members, which are usually none, and its contacts. The leader also asks the
+//! With discovery it asks the listed agents that are no members, which are usually none, and its contacts. Every leader asks the
 //! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, a member asks all
 //! that it knows. If its own cluster is the older one:
 //!
@@ -41,6 +41,13 @@ impl OtherClusters {
 
     /// Waits until a newer cluster has replaced this one. Never resolves without discovery. Cancel-safe.
     pub(crate) async fn wait_until_replaced(&self) -> Loss {
+        match runtime::select2(self.look_for_newer_cluster(), self.meetings.list_new_agents()).await {
+            runtime::Either::First(loss) => loss,
+            runtime::Either::Second(never) => match never {},
+        }
+    }
+
+    async fn look_for_newer_cluster(&self) -> Loss {
         let interval = self.settings.timing.reachable_within();
         loop {
             runtime::sleep(interval).await;
@@ -78,17 +85,21 @@ impl OtherClusters {
     /// Asks the agents that may belong to another cluster.
     async fn meet_agents(&self) -> Round {
         let (members, has_leader) = (self.consensus.membership().members, self.consensus.has_quorum());
+        let (replication, _) = self.consensus.replication();
+        let is_recent = |age: Duration| age < self.settings.timing.reachable_within();
+        let (mut known, mut missed) = (BTreeSet::new(), BTreeSet::new());
+        for (node, (member, _)) in &members {
+            let is_known =
+                has_leader && replication.get(node).is_none_or(|it| it.last_ack_age.is_some_and(is_recent));
+            let group = if is_known { &mut known } else { &mut missed };
+            group.insert(member.addr.clone());
+        }
         if let Some(discovery) = self.settings.discovery() {
-            let (replication, _) = self.consensus.replication();
-            let is_recent = |age: Duration| age < self.settings.timing.reachable_within();
-            let (mut known, mut missed) = (BTreeSet::new(), BTreeSet::new());
-            for (node, (member, _)) in members {
-                let is_known = has_leader
-                    && replication.get(&node).is_none_or(|it| it.last_ack_age.is_some_and(is_recent));
-                let group = if is_known { &mut known } else { &mut missed };
-                group.insert(member.addr);
-            }
             return self.meetings.round_of_member(discovery, &known, missed).await;
+        }
+        if has_leader && !self.settings.fixed_membership {
+            // The call tells an agent without a cluster where this one is.
+            join_all(missed.difference(&known).map(|address| self.meetings.meet(address))).await;
         }
         // An election is no reason to ask.
         if self.consensus.replica_age() < self.settings.timing.reachable_within() {
@@ -105,7 +116,7 @@ impl OtherClusters {
 
     /// Tells the other members of older leases, as long as they last. Runs until it is dropped.
     pub(crate) async fn pass_on_older_leases(self: Arc<Self>) {
-        let AgentSettings { older_leases, clock, timing, start_mode, .. } = &*self.settings;
+        let AgentSettings { older_leases, clock, timing, .. } = &*self.settings;
         let mut has_warned = false;
         loop {
             let reports = older_leases.to_pass_on(clock.now(), &self.replica);
@@ -125,7 +136,7 @@ impl OtherClusters {
             let mut addresses: Vec<String> =
                 self.consensus.membership().members.into_values().map(|(member, _)| member.addr).collect();
             if addresses.is_empty() {
-                addresses = start_mode.addresses();
+                addresses = self.settings.known_addresses();
             }
             for leases in reports {
                 self.meetings.report(&addresses, leases).await;

@@ -58,8 +58,8 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                 agent.set_node(node.clone());
                 if let Some(discovery) = settings.discovery() {
                     *lock(&discovery.survived) = None;
-                    discovery.contacts.remember(None, []);
                 }
+                settings.contacts.remember(None, []);
                 let Some(loss) = wait_for_loss(&agent, &node).await else { return };
                 give_up_cluster(&agent, node, loss).await;
             }

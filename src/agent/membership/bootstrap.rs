@@ -81,7 +81,8 @@
 //! # Limits
 //!
 //! If *all* founders lose their data, or all except those that may be missing, they form a new cluster, even if agents
-//! that joined later still run the old one: founders ask only each other. [`AgentBuilder::founders`](crate::AgentBuilder::founders) describes this hazard.
+//! that joined later still run the old one, unless its leader calls one of them in time.
+//! [`AgentBuilder::founders`](crate::AgentBuilder::founders) describes this hazard.
 
 pub(crate) mod agreement;
 
@@ -242,6 +243,8 @@ pub(crate) struct Bootstrapper {
     seen_token: Arc<SeenToken>,
     /// See [`BootstrapResponse::Hello`].
     may_forget: AtomicBool,
+    /// Whether this founder has hints, and must first find out whether they lead to a cluster.
+    looks_for_cluster: AtomicBool,
     /// The existing cluster that this agent joins or has joined. Locked while this, or a promise, is being stored.
     joined: Mutex<Option<ClusterId>>,
     /// The plan that this founder promised to join.
@@ -285,6 +288,7 @@ impl Bootstrapper {
             in_memory,
             seen_token,
             may_forget: AtomicBool::new(in_memory),
+            looks_for_cluster: AtomicBool::new(false),
             joined: Mutex::new(joined),
             plan: watch::channel(plan).0,
             conflict: watch::channel(None).0,
@@ -299,6 +303,12 @@ impl Bootstrapper {
     /// Handles a request of another founder. Blocks while it stores a promise.
     pub(crate) fn handle(&self, request: BootstrapRequest, from: &str) -> BootstrapResponse {
         match request {
+            // As an agent that joins, so that the others wait.
+            BootstrapRequest::Hello { .. }
+                if self.looks_for_cluster.load(Ordering::Acquire) && self.cluster().is_none() =>
+            {
+                BootstrapResponse::DifferentFounders { founders: Vec::new() }
+            }
             BootstrapRequest::Hello { founders, .. }
                 if founders != self.founders && !self.is_member_without_list() =>
             {
@@ -334,6 +344,10 @@ impl Bootstrapper {
             may_forget: self.may_forget(),
             missing: self.missing.clone(),
         }
+    }
+
+    pub(crate) fn set_looks_for_cluster(&self, looks: bool) {
+        self.looks_for_cluster.store(looks, Ordering::Release);
     }
 
     pub(crate) fn may_forget(&self) -> bool {

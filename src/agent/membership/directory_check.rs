@@ -334,7 +334,7 @@ impl DirectoryCheck {
         // This member's own address, too: if it has another one now, the original of its directory may run there.
         let listed = self.journal.members.values();
         let mut addresses: BTreeSet<String> = listed.map(|member| member.addr.clone()).collect();
-        addresses.extend(settings.start_mode.addresses());
+        addresses.extend(settings.known_addresses());
         addresses.extend(self.callers().values().cloned());
         addresses.remove(&settings.address.get());
         addresses

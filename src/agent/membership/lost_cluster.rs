@@ -126,18 +126,17 @@ impl LostClusterDetector {
         let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
         let mut sightings = Sightings::default();
         if let Some(discovery) = discovery {
-            let unlisted = discovery.unlisted(
-                &*self.transport,
-                &own_address,
-                voters.members.values(),
-                Certainty::ManyAnswers,
-            );
+            let unlisted =
+                discovery.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
             sightings.unlisted = unlisted.await.into_iter().cloned().collect();
             sightings.taken.insert(own_address.clone());
         }
-        // An agent that is only among the hints may be a stranger with the name of a voter.
         let known = discovery.map_or_else(|| self.settings.start_mode.addresses(), Discovery::last_hosts);
         let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
+        // A contact may show that the cluster lives, but never that a voter has ended: it may be a stranger with the same name.
+        let mut contacts = self.settings.contacts.kin();
+        contacts.retain(|contact| !addresses.contains(contact));
+        addresses.extend(&contacts);
         addresses.remove(&own_address);
         let found = futures_util::future::join_all(addresses.into_iter().map(|address| async move {
             (address, self.identify(address, self.settings.timing.election_timeout_max).await)
@@ -147,6 +146,7 @@ impl LostClusterDetector {
         for (address, found) in found.await {
             match found {
                 Found::LivingMember => has_living_member = true,
+                _ if contacts.contains(address) => {}
                 Found::Agent { name, node } => {
                     sightings.running.insert(name, node);
                     // Founders keep their names, and may swap their addresses.

@@ -167,8 +167,8 @@ impl MembershipManager {
         let Some(discovery) = self.settings.discovery() else { return };
         let members = self.consensus.membership().members;
         let unreachable = lock(&self.unreachable).clone();
-        let silent: Vec<&Member> =
-            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| member).collect();
+        let silent: Vec<&String> =
+            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| &member.addr).collect();
         let mut unlisted = BTreeSet::new();
         if !silent.is_empty() && self.consensus.leadership().is_leader {
             let own = self.settings.address.get();

@@ -252,7 +252,7 @@ impl Registration {
                 Err(_) => Ok(false),
             };
         }
-        let known = self.settings.start_mode.addresses();
+        let known = self.settings.known_addresses();
         let mut addresses: BTreeSet<&str> = known.iter().map(String::as_str).collect();
         addresses.extend(membership.members.values().map(|(member, _)| member.addr.as_str()));
         addresses.remove(self.settings.address.get().as_str());

@@ -140,10 +140,10 @@ impl AgentServer {
                     return respond(caller, &Response::DirectoryChecked(evidence));
                 }
             }
-            Request::Meet { address, cluster, discover } => {
+            Request::Meet { address, cluster, .. } => {
                 require_member(caller)?;
                 self.meetings.note_call(caller, *cluster);
-                self.meetings.note_caller(address, *cluster, discover);
+                self.meetings.note_caller(address, *cluster);
                 let running =
                     self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica()));
                 return respond(caller, &Response::Met(Box::new(self.meetings.answer(running))));

@@ -84,9 +84,13 @@ async fn find_admission(
             Either::First(plan) => return Ok(Admission::Founder(plan.ok_or(StartError::Stopped)?)),
             Either::Second(round) => round,
         };
-        let is_listed = round.has_met_itself() || round.listing.has_only_hints;
-        meetings.set_listed(is_listed.then(|| round.listing.hosts.iter().cloned().collect()));
-        let (own, is_commanded) = (meetings.introduction(None), commands.is_awaited());
+        if !round.listing.has_only_hints {
+            meetings
+                .set_listed(round.has_met_itself().then(|| round.listing.hosts.iter().cloned().collect()));
+        }
+        let (mut own, is_commanded) = (meetings.introduction(None), commands.is_awaited());
+        // An agent with only hints needs no listing.
+        own.listed = own.listed.or(round.listing.has_only_hints.then(Vec::new));
         let (voters_max, forms_now) = (settings.membership_policy.voters_max, is_commanded);
         injected!(FormsAfterTimeout => let forms_now = settings.clock.now().since(began).as_secs() >= 5);
         let now = settings.clock.now();
@@ -98,16 +102,22 @@ async fn find_admission(
         {
             settings.seen_token.note(ending.known.tokens_above);
         }
-        let decision = belonging::decide(&Evidence::Newcomer(Newcomer {
+        let survived = lock(&discovery.survived).clone();
+        let newcomer = Newcomer {
             view,
             voters_max,
             is_commanded: forms_now,
             steady_for: now.since(grown_at),
-            survived: lock(&discovery.survived).as_ref(),
+            survived: survived.as_ref(),
             founding,
             caller: discovery.contacts.calling_member(now),
-        }));
+        };
+        if round.listing.has_only_hints {
+            meetings.set_listed(newcomer.is_ready_to_form().then(Vec::new));
+        }
+        let decision = belonging::decide(&Evidence::Newcomer(newcomer));
         let is_allowed = founding == Founding::AsFounder && decision == Decision::Continue;
+        bootstrapper.set_looks_for_cluster(founding == Founding::AsFounder && !is_allowed);
         may_found.send_if_modified(|may_found| std::mem::replace(may_found, is_allowed) != is_allowed);
         match decision {
             // It has just promised, which the next round shows.
@@ -116,6 +126,7 @@ async fn find_admission(
             Decision::GiveUp(loss) => return Err(StartFailure::ClusterLost(loss)),
             Decision::Join { host, cluster } => {
                 *lock(&discovery.survived) = None;
+                discovery.contacts.remember_member(&host);
                 commands.answer(&Ok(InitReply::Exists(cluster)));
                 let theirs = round.agents.get(&host).map_or(settings.timing, |agent| agent.timing);
                 return match timing_difference(&settings.timing, &theirs) {
@@ -136,7 +147,7 @@ async fn find_admission(
                 commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
             }
             Decision::Wait(Wait { what, remedy, failures }) => {
-                progress.report(settings.clock.as_ref(), &what, remedy, &failures);
+                progress.report(settings.clock.as_ref(), &what, &remedy, &failures);
                 commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
             }
         }

@@ -6,12 +6,13 @@
 //! | is a founder | the one that the founders agree on (`membership/bootstrap.rs`) |
 //! | is a founder without data, and the others have a cluster | theirs, as a new member |
 //! | has addresses to join, or founders without itself | that of the first member that answers |
+//! | has either, and none of those agents is left | the one that it was a member of (`way_back.rs`) |
 //! | has discovery | that of the listed agents, or one that it forms with them (`discover.rs`) |
 //! | has hints, and is a founder | that of a peer, or else the one that the founders agree on |
 
 use std::time::Duration;
 
-use super::{StartFailure, Startup, discover};
+use super::{StartFailure, Startup, discover, way_back};
 use crate::{
     agent::{
         fleet::belonging::Loss,
@@ -29,7 +30,7 @@ use crate::{
     error::StartError,
     lease::try_call_once,
     rpc::Call,
-    runtime::{self, injected_bug::injected},
+    runtime::{self, Either, injected_bug::injected},
     types::{ClusterId, Moment},
 };
 
@@ -61,7 +62,14 @@ pub(super) async fn run(startup: &Startup, has_log: bool) -> Result<FoundCluster
         Some(cluster) => (cluster, None),
         None => {
             let admission = match &settings.start_mode {
-                StartMode::Bootstrap(_) => admission_with_founders(startup, has_log).await?,
+                StartMode::Bootstrap(_) => {
+                    match runtime::select2(admission_with_founders(startup, has_log), way_back::find(startup))
+                        .await
+                    {
+                        Either::First(admission) => admission?,
+                        Either::Second(cluster) => Admission::Discovered(cluster),
+                    }
+                }
                 StartMode::Discover(discovery) if !has_log => {
                     match discover::run(startup, discovery).await? {
                         // The coordinator still needs the promises of the others.
@@ -140,7 +148,12 @@ async fn admission_with_join(startup: &Startup, has_log: bool) -> Result<Admissi
 
 /// Finds an existing cluster, and stores that this agent joins it.
 async fn join(startup: &Startup, expected: Option<ClusterId>) -> Result<ClusterId, StartFailure> {
-    let search = find_existing_cluster(startup, expected);
+    let search = async {
+        match runtime::select2(find_existing_cluster(startup, expected), way_back::find(startup)).await {
+            Either::First(cluster) => cluster,
+            Either::Second(cluster) => Ok(cluster),
+        }
+    };
     let cluster = match expected {
         // The cluster may be lost before this agent finds a member of it.
         Some(_) if !startup.is_durable() => {

@@ -22,6 +22,7 @@ mod recover;
 mod register;
 mod run_raft;
 mod stored_cluster;
+mod way_back;
 
 use std::{
     sync::{Arc, OnceLock, Weak},

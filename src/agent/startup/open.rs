@@ -55,6 +55,7 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         (save_cluster, !is_durable),
         settings.seen_token.clone(),
     );
+    bootstrapper.set_looks_for_cluster(settings.discovery().is_some() && settings.own_founders().is_some());
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
     let bound = transport.address().and_then(|address| address.parse().ok());
     let meetings = Meetings::new(settings.clone(), node_id, bound, bootstrapper.clone());

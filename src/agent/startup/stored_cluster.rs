@@ -73,7 +73,7 @@ impl StoredCluster {
             }
             Decision::GiveUp(loss) => Err(StartFailure::ClusterLost(loss)),
             Decision::Wait(Wait { what, remedy, failures }) => {
-                progress.report(settings.clock.as_ref(), &what, remedy, &failures);
+                progress.report(settings.clock.as_ref(), &what, &remedy, &failures);
                 Ok(false)
             }
             decision => Ok(decision == Decision::Continue),

@@ -48,15 +48,11 @@ fn host_is_gone_only_after_several_whole_lists_and_some_seconds() {
 }
 
 #[test]
-fn host_that_no_answer_has_had_is_gone_only_if_it_is_watched() {
+fn only_a_host_that_an_answer_has_had_is_ever_gone() {
     let mut answers = Answers::default();
-    (0..60).for_each(|second| answers.add(at(1_000 * second), &hosts("ab")));
-    assert!(!answers.is_missing("c") && !answers.is_gone("c"));
-    answers.watch("c");
-    for second in 60..70 {
-        answers.add(at(1_000 * second), &hosts("ab"));
-        assert_eq!((answers.is_gone("c"), listed(&answers).as_str()), (second >= 65, "ab"), "at {second} s");
-    }
+    answers.add(at(0), &hosts("abd"));
+    (1..1_000).for_each(|second| answers.add(at(1_000 * second), &hosts("ab")));
+    assert!(!answers.is_missing("c") && !answers.is_gone("c") && answers.is_gone("d"));
 }
 
 #[test]

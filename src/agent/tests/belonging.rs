@@ -351,6 +351,21 @@ fn hints_form_a_cluster_only_by_command_or_by_founders_when_they_have_settled() 
 }
 
 #[test]
+fn command_waits_for_a_peer_that_knows_of_a_cluster() {
+    let mut scene = with_hints("k k");
+    assert!(scene.newcomer().is_ready_to_form() && !with_hints("k1?").newcomer().is_ready_to_form());
+    scene.round.agents.get_mut("b").unwrap().listed = None;
+    assert!(step(Newcomer { is_commanded: true, ..scene.newcomer() }).contains("waiting for other peers"));
+}
+
+#[test]
+fn unlisted_member_without_a_leader_stands_in_the_way_only_if_it_can_forget() {
+    let scene = Scene::drawn("k1? f1? f1");
+    let counts = ["b", "c", "d"].map(|host| scene.view().counts_although_unlisted(&scene.round.agents[host]));
+    assert_eq!(counts, [true, false, true]);
+}
+
+#[test]
 fn nothing_advises_init_while_a_member_calls() {
     let caller = Some(("x".to_owned(), "a member calls".to_owned()));
     let mut by_command = Scene::drawn("k");
@@ -371,8 +386,8 @@ fn nothing_advises_init_while_a_member_calls() {
 
 #[test]
 fn peer_that_a_complete_list_lacks_joins_only_without_a_vote() {
-    let mut scene = with_hints("k1");
-    scene.round.agents.get_mut("b").unwrap().expect = Some(3);
+    let mut scene = with_hints("k1 k1");
+    scene.round.agents.get_mut("c").unwrap().expect = Some(3);
     assert!(step(scene.newcomer()).contains("its list lacks this agent"));
     scene.own.member.learner_only = true;
     assert_eq!(step(scene.newcomer()), "join 1");

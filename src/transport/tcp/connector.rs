@@ -169,9 +169,10 @@ async fn connect_to(
     let stream = timeout(within, settings.network.dial(&host)).await;
     let stream = stream.map_err(|_| NotSentReason::ConnectTimedOut { within })?;
     let stream = stream.map_err(|error| unreachable(error.to_string()))?;
+    let dial_time = began.elapsed();
     if settings.is_tcp() {
         // The other kernel answers this, also while its process is busy or stopped.
-        shared.round_trip.note(began.elapsed());
+        shared.round_trip.note(dial_time);
     }
 
     let identity = identity.borrow().clone();
@@ -191,8 +192,8 @@ async fn connect_to(
             other => failed(other.to_string()),
         })?;
         if !settings.is_tcp() {
-            // A dial may take several round trips, or none if it opens a stream in a connection that exists.
-            shared.round_trip.note(sent.elapsed());
+            // A dial may take several round trips, or none if it opens a stream in a connection that exists. Callers allow five.
+            shared.round_trip.note(sent.elapsed().max(dial_time / 4));
         }
         let callee = handshake::check_reply(&identity, &header, &body)?;
         if let Some(certified) = certificate.identity() {

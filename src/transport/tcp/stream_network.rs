@@ -13,7 +13,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf},
     sync::mpsc::{self, error::TrySendError},
@@ -31,10 +31,10 @@ use crate::{
 
 /// The streams that may wait until the agent takes them.
 const BACKLOG: usize = 4_096;
-/// The most calls of the program's function at a time, for one address and for all. Each has a thread.
-const DIALS_MAX: (usize, usize) = (16, 256);
+/// The most threads that run the program's function at a time, for one address and for all. A function that blocks keeps its thread.
+const DIALS_MAX: (usize, usize) = (64, 256);
 
-type Dial = dyn Fn(String) -> LocalBoxFuture<'static, io::Result<Box<dyn RawStream>>> + Send + Sync;
+type Dial = dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn RawStream>>> + Send + Sync;
 
 /// The program's own network, in place of TCP: for example iroh, libp2p, or upgraded connections of an HTTP server. Clones are the
 /// same network.
@@ -63,7 +63,7 @@ pub struct StreamNetwork(Arc<Shared>);
 
 struct Shared {
     dial: Box<Dial>,
-    /// The calls of `dial` that have not ended, by address.
+    /// The threads that run `dial`, by address.
     dials: Mutex<BTreeMap<String, usize>>,
     /// The way to the agent. It is closed while none listens.
     incoming: Mutex<Option<mpsc::Sender<Accepted>>>,
@@ -73,14 +73,14 @@ impl StreamNetwork {
     /// A network that calls `dial` to open a stream to the agent at an address. An agent opens a few streams to each other one, and
     /// keeps them.
     ///
-    /// `dial` runs on a thread of its own, in a tokio runtime. Its future is dropped after 6 s. If it fails, hangs or panics, it is
+    /// `dial` runs in a tokio runtime, but not on the agent's thread. Its future is dropped after 6 s. If it fails, hangs or panics, it is
     /// called again later. The streams are polled on the agent's thread, so they must not block.
     pub fn new<F, S>(dial: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = io::Result<S>> + 'static,
+        F: Future<Output = io::Result<S>> + Send + 'static,
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let dial: Box<Dial> = Box::new(move |address| dial(address).map(|it| it.map(guard)).boxed_local());
+        let dial: Box<Dial> = Box::new(move |address| dial(address).map(|it| it.map(guard)).boxed());
         Self(Arc::new(Shared { dial, dials: Mutex::default(), incoming: Mutex::default() }))
     }
 
@@ -118,7 +118,7 @@ impl fmt::Debug for StreamNetwork {
     }
 }
 
-/// A call of the program's function. It counts until this is dropped.
+/// A thread that runs the program's function. It counts until this is dropped.
 struct RunningDial {
     shared: Arc<Shared>,
     address: String,
@@ -131,15 +131,11 @@ impl RunningDial {
             || dials.values().sum::<usize>() >= DIALS_MAX.1
         {
             return Err(io::Error::other(
-                "too many earlier calls of the program's dial function have not ended",
+                "too many earlier calls of the program's dial function block their threads",
             ));
         }
         *dials.entry(address.to_owned()).or_default() += 1;
         Ok(Self { shared: shared.clone(), address: address.to_owned() })
-    }
-
-    async fn run(self) -> io::Result<Box<dyn RawStream>> {
-        (self.shared.dial)(self.address.clone()).await
     }
 }
 
@@ -159,9 +155,10 @@ impl Network for StreamNetwork {
 
     fn dial<'a>(&'a self, host: &'a str) -> BoxFuture<'a, io::Result<Box<dyn RawStream>>> {
         Box::pin(async move {
-            let dial = RunningDial::begin(&self.0, host)?;
+            let (shared, address) = (self.0.clone(), host.to_owned());
+            let dial = Box::pin(async move { (shared.dial)(address).await });
             let panicked = || Err(io::Error::other("the program's dial function has panicked"));
-            runtime::run_foreign(move || dial.run()).await.unwrap_or_else(panicked)
+            runtime::run_foreign(dial, || RunningDial::begin(&self.0, host)).await?.unwrap_or_else(panicked)
         })
     }
 

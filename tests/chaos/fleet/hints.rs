@@ -102,6 +102,21 @@ fn peers_without_a_majority_wait_and_name_the_cluster() {
     });
 }
 
+#[test]
+fn peer_that_nobody_can_call_keeps_its_node_and_says_what_works() {
+    tell(Storage::Memory, async |fleet| {
+        create(fleet, 1).await;
+        fleet.apply(NemesisOp::Unroutable { from: 0, to: 1 });
+        fleet.start([1]);
+        fleet.sleep(8 * S).await;
+        for _ in 0..50 {
+            let wait = fleet.handle(1).unwrap().waiting_for().unwrap();
+            assert!(wait.contains("use a client there"), "{wait}");
+            fleet.sleep(100 * MS).await;
+        }
+    });
+}
+
 /// Both hold the name. The newer token is larger, and the older cluster ends when the two meet.
 async fn meet(fleet: &Fleet, old: Rc<Lease>, new: Rc<Lease>) {
     assert!(old.check().is_ok() && new.check().is_ok(), "the story needs two holders");

@@ -85,6 +85,22 @@ fn restarted_agent_returns_through_the_leader_that_calls_it() {
 }
 
 #[test]
+fn restarted_founder_returns_through_the_leader_when_the_other_founders_have_left() {
+    tell(Storage::Memory, async |fleet| {
+        (0..5).for_each(|agent| fleet.set_founders(agent, 0..3));
+        (1..3)
+            .for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).leave_on_stop(true)));
+        fleet.start(0..5);
+        let cluster = fleet.settled().await;
+        fleet.stop([1, 2]);
+        fleet.stopped().await;
+        fleet.until(10 * S, "the later agents vote", || fleet.voters(0) == [0, 3, 4]).await;
+        fleet.start([0]);
+        assert_eq!(fleet.settled_within(15 * S).await, cluster);
+    });
+}
+
+#[test]
 fn two_clusters_meet_if_one_has_a_single_address_of_the_other() {
     // The older cluster has that address, or the newer one.
     for (knowing, known) in [(0, 3), (3, 0)] {

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     agent::{
         fleet::first_token,
+        membership::address_check::BEHIND_NAT,
         progress_log::{Failures, ProgressLog},
     },
     codec,
@@ -335,7 +336,7 @@ impl Bootstrapper {
             progress.report(
                 clock,
                 "waiting for the founder that forms the cluster",
-                START_FOUNDERS,
+                &format!("{START_FOUNDERS}; {BEHIND_NAT}"),
                 &failures,
             );
         }

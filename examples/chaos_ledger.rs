@@ -6,7 +6,7 @@
 //! with the same number, unless a fence protects it.
 //!
 //! `cargo run --example chaos_ledger --features chaos`, or as a test: `cargo test --example chaos_ledger --features
-//! chaos`. A failure prints its seed. `LEASEHOLD_SEEDS=<seed>` replays exactly the same run.
+//! chaos`. A failure prints its moment, the faults that it needs, the writers' notes, and the command that replays it.
 
 #![expect(clippy::print_stdout, reason = "an example prints what it does")]
 
@@ -42,9 +42,11 @@ async fn writer(sim: Sim, ledger: Rc<Ledger>, agent: Agent) {
     sim.sleep(Duration::from_millis(100)).await;
     while lease.check().is_ok() {
         let number = ledger.last() + 1;
+        sim.note(format!("has the lease, and sends line {number}"));
         // The line takes some time to arrive.
         sim.sleep(sim.random_duration(Duration::from_millis(1), Duration::from_millis(50))).await;
         ledger.append(lease.token(), number);
+        sim.note(format!("line {number} arrives with token {}", lease.token()));
     }
 }
 

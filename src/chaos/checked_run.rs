@@ -21,17 +21,21 @@ use std::{
 use super::{
     builder::SimBuilder,
     check::{self, Violation},
-    faults::ScheduledFault,
+    environment::machine,
+    executor::TaskPanic,
+    failure::{
+        CHECK, Details, Failure, RUN,
+        explain::explain,
+        replay::{self, Program},
+        variation::{self, Variation},
+    },
     history::History,
-    sim::{Report, Sim},
-    trace::Trace,
+    sim::{Abort, Outcome, Report, Sim, SimErrorKind},
 };
-use crate::runtime::{self, Either, failpoint::Failpoint};
+use crate::runtime::{self, Either, failpoint::Failpoint, simulation::panic_message};
 
 /// How long a workload may continue after all faults are undone.
 const WORKLOAD_END_TIMEOUT: Duration = Duration::from_secs(300);
-/// Replaces the seeds that are passed to [`run_seeds`].
-pub(crate) const SEEDS_VAR: &str = "LEASEHOLD_SEEDS";
 
 type Check<T> = Box<dyn Fn(&Report<T>) -> Result<(), String>>;
 
@@ -44,44 +48,6 @@ pub struct CheckedRun<F, T> {
     script: F,
     checks: Vec<Check<T>>,
 }
-
-/// A run that failed. `{}` and `{:?}` print the same text, with the command that replays the run. So `unwrap()` in a
-/// test shows it.
-#[non_exhaustive]
-pub struct Failure {
-    /// The seed of the run.
-    pub seed: u64,
-    /// The violations, sorted by time. At least one.
-    pub violations: Vec<Violation>,
-    /// The history of the run.
-    pub history: Box<History>,
-    /// The trace of the run.
-    pub trace: Trace,
-    /// The faults that were scheduled.
-    pub schedule: Vec<(usize, ScheduledFault)>,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SHOWN: usize = 5;
-        writeln!(f, "seed {} fails:", self.seed)?;
-        for violation in self.violations.iter().take(SHOWN) {
-            writeln!(f, "  {violation}")?;
-        }
-        if self.violations.len() > SHOWN {
-            writeln!(f, "  and {} more", self.violations.len() - SHOWN)?;
-        }
-        write!(f, "replay it alone: {SEEDS_VAR}={} cargo test --features chaos <this test>", self.seed)
-    }
-}
-
-impl fmt::Debug for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl<F, T> fmt::Debug for CheckedRun<F, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,7 +64,7 @@ where
         Self { builder, script, checks: Vec::new() }
     }
 
-    /// Adds a check of the script's result and of the history.
+    /// Adds a check of the script's result and of the history. A panic of the check counts as its error.
     pub fn check(mut self, check: impl Fn(&Report<T>) -> Result<(), String> + 'static) -> Self {
         self.checks.push(Box::new(check));
         self
@@ -107,16 +73,20 @@ where
     /// Runs the workload and the nemesis, then the checkers.
     ///
     /// # Errors
-    /// [`Failure`] if a checker found a violation, an agent or the workload panicked, or the workload did not end after
-    /// all faults were undone.
+    /// [`Failure`] if a checker found a violation, an agent or the workload panicked, the workload used something that
+    /// [isn't simulated](SimErrorKind::NotSimulated), or it did not end after all faults were undone. Call this inside of
+    /// [`run_seeds`], which explains a failure.
     pub fn run(self) -> Result<Report<T>, Box<Failure>> {
-        let Self { builder, script, checks } = self;
+        let Self { mut builder, script, checks } = self;
+        let (number, Variation { faults, cut }) =
+            variation::of_next_run().map(|(number, variation)| (Some(number), variation)).unwrap_or_default();
+        let has_chosen_faults = faults.is_some();
         let (seed, founders, fault_time) = (builder.seed, builder.cluster.agents, builder.fault_time);
-        let plan = builder.fault_plan().unwrap_or_default();
-        let schedule = plan.schedule(seed, founders, fault_time);
-        let fail = |violations, history, trace| {
-            Box::new(Failure { seed, violations, history, trace, schedule: schedule.clone() })
-        };
+        let mut schedule = builder.fault_plan().unwrap_or_default().schedule(seed, founders, fault_time);
+        if let Some(faults) = faults {
+            replay::choose(&mut schedule, &faults).map_err(|text| Failure::without_run(seed, text))?;
+            builder.faults = builder.faults.map(|plan| plan.only(schedule.iter().map(|(number, _)| *number)));
+        }
         let script = |sim: Sim| async move {
             let time_limit = async {
                 sim.healed().await;
@@ -127,40 +97,84 @@ where
                 Either::Second(()) => None,
             }
         };
-        let result = catch_unwind(AssertUnwindSafe(|| builder.run(script)));
-        let run_violation = |at, text: String| vec![Violation::new("run", at, text)];
-        let report = match result {
-            Ok(Ok(report)) => report,
-            Ok(Err(error)) => {
-                let at = error.trace.events.last().map_or(Duration::ZERO, |(at, _)| *at);
-                let mut violations = check::all(&error.history);
-                violations.extend(run_violation(at, error.kind.to_string()));
-                return Err(fail(violations, error.history, error.trace));
+        // A destructor of the workload may panic after the run.
+        let outcome = catch_unwind(AssertUnwindSafe(|| builder.execute(script, cut))).map_err(|payload| {
+            let text = format!("the workload panicked while it was dropped: {}", panic_message(&*payload));
+            let mut failure = Failure::without_run(seed, text);
+            (failure.schedule, failure.details.program) = (schedule.clone(), Some(Program::current()));
+            failure
+        })?;
+        let Outcome {
+            report: Report { value, mut trace, mut history, simulated, polls, .. },
+            panics,
+            cut_at,
+        } = outcome;
+        let is_void = matches!(value, Err(Abort::NotSimulated(_)));
+        // The checkers take what an unfinished run still lacks for a violation.
+        let is_finished = cut.is_none() && matches!(value, Ok(_) | Err(Abort::Error(_)));
+        let mut violations = if is_finished { check::all(&history) } else { Vec::new() };
+        violations.extend(panics.iter().filter(|_| !is_void).map(panic_violation));
+        match value {
+            Ok(Some(value)) if panics.is_empty() => {
+                let report = Report { seed, value, trace, history, simulated, polls };
+                violations.extend(checks.iter().filter_map(|check| check_violation(check, &report)));
+                if violations.is_empty() {
+                    return Ok(report);
+                }
+                (trace, history) = (report.trace, report.history);
             }
-            Err(payload) => {
-                let text = payload.downcast_ref::<String>().map(String::as_str);
-                let text =
-                    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("without a message");
-                let violations = run_violation(Duration::ZERO, format!("the workload panicked: {text}"));
-                return Err(fail(violations, Box::default(), Trace::default()));
+            Ok(Some(_)) => {}
+            Ok(None) => {
+                let text = format!(
+                    "the workload did not end within {WORKLOAD_END_TIMEOUT:?} after all faults were undone"
+                );
+                violations.push(Violation::new(RUN, simulated, text));
             }
-        };
-        let mut violations = check::all(&report.history);
-        let Report { seed, value, trace, history, simulated, polls } = report;
-        let Some(value) = value else {
-            let text = format!(
-                "the workload did not end within {WORKLOAD_END_TIMEOUT:?} after all faults were undone"
-            );
-            violations.extend(run_violation(simulated, text));
-            return Err(fail(violations, history, trace));
-        };
-        let report = Report { seed, value, trace, history, simulated, polls };
-        for check in checks {
-            if let Err(text) = check(&report) {
-                violations.push(Violation::new("check", simulated, text));
-            }
+            Err(abort) => violations.push(abort_violation(abort, simulated)),
         }
-        if violations.is_empty() { Ok(report) } else { Err(fail(violations, report.history, report.trace)) }
+        violations.sort_by_key(|violation| violation.at);
+        let mut failure = Failure::new(seed, violations);
+        (failure.history, failure.trace, failure.schedule) = (history, trace, schedule);
+        let (ended, program) = (simulated, Some(Program::current()));
+        failure.details = Details {
+            number,
+            is_void,
+            has_chosen_faults,
+            polls,
+            ended,
+            cut_at,
+            program,
+            ..Details::default()
+        };
+        Err(failure)
+    }
+}
+
+fn check_violation<T>(check: &Check<T>, report: &Report<T>) -> Option<Violation> {
+    let text = match catch_unwind(AssertUnwindSafe(|| check(report))) {
+        Ok(result) => result.err()?,
+        Err(payload) => panic_message(&*payload).to_owned(),
+    };
+    Some(Violation::new(CHECK, report.simulated, text))
+}
+
+fn panic_violation(panic: &TaskPanic) -> Violation {
+    let agent = panic.machine.checked_sub(machine(0)).map(|agent| format!(", on agent {agent}"));
+    let location = panic.location.as_ref().map(|location| format!(", at {location}"));
+    let (agent, location) = (agent.unwrap_or_default(), location.unwrap_or_default());
+    Violation::new(RUN, panic.at, format!("a task panicked: {}{agent}{location}", panic.message))
+}
+
+fn abort_violation(abort: Abort, end: Duration) -> Violation {
+    match abort {
+        Abort::NotSimulated(finding) => {
+            Violation::new(RUN, finding.at, SimErrorKind::NotSimulated(finding.text).to_string())
+        }
+        Abort::Panic(payload, location) => {
+            let location = location.map(|location| format!(", at {location}")).unwrap_or_default();
+            Violation::new(RUN, end, format!("the workload panicked: {}{location}", panic_message(&*payload)))
+        }
+        Abort::Error(kind) => Violation::new(RUN, end, kind.to_string()),
     }
 }
 
@@ -212,20 +226,33 @@ impl std::str::FromStr for Seeds {
 }
 
 /// Runs each seed, and stops at the first that fails. For tests. With `LEASEHOLD_SEEDS=17` or
-/// `LEASEHOLD_SEEDS=0..10000` in the environment, it runs these seeds instead.
+/// `LEASEHOLD_SEEDS=0..10000` in the environment, it runs these seeds instead. With `LEASEHOLD_FAULTS=3,17` or
+/// `LEASEHOLD_FAULTS=none`, it injects only the faults with these numbers.
+///
+/// To explain a [`Failure`], it calls `run` with that seed many more times: to replay it, with fewer faults, and with an
+/// earlier [end](Sim::healed). So `run` must build all of its state anew. The timeline is written to the folder
+/// `leasehold-timelines` beside the running program.
 ///
 /// # Errors
-/// The first [`Failure`].
+/// The first [`Failure`], or one without a run if a variable is invalid.
 pub fn run_seeds<T>(
     seeds: impl Into<Seeds>,
     mut run: impl FnMut(u64) -> Result<Report<T>, Box<Failure>>,
 ) -> Result<Summary, Box<Failure>> {
-    let from_environment = std::env::var(SEEDS_VAR).ok().and_then(|text| text.parse().ok());
-    let Seeds(range) = from_environment.unwrap_or_else(|| seeds.into());
+    let seeds = seeds.into();
+    let first = seeds.0.start;
+    let invalid = |text: String| Failure::without_run(first, text);
+    let Seeds(range) = replay::chosen_seeds().map_err(invalid)?.unwrap_or(seeds);
+    let usual = Variation { faults: replay::chosen_faults().map_err(invalid)?, cut: None };
     let mut summary = Summary::default();
     for seed in range {
-        let report = run(seed)?;
-        summary.add(&report.history, report.simulated);
+        match variation::with(&usual, None, || run(seed)) {
+            Ok(report) => summary.add(&report.history, report.simulated),
+            Err(mut failure) => {
+                explain(&mut failure, &usual, &mut || run(seed).err());
+                return Err(failure);
+            }
+        }
     }
     Ok(summary)
 }

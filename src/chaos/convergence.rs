@@ -72,7 +72,9 @@ async fn acquire_all(sim: &Sim, requests: &[RecordedSet], alive: &[usize], withi
                     let handle = sim.ready(agent).await;
                     match request_for(&handle, request).wait_at_most(within).acquire().await {
                         Ok(lease) => return lease,
-                        Err(error) => sim.note(format!("agent {agent} did not get {text} yet: {error}")),
+                        Err(error) => {
+                            sim.trace_note(format!("agent {agent} did not get {text} yet: {error}"))
+                        }
                     }
                     sim.sleep(100 * MS).await;
                 }

@@ -2,11 +2,12 @@
 //! The [checkers](super::check) are functions of the history alone.
 
 mod calls;
+mod notes;
 mod sets;
 mod watches;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     time::Duration,
 };
@@ -14,6 +15,7 @@ use std::{
 pub(crate) use self::sets::Scope;
 pub use self::{
     calls::{Call, CallRequest, CallResponse},
+    notes::RecordedNote,
     sets::RecordedSet,
     watches::{WatchRecord, WatchSession, WatchedNames},
 };
@@ -87,6 +89,8 @@ pub struct History {
     pub lasting: Option<LastingFaults>,
     /// The names that had to be granted while they lasted. [`within`](Probe::within) is the time until the name was free.
     pub progress: Vec<Probe>,
+    /// The last notes of the workload, at most [`TRACE_EVENTS_MAX`](super::TRACE_EVENTS_MAX).
+    pub notes: VecDeque<RecordedNote>,
 }
 
 /// An entry of the log.

@@ -25,12 +25,14 @@
 //! | --- | --- |
 //! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers |
 //! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
-//! | `builder.rs`, `sim.rs` | the settings of a run, the interface for its script, its report |
+//! | `builder.rs`, `sim.rs`, `sim/` | the settings of a run, the interface for its script, its report |
 //! | `faults.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
 //! | `workload.rs`, `workload/`, `convergence.rs` | clients that use every feature; the cluster must recover after the faults |
 //! | `history.rs`, `recorder.rs`, `check/` | the history of a run, its recorder, and a checker for each rule |
 //! | `checked_run.rs`, `shrink.rs` | runs with all checks, for many seeds; the smallest set of faults that still fails |
+//! | `failure/` | the report of a failed run, and the further runs that explain it |
+//! | `unsimulated/`, `panics.rs` | finds what a workload uses outside of the simulation; the locations of panics |
 //! | `trace.rs`, `timeline.rs` | every event of a run and their hash; the run drawn as an HTML page |
 //! | `proxy.rs`, `apply_log.rs` | for real agents: faults on TCP connections; a record for the checkers |
 //!
@@ -46,10 +48,12 @@ mod churn;
 mod convergence;
 pub(crate) mod environment;
 pub(crate) mod executor;
+mod failure;
 mod faults;
 pub mod history;
 mod lasting;
 mod nemesis;
+mod panics;
 mod proxy;
 mod recorder;
 mod shrink;
@@ -57,17 +61,19 @@ mod sim;
 mod swarm;
 mod timeline;
 mod trace;
+mod unsimulated;
 pub mod workload;
 
 pub use self::{
     apply_log::ApplyLog,
     builder::SimBuilder,
     check::Violation,
-    checked_run::{CheckedRun, Failure, Seeds, Summary, run_seeds},
+    checked_run::{CheckedRun, Seeds, Summary, run_seeds},
     environment::{
         CopyMethod, DiskFault, DiskLatency, DnsConditions, FailpointEffect, FailpointRule, LinkConditions,
         NemesisOp,
     },
+    failure::Failure,
     faults::{Fault, FaultPlan, SPARE_AGENTS, ScheduledFault, Target},
     history::History,
     lasting::LastingFaults,

@@ -187,7 +187,7 @@ async fn inject(
     let agent = target.unwrap_or(0);
     let from = sim.now();
     if !is_allowed(sim, fault, agent, churn) {
-        sim.note(format!("fault not allowed: #{number}"));
+        sim.trace_note(format!("fault not allowed: #{number}"));
         return;
     }
     let record = FaultRecord {
@@ -203,7 +203,7 @@ async fn inject(
         from,
         until: from + *duration,
     };
-    sim.note(format!("fault starts: {record}"));
+    sim.trace_note(format!("fault starts: {record}"));
     sim.recorder().write(|history| {
         history.faults.push(record);
         if let Some(lasting) = &mut history.lasting {
@@ -263,7 +263,7 @@ async fn inject(
     } else {
         undo(sim, fault, agent, &cuts);
     }
-    sim.note(format!("fault ends: #{number}"));
+    sim.trace_note(format!("fault ends: #{number}"));
 }
 
 /// Whether the fault can happen now without losing acknowledged data.
@@ -285,7 +285,7 @@ fn is_allowed(sim: &Sim, fault: &Fault, agent: usize, churn: &Churn) -> bool {
 fn restore_disk(sim: &Sim, agent: usize, method: CopyMethod, stopped_by: &StoppedBy, churn: &Churn) {
     let is_recognizable = method == CopyMethod::Files || sim.cluster().is_copy_outdated(agent);
     if !is_recognizable || !churn.lose_disk(sim, agent) {
-        return sim.note(format!("the disk of agent {agent} can't be restored now"));
+        return sim.trace_note(format!("the disk of agent {agent} can't be restored now"));
     }
     keep_stopped(stopped_by, agent);
     sim.nemesis(NemesisOp::RestoreDisk { agent, from: agent, method });

@@ -5,7 +5,7 @@
 //! the first fault that is left out. The result is minimal: if any one or two of its faults are left out, the seed no
 //! longer breaks the same rule.
 
-use super::checked_run::Failure;
+use super::failure::Failure;
 
 /// With at most this number of faults left, each pair is left out as well, which takes a hundred runs.
 const PAIRS_MAX: usize = 15;
@@ -14,11 +14,15 @@ const PAIRS_MAX: usize = 15;
 /// these faults ([`FaultPlan::only`](super::FaultPlan::only)).
 pub fn shrink(failure: &Failure, mut run: impl FnMut(&[usize]) -> Result<(), Box<Failure>>) -> Vec<usize> {
     let rule = failure.violations.first().map(|violation| violation.rule);
-    let mut fails = |faults: &[usize]| match run(faults) {
+    let fails = |faults: &[usize]| match run(faults) {
         Ok(()) => false,
         Err(failure) => failure.violations.iter().any(|violation| Some(violation.rule) == rule),
     };
-    let mut needed: Vec<usize> = failure.schedule.iter().map(|(number, _)| *number).collect();
+    shrink_faults(failure.schedule.iter().map(|(number, _)| *number).collect(), fails)
+}
+
+/// Returns those of the faults that are needed. `fails` runs the seed with some of them.
+pub(super) fn shrink_faults(mut needed: Vec<usize>, mut fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
     if fails(&[]) {
         return Vec::new();
     }
@@ -67,17 +71,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::chaos::{Fault, ScheduledFault, Trace, Violation};
+    use crate::chaos::{Fault, ScheduledFault, Violation};
 
     fn failure(faults: usize, rule: &'static str) -> Box<Failure> {
         let scheduled = ScheduledFault::new(Duration::ZERO, Duration::ZERO, Fault::MajoritiesRing);
-        Box::new(Failure {
-            seed: 1,
-            violations: vec![Violation::new(rule, Duration::ZERO, "")],
-            history: Box::default(),
-            trace: Trace::default(),
-            schedule: (0..faults).map(|number| (number, scheduled.clone())).collect(),
-        })
+        let mut failure = Failure::new(1, vec![Violation::new(rule, Duration::ZERO, "")]);
+        failure.schedule = (0..faults).map(|number| (number, scheduled.clone())).collect();
+        failure
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! A simulated run: a cluster, and a script that uses it.
 
+mod run;
+
 use std::{
     cell::RefCell,
     collections::BTreeSet,
     fmt,
     future::Future,
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    panic::Location,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -16,18 +18,19 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
+pub(super) use self::run::{Abort, Outcome};
 use super::{
     builder::SimBuilder,
     environment::{Failpoints, NemesisOp, SimCluster, machine},
-    executor::{Executor, HARNESS, MachineState, Rng, RngStream, RunError},
-    history::History,
-    nemesis,
+    executor::{Executor, HARNESS, MachineState, Rng, RunError},
+    history::{History, RecordedNote},
     recorder::Recorder,
-    trace::{Trace, TraceEvent, Tracer},
+    trace::{TRACE_EVENTS_MAX, Trace, TraceEvent, Tracer},
+    unsimulated::{Detector, Origin},
 };
 use crate::{
     Agent, AgentBuilder, Lease, Mode, Moment,
-    runtime::{self, clock, failpoint, injected_bug, simulation, watch},
+    runtime::{self, clock, simulation, watch},
     types::NodeId,
 };
 
@@ -39,7 +42,8 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// A simulated cluster, as the script of a run uses it. Clones are the same cluster.
 ///
 /// A script can await agents, leases, [`sleep`](Self::sleep), [`spawn_on`](Self::spawn_on), and everything without
-/// timers, such as the channels of `tokio::sync`. Timers and tasks of tokio panic or wait forever.
+/// timers, such as the channels of `tokio::sync`. Timers, tasks and sockets of tokio, and other threads, fail the run:
+/// [the guide](crate::guide::testing_your_program#what-a-workload-can-use) says what to use instead.
 ///
 /// ```
 /// use leasehold::chaos::{NemesisOp, Sim};
@@ -61,6 +65,7 @@ pub struct Sim {
 
 struct Shared {
     executor: Executor,
+    detector: Rc<Detector>,
     tracer: Tracer,
     recorder: Recorder,
     cluster: SimCluster,
@@ -126,6 +131,12 @@ pub enum SimErrorKind {
         /// The errors of the agents.
         String,
     ),
+    /// The workload used something that the simulation can't run, such as a timer of tokio or another thread.
+    #[error("not simulated: {0}")]
+    NotSimulated(
+        /// The cause and the remedy.
+        String,
+    ),
 }
 
 impl fmt::Display for SimError {
@@ -135,97 +146,6 @@ impl fmt::Display for SimError {
 }
 
 impl std::error::Error for SimError {}
-
-impl SimBuilder {
-    /// Starts the agents, and runs the script when the cluster is founded. Simulated time passes only while the script
-    /// and the agents wait.
-    ///
-    /// # Errors
-    /// [`SimError`] if agents panicked, or the run did not end. A panic of the script is resumed.
-    pub fn run<F, Fut, T>(self, script: F) -> Result<Report<T>, SimError>
-    where
-        F: FnOnce(Sim) -> Fut,
-        Fut: Future<Output = T>,
-    {
-        let faults = self.fault_plan();
-        let Self { seed, mut cluster, scheduling, nemesis_ops, starts_agents, fault_time, bug, .. } = self;
-        if cluster.fixed_membership {
-            cluster.spares = 0;
-        }
-        let has_hints = cluster.has_hints;
-        let _bug = injected_bug::inject(bug);
-        let executor = Executor::new(seed, scheduling);
-        let _executor = executor.enter();
-        let tracer = Tracer::new(executor.clocks());
-        let voters_max = (!cluster.fixed_membership).then_some(cluster.voters_max);
-        let recorder = Recorder::new(&tracer, cluster.agents + cluster.spares, cluster.agents, voters_max);
-        let sim = Sim {
-            shared: Rc::new(Shared {
-                cluster: SimCluster::new(seed, &executor, (&tracer, &recorder), cluster),
-                executor: executor.clone(),
-                tracer: tracer.clone(),
-                recorder: recorder.clone(),
-                seed,
-                workload_rng: RefCell::new(Rng::of(seed, RngStream::Workload)),
-                healed: watch::Sender::new(false),
-            }),
-        };
-        let _failpoints = failpoint::hook(sim.failpoints().hook());
-        let run = || {
-            if has_hints {
-                sim.spawn(sim.cluster().clone().spread_gossip());
-            }
-            if starts_agents {
-                sim.bootstrap_cluster()?;
-            }
-            if let Some(plan) = faults {
-                recorder.write(|history| {
-                    history.keeps_drift_bound = plan.keeps_drift_bound();
-                    history.lasting = plan.is_lasting().then(Default::default);
-                });
-                let schedule = plan.whole().schedule(seed, sim.founders(), fault_time);
-                let nemesis_sim = sim.clone();
-                sim.spawn(async move {
-                    let sim = nemesis_sim;
-                    nemesis::run(&sim, schedule, &plan, fault_time).await;
-                    sim.recorder().write(|history| history.healed = Some(sim.now()));
-                    sim.shared.healed.send_replace(true);
-                });
-            }
-            for (after, op) in nemesis_ops {
-                let sim = sim.clone();
-                executor.spawn(executor.process(0), async move {
-                    runtime::sleep(after).await;
-                    sim.nemesis(op);
-                });
-            }
-            executor.run(script(sim.clone())).map_err(SimErrorKind::from)
-        };
-        // If the script panics, its futures must still be dropped inside the simulation.
-        let result = catch_unwind(AssertUnwindSafe(run));
-        let (schedule_hash, polls, simulated) = (executor.schedule_hash(), executor.polls(), tracer.now());
-        let trace = tracer.finish(schedule_hash);
-        let panics = executor.panics();
-        recorder.write(|history| {
-            history.failpoints_reached = sim.failpoints().reached();
-            history.link_wait_max = sim.cluster().link_wait_max();
-        });
-        let history = Box::new(recorder.finish());
-        sim.cluster().end_all();
-        executor.end();
-        let result = result.unwrap_or_else(|payload| {
-            tracing::error!(seed, "the script panicked");
-            resume_unwind(payload)
-        });
-        match result {
-            _ if !panics.is_empty() => {
-                Err(SimError { seed, kind: SimErrorKind::Panicked(panics), trace, history })
-            }
-            Ok(value) => Ok(Report { seed, value, trace, history, simulated, polls }),
-            Err(kind) => Err(SimError { seed, kind, trace, history }),
-        }
-    }
-}
 
 impl From<RunError> for SimErrorKind {
     fn from(error: RunError) -> Self {
@@ -280,7 +200,7 @@ impl Sim {
 
     /// The agent, as soon as it is ready. Cancel-safe.
     pub async fn ready(&self, agent: usize) -> Agent {
-        self.cluster().ready(agent).await
+        simulation::own_wait(self.cluster().ready(agent)).await
     }
 
     /// The agent, also while it starts: for [`Agent::waiting_for`] and [`Agent::init`]. `None` until its port is open.
@@ -347,7 +267,7 @@ impl Sim {
     /// client still holds it. Returns a number for [`record_loss`](Self::record_loss) and
     /// [`record_release`](Self::record_release). A lease on a set counts for every name that it covers.
     pub fn record_tenure(&self, agent: usize, lease: &Arc<Lease>, mode: Mode) -> usize {
-        self.note(format!("agent {agent} has {} with {}", lease.name(), lease.token()));
+        self.trace_note(format!("agent {agent} has {} with {}", lease.name(), lease.token()));
         self.recorder().record_tenure(agent, lease, mode)
     }
 
@@ -410,10 +330,16 @@ impl Sim {
 
     /// Runs a client in the process of an agent. The client is paused when the agent is, uses the agent's clock, and is
     /// dropped when the process ends. If there is no process, it is dropped at once.
+    #[track_caller]
     pub fn spawn_on<F>(&self, agent: usize, client: F) -> ClientTask<F::Output>
     where
         F: Future + 'static,
     {
+        let origin = Origin { agent, location: Location::caller() };
+        self.spawn_client(agent, self.shared.detector.observe(origin, client))
+    }
+
+    fn spawn_client<F: Future + 'static>(&self, agent: usize, client: F) -> ClientTask<F::Output> {
         let (output_tx, output_rx) = oneshot::channel();
         let process = self.shared.executor.process(machine(agent));
         self.shared.executor.spawn(process, async move {
@@ -426,19 +352,21 @@ impl Sim {
 
     /// Runs a client in the process of an agent, and runs it again whenever it or the process has ended, until [all
     /// faults are undone](Self::healed). Then it is dropped.
+    #[track_caller]
     pub fn respawn_on<F, Fut>(&self, agent: usize, client: F)
     where
         F: Fn(Agent) -> Fut + 'static,
         Fut: Future<Output = ()> + 'static,
     {
-        let sim = self.clone();
+        let (sim, origin) = (self.clone(), Origin { agent, location: Location::caller() });
         self.spawn(async move {
             let respawn = async {
                 loop {
                     let client = client(sim.ready(agent).await);
+                    let client = sim.shared.detector.observe(origin, client);
                     let client_sim = sim.clone();
                     let until_healed = async move { runtime::select2(client_sim.healed(), client).await };
-                    let _ = sim.spawn_on(agent, until_healed).await;
+                    let _ = sim.spawn_client(agent, until_healed).await;
                     sim.sleep(RESPAWN_DELAY).await;
                 }
             };
@@ -488,9 +416,24 @@ impl Sim {
         Duration::from_nanos(self.shared.workload_rng.borrow_mut().between(nanos(least), nanos(most)))
     }
 
-    /// Adds a note to the trace, and to its hash.
+    /// Records a step of the workload, with its time, its agent and the line of the call. The report and the timeline of a
+    /// [failure](super::Failure) show the notes around the violation. A note is also in the trace, and in its hash.
+    #[track_caller]
     pub fn note(&self, text: impl Into<String>) {
-        self.shared.tracer.note(TraceEvent::Note(text.into()));
+        let agent = self.shared.executor.current().machine.checked_sub(machine(0));
+        let note = RecordedNote { at: self.now(), agent, text: text.into(), location: Location::caller() };
+        self.trace_note(note.text.clone());
+        self.recorder().write(|history| {
+            if history.notes.len() == TRACE_EVENTS_MAX {
+                history.notes.pop_front();
+            }
+            history.notes.push_back(note);
+        });
+    }
+
+    /// Adds a note of the simulation itself to the trace.
+    pub(crate) fn trace_note(&self, text: String) {
+        self.shared.tracer.note(TraceEvent::Note(text));
     }
 
     /// The trace so far.
@@ -523,6 +466,10 @@ impl<T> Future for ClientTask<T> {
     type Output = Result<T, ClientTaskEnded>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.poll_unpin(cx).map_err(|_| ClientTaskEnded)
+        let polled = self.0.poll_unpin(cx);
+        if polled.is_pending() {
+            simulation::count_own_wait();
+        }
+        polled.map_err(|_| ClientTaskEnded)
     }
 }

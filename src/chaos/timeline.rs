@@ -3,7 +3,10 @@
 //! The x axis is the true time. The first lane has the terms. Then there is a lane for each agent, with its processes,
 //! the times in which it led, and a row for each kind of fault. Then there is a lane for each name: frames are leases
 //! in the log, filled bars in the same colour are the times in which clients held them, and below are the admitted and
-//! refused writes to the protected resource. Violations are lines through all lanes.
+//! refused writes to the protected resource. The last lanes have the workload's notes. Violations are lines through all
+//! lanes.
+
+mod notes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -433,6 +436,7 @@ fn draw(page: &mut String, history: &History, violations: &[Violation], replay: 
     let last = history.log.values().map(|entry| entry.at);
     let ends = history.processes.iter().map(|process| process.until.unwrap_or(process.from));
     let violation_times = violations.iter().map(|violation| violation.at);
+    let ends = ends.chain(history.notes.back().map(|note| note.at));
     let end = last.chain(ends).chain(history.healed).chain(violation_times).max().unwrap_or_default();
     let end = end.max(Duration::from_secs(1));
     let width = (end.as_secs_f64() * PER_SECOND).clamp(WIDTH_MIN, WIDTH_MAX);
@@ -445,6 +449,7 @@ fn draw(page: &mut String, history: &History, violations: &[Violation], replay: 
     for (name, leases) in leases(history, end) {
         canvas.draw_name(&name, &leases)?;
     }
+    canvas.draw_notes()?;
     canvas.draw_seconds()?;
     canvas.draw_violations(violations, 0.0)?;
     summary(page, violations, replay)?;
@@ -469,6 +474,7 @@ fn draw(page: &mut String, history: &History, violations: &[Violation], replay: 
         }
         page.push_str("</pre>\n");
     }
+    notes::list(page, history, violations.first())?;
     page.push_str("</body></html>\n");
     Ok(())
 }

@@ -48,8 +48,9 @@ pub(super) const SETTINGS: &[&str] = &[
     "TTL_MAX",
     "VOTERS_MAX",
 ];
-/// `leasehold run` gives these to its command, except for the last two, which choose a program and seeds for tests.
-const OTHERS: &[&str] = &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS"];
+/// `leasehold run` gives these to its command, except for the last three, which choose a program, seeds and faults for tests.
+const OTHERS: &[&str] =
+    &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS", "FAULTS"];
 /// A setting is suggested for an unknown name if they differ by at most this many typos.
 const SUGGESTION_TYPOS_MAX: usize = 2;
 /// No setting has a longer name, and comparing a very long one is slow.

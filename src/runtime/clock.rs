@@ -38,12 +38,17 @@ pub trait Clock: Send + Sync + 'static {
 }
 
 /// The clock of the machine: `CLOCK_MONOTONIC_RAW` plus the time of suspends on Linux and Android,
-/// `CLOCK_MONOTONIC_RAW` on macOS, `Instant` on other systems.
+/// `CLOCK_MONOTONIC_RAW` on macOS, `Instant` on other systems. In a simulated run, it shows the true simulated time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> Moment {
+        // Not the clock of a simulated machine: several machines may share a write guard or a provider.
+        #[cfg(feature = "chaos")]
+        if let Some(simulation) = runtime::simulation::current() {
+            return simulation.true_time();
+        }
         #[cfg(all(feature = "chaos", feature = "test-support"))]
         if let Some(now) = runtime::paused_clock::now() {
             return now;

@@ -7,6 +7,7 @@
 //! | `host.rs` | the thread on which agents and clients run, beside the program's runtime |
 //! | `host_probe.rs` | for how long the program's runtime has run no task |
 //! | `simulation.rs` | the interface that a simulation implements |
+//! | `tokio_trap.rs` | notices that code in a simulation uses tokio's runtime |
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
@@ -49,6 +50,8 @@ pub(crate) mod simulation;
 mod stopwatch;
 mod tasks;
 mod tokio_runtime;
+#[cfg(feature = "chaos")]
+pub(crate) mod tokio_trap;
 #[cfg(feature = "tls")]
 mod turns;
 #[cfg(feature = "chaos")]

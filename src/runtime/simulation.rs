@@ -6,11 +6,12 @@
 
 use std::{
     any::Any,
-    cell::RefCell,
-    future::Future,
+    cell::{Cell, RefCell},
+    future::{Future, poll_fn},
     panic::AssertUnwindSafe,
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
@@ -48,6 +49,12 @@ pub(crate) trait Simulation {
     /// The clock for timers of the present machine.
     fn now(&self) -> Moment;
 
+    /// The true time, which is the same on all machines.
+    fn true_time(&self) -> Moment;
+
+    /// The values of [`singleton`].
+    fn singletons(&self) -> &RefCell<Vec<Arc<dyn Any + Send + Sync>>>;
+
     /// Wakes the task when the clock for timers shows this moment, or a little later.
     fn start_timer(&self, at: Moment, waker: Waker) -> TimerId;
 
@@ -69,12 +76,49 @@ pub(crate) trait Simulation {
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<dyn Simulation>>> = const { RefCell::new(None) };
+    static OWN_WAITS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// The simulation that runs on this thread, if there is one.
 pub(crate) fn current() -> Option<Rc<dyn Simulation>> {
     // `try_with` fails while the thread shuts down. Destructors find no simulation then.
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+}
+
+/// The value of this type that the simulation has in place of a static one, so that no run affects another. `None` outside of a
+/// simulation.
+pub(crate) fn singleton<T: Any + Send + Sync>(make: impl FnOnce() -> T) -> Option<Arc<T>> {
+    let simulation = current()?;
+    let known = simulation.singletons().borrow().iter().find_map(|value| value.clone().downcast().ok());
+    Some(known.unwrap_or_else(|| {
+        let value = Arc::new(make());
+        simulation.singletons().borrow_mut().push(value.clone());
+        value
+    }))
+}
+
+/// How often a poll on this thread has waited for something that a simulation provides, such as a timer. A task that waits for
+/// anything else may wait for the real world.
+pub(crate) fn own_waits() -> u64 {
+    OWN_WAITS.get()
+}
+
+/// Adds the present poll to [`own_waits`].
+pub(crate) fn count_own_wait() {
+    OWN_WAITS.set(OWN_WAITS.get().wrapping_add(1));
+}
+
+/// Counts a future in [`own_waits`]. For public calls that can wait for long with neither a timer nor a `watch` channel.
+pub(crate) async fn own_wait<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        let polled = future.as_mut().poll(cx);
+        if polled.is_pending() {
+            count_own_wait();
+        }
+        polled
+    })
+    .await
 }
 
 /// Runs this simulation on the thread until the guard is dropped.
@@ -111,7 +155,8 @@ pub(crate) async fn catch_panic<F: Future>(future: F) -> Result<F::Output, Panic
     })
 }
 
-fn panic_message(payload: &(dyn Any + Send)) -> &str {
+/// The text of a panic.
+pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
     match (payload.downcast_ref::<&str>(), payload.downcast_ref::<String>()) {
         (Some(text), _) => text,
         (None, Some(text)) => text,
@@ -148,6 +193,7 @@ impl Future for Sleep {
             let timer = simulation.start_timer(self.until, cx.waker().clone());
             self.timer = Some((timer, cx.waker().clone()));
         }
+        count_own_wait();
         Poll::Pending
     }
 }

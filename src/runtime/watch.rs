@@ -269,6 +269,7 @@ impl<T> WaitListEntry<'_, T> {
                 *next_number += 1;
             }
         }
+        super::simulation::count_own_wait();
         Poll::Pending
     }
 }

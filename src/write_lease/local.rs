@@ -40,12 +40,20 @@ const TTL: Duration = Duration::from_secs(10);
 /// The shortest ttl. With a shorter one, a task that runs a little late would lose its lease.
 const TTL_MIN: Duration = Duration::from_millis(1);
 
-/// The registry of this process.
-static PROCESS: LazyLock<Arc<Registry>> = LazyLock::new(|| Arc::new(Registry::new(Arc::new(SystemClock))));
+/// The registry of this process. A simulated run has its own, which all of its agents share.
+fn process_registry() -> Arc<Registry> {
+    static PROCESS: LazyLock<Arc<Registry>> =
+        LazyLock::new(|| Arc::new(Registry::new(Arc::new(SystemClock))));
+    #[cfg(feature = "chaos")]
+    if let Some(registry) = runtime::simulation::singleton(|| Registry::new(Arc::new(SystemClock))) {
+        return registry;
+    }
+    PROCESS.clone()
+}
 
 /// The provider of [`WriteLease::Local`](crate::WriteLease::Local).
 static DEFAULT: LazyLock<LocalLease> =
-    LazyLock::new(|| LocalLease::of(&PROCESS, Name::literal(LocalLease::DEFAULT_NAME)));
+    LazyLock::new(|| LocalLease::of(None, Name::literal(LocalLease::DEFAULT_NAME)));
 
 /// The write lease on one name among the writers of this process. It needs no network and doesn't outlive the process.
 ///
@@ -74,7 +82,8 @@ static DEFAULT: LazyLock<LocalLease> =
 /// ```
 #[derive(Clone)]
 pub struct LocalLease {
-    registry: Arc<Registry>,
+    /// `None`: that of the process. It is looked up for each call, because a value may be made before a simulated run.
+    registry: Option<Arc<Registry>>,
     name: Name,
     ttl: Duration,
 }
@@ -88,11 +97,15 @@ impl LocalLease {
     /// # Errors
     /// [`AcquireError::Name`] if the name is invalid.
     pub fn new(name: &str) -> Result<Self> {
-        Ok(Self::of(&PROCESS, Name::new(name).map_err(AcquireError::Name)?))
+        Ok(Self::of(None, Name::new(name).map_err(AcquireError::Name)?))
     }
 
-    fn of(registry: &Arc<Registry>, name: Name) -> Self {
-        Self { registry: registry.clone(), name, ttl: TTL }
+    fn of(registry: Option<Arc<Registry>>, name: Name) -> Self {
+        Self { registry, name, ttl: TTL }
+    }
+
+    fn registry(&self) -> Arc<Registry> {
+        self.registry.clone().unwrap_or_else(process_registry)
     }
 
     /// Sets the ttl, from 1 ms to 24 h. Default 10 s. With any other value, `acquire` fails.
@@ -113,7 +126,7 @@ impl LocalLease {
     #[must_use]
     pub fn token(&self, guard: &LeaseGuard) -> Option<Token> {
         let id = guard.id().ok()?;
-        self.registry.find(id).filter(|(name, _)| *name == self.name).map(|(_, token)| token)
+        self.registry().find(id).filter(|(name, _)| *name == self.name).map(|(_, token)| token)
     }
 
     /// The ttl of the leases that this value grants.
@@ -122,8 +135,8 @@ impl LocalLease {
     }
 
     /// The clock by which its leases expire.
-    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
-        &self.registry.clock
+    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
+        self.registry().clock.clone()
     }
 }
 
@@ -141,7 +154,7 @@ pub(super) fn default() -> &'static LocalLease {
 
 /// The token of a guard on any name, if the registry of this process has granted it.
 pub(super) fn token(guard: &LeaseGuard) -> Option<Token> {
-    PROCESS.find(guard.id().ok()?).map(|(_, token)| token)
+    process_registry().find(guard.id().ok()?).map(|(_, token)| token)
 }
 
 #[async_trait]
@@ -152,20 +165,20 @@ impl WriteLeaseProvider for LocalLease {
             return Err(AcquireError::Refused { name: self.name.clone(), detail }.into());
         }
         let id = LeaseId::from_bits(runtime::random_u128());
-        self.registry.acquire(&self.name, id, self.ttl)?;
+        self.registry().acquire(&self.name, id, self.ttl)?;
         Ok(LeaseGuard { lease_id: id.reveal(), expires_at: clock::wall_after(self.ttl) })
     }
 
     async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()> {
         let id = guard.id()?;
-        if self.registry.renew(&self.name, id) {
+        if self.registry().renew(&self.name, id) {
             return Ok(());
         }
         Err(not_held(id, &self.name))
     }
 
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
-        self.registry.release(&self.name, guard.id()?);
+        self.registry().release(&self.name, guard.id()?);
         Ok(())
     }
 

@@ -32,6 +32,9 @@
 //! | `failpoints.rs` | agents can crash at every failpoint |
 //! | `injected_bugs.rs` | the checkers find bugs that are injected into the agents |
 //! | `shrink.rs` | a failing seed is shrunk to the faults that it needs |
+//! | `failure_reports.rs` | the failure of a user's workload explains itself |
+//! | `unsimulated.rs` | a workload that uses real timers, tasks, sockets or threads fails |
+//! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
 //!
@@ -50,6 +53,7 @@ mod cluster;
 mod copied_disks;
 mod deployment;
 mod failpoints;
+mod failure_reports;
 mod fleet;
 mod graceful_stops;
 mod injected_bugs;
@@ -77,6 +81,8 @@ mod slow_links;
 mod slow_parts;
 mod swarm;
 mod time_limits;
+mod unsimulated;
+mod write_leases;
 
 const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);

@@ -29,6 +29,7 @@ mod tasks;
 mod tests;
 
 use std::{
+    any::Any,
     cell::RefCell,
     collections::VecDeque,
     future::Future,
@@ -46,8 +47,9 @@ use self::tasks::{LocalFuture, Machine, TaskId, TaskTable, TaskWaker, WokenTasks
 pub(crate) use self::{
     clocks::{Clocks, MachineClock, START},
     rng::{Probability, Rng, RngStream},
-    tasks::MachineState,
+    tasks::{MachineState, TaskPanic},
 };
+use super::panics;
 #[cfg(feature = "test-support")]
 use crate::codec::{FORMAT_VERSION, artificial_version};
 use crate::{
@@ -88,6 +90,20 @@ pub(crate) enum RunError {
     /// The executor is already running.
     #[error("it was started from within itself")]
     Nested,
+    /// [`Idle::Stop`].
+    #[error("it was stopped")]
+    Stopped,
+}
+
+/// What the executor does when no task is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Idle {
+    /// It moves the time to the next timer.
+    Advance,
+    /// It looks for ready tasks again.
+    Poll,
+    /// It ends the run.
+    Stop,
 }
 
 struct ExecutorState {
@@ -101,7 +117,7 @@ struct ExecutorState {
     timers: u64,
     polls: u64,
     schedule_hash: u64,
-    panics: Vec<String>,
+    panics: Vec<TaskPanic>,
     running: bool,
 }
 
@@ -111,6 +127,9 @@ struct Core {
     state: RefCell<ExecutorState>,
     /// See [`Executor::after_poll`].
     after_poll: RefCell<Option<Box<dyn FnOnce()>>>,
+    /// See [`Executor::when_idle`].
+    when_idle: RefCell<Option<Box<dyn Fn() -> Idle>>>,
+    singletons: RefCell<Vec<Arc<dyn Any + Send + Sync>>>,
 }
 
 /// Clones are the same executor.
@@ -122,7 +141,7 @@ impl Executor {
     pub(crate) fn new(seed: u64, scheduling: Scheduling) -> Self {
         let executor = Self(Rc::new(Core {
             clocks: Clocks::new(),
-            woken: Arc::default(),
+            woken: WokenTasks::new(),
             state: RefCell::new(ExecutorState {
                 tasks: TaskTable::default(),
                 ready: VecDeque::new(),
@@ -138,6 +157,8 @@ impl Executor {
                 running: false,
             }),
             after_poll: RefCell::default(),
+            when_idle: RefCell::default(),
+            singletons: RefCell::default(),
         }));
         executor.add_machine();
         executor
@@ -187,6 +208,26 @@ impl Executor {
     /// replaces the first.
     pub(crate) fn after_poll(&self, call: impl FnOnce() + 'static) {
         *self.0.after_poll.borrow_mut() = Some(Box::new(call));
+    }
+
+    /// Asks this function what to do whenever no task is ready.
+    pub(crate) fn when_idle(&self, decide: impl Fn() -> Idle + 'static) {
+        *self.0.when_idle.borrow_mut() = Some(Box::new(decide));
+    }
+
+    /// The true time since the start.
+    pub(crate) fn elapsed(&self) -> Duration {
+        Duration::from_nanos(self.0.clocks.now() - START)
+    }
+
+    /// Whether a timer is due until this true time since the start.
+    pub(crate) fn has_timer_until(&self, time: Duration) -> bool {
+        self.0.next_timer().is_some_and(|next| Duration::from_nanos(next.saturating_sub(START)) <= time)
+    }
+
+    /// Whether another thread has woken a task.
+    pub(crate) fn was_woken_from_outside(&self) -> bool {
+        self.0.woken.has_outside_wake()
     }
 
     /// The state of a machine.
@@ -258,7 +299,7 @@ impl Executor {
     }
 
     /// The panics of tasks so far.
-    pub(crate) fn panics(&self) -> Vec<String> {
+    pub(crate) fn panics(&self) -> Vec<TaskPanic> {
         self.0.state.borrow().panics.clone()
     }
 
@@ -271,6 +312,7 @@ impl Executor {
 
     /// Ends all processes, at the end of a simulation.
     pub(crate) fn end(&self) {
+        drop(self.0.when_idle.take());
         let machines = self.0.state.borrow().machines.len();
         // The harness last, because it carries the messages of the others.
         for machine in (0..machines).rev() {
@@ -349,8 +391,11 @@ impl Core {
                     }
                 }
                 Some(id) => self.poll(id),
-                None if self.advance() => {}
-                None => return Err(RunError::Deadlock),
+                None => match self.when_idle.borrow().as_ref().map_or(Idle::Advance, |decide| decide()) {
+                    Idle::Advance if !self.advance() => return Err(RunError::Deadlock),
+                    Idle::Advance | Idle::Poll => {}
+                    Idle::Stop => return Err(RunError::Stopped),
+                },
             }
             let now = self.clocks.now();
             moment = if moment.0 == now { (now, moment.1 + 1) } else { (now, 0) };
@@ -429,16 +474,21 @@ impl Core {
         artificial_version::enter_program(machine.map_or(FORMAT_VERSION, |machine| machine.newest_version))
     }
 
+    /// The true time of the next timer. It is in the past for a machine that has just been resumed.
+    fn next_timer(&self) -> Option<u64> {
+        let next = |(number, machine): (usize, &Machine)| match machine.state {
+            MachineState::Running => self.clocks.due(number, machine.timers.first_key_value()?.0.0),
+            MachineState::Paused | MachineState::Suspended | MachineState::Off => None,
+        };
+        self.state.borrow().machines.iter().enumerate().filter_map(next).min()
+    }
+
     /// Moves the time to the next timer, and wakes all tasks that are due. Returns false if no timer is set.
     fn advance(&self) -> bool {
+        let Some(next) = self.next_timer() else { return false };
+        self.clocks.advance_to(next);
         let woken = {
             let mut state = self.state.borrow_mut();
-            let next = |(number, machine): (usize, &Machine)| match machine.state {
-                MachineState::Running => self.clocks.due(number, machine.timers.first_key_value()?.0.0),
-                MachineState::Paused | MachineState::Suspended | MachineState::Off => None,
-            };
-            let Some(next) = state.machines.iter().enumerate().filter_map(next).min() else { return false };
-            self.clocks.advance_to(next);
             let mut woken = Vec::new();
             for (number, machine) in state.machines.iter_mut().enumerate() {
                 if machine.state == MachineState::Running {
@@ -465,6 +515,14 @@ impl Simulation for Core {
 
     fn now(&self) -> Moment {
         self.clocks.timers(self.process().machine)
+    }
+
+    fn true_time(&self) -> Moment {
+        Moment::from_nanos(self.clocks.now())
+    }
+
+    fn singletons(&self) -> &RefCell<Vec<Arc<dyn Any + Send + Sync>>> {
+        &self.singletons
     }
 
     fn start_timer(&self, at: Moment, waker: Waker) -> TimerId {
@@ -507,8 +565,13 @@ impl Simulation for Core {
 
     fn report_panic(&self, message: &str) {
         let mut state = self.state.borrow_mut();
-        let current = state.current.machine;
-        state.panics.push(format!("machine {current}: {message}"));
+        let (at, machine) = (Duration::from_nanos(self.clocks.now() - START), state.current.machine);
+        state.panics.push(TaskPanic {
+            at,
+            machine,
+            message: message.to_owned(),
+            location: panics::location_of(message),
+        });
     }
 
     fn block_on(&self, root: Pin<&mut (dyn Future<Output = ()> + '_)>) -> bool {

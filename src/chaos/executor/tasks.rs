@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt,
     future::Future,
     pin::Pin,
     sync::{
@@ -9,6 +10,8 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Wake, Waker},
+    thread::{self, ThreadId},
+    time::Duration,
 };
 
 use super::rng::{Rng, RngStream};
@@ -30,16 +33,39 @@ impl TaskId {
 }
 
 /// Tasks that were woken and did not run since, in the order of their wakes.
-#[derive(Debug, Default)]
-pub(super) struct WokenTasks(Mutex<Vec<TaskId>>);
+#[derive(Debug)]
+pub(super) struct WokenTasks {
+    tasks: Mutex<Vec<TaskId>>,
+    /// The thread of the executor.
+    thread: ThreadId,
+    has_outside_wake: AtomicBool,
+}
+
+thread_local! {
+    /// Faster than `thread::current`.
+    static THREAD: ThreadId = thread::current().id();
+}
 
 impl WokenTasks {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            tasks: Mutex::default(),
+            thread: thread::current().id(),
+            has_outside_wake: false.into(),
+        })
+    }
+
+    /// Whether another thread has woken a task.
+    pub(super) fn has_outside_wake(&self) -> bool {
+        self.has_outside_wake.load(Ordering::Relaxed)
+    }
+
     pub(super) fn push(&self, id: TaskId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(id);
     }
 
     pub(super) fn drain_into(&self, ready: &mut VecDeque<TaskId>) {
-        ready.extend(self.0.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
+        ready.extend(self.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
     }
 }
 
@@ -67,6 +93,9 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        if THREAD.with(|thread| *thread != self.woken.thread) {
+            self.woken.has_outside_wake.store(true, Ordering::Relaxed);
+        }
         if !self.is_woken.swap(true, Ordering::Relaxed) {
             self.woken.push(self.id);
         }
@@ -125,6 +154,23 @@ impl TaskTable {
         }
         removed.sort_by_key(|task| task.number);
         removed
+    }
+}
+
+/// The panic of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TaskPanic {
+    /// The true time since the start.
+    pub(crate) at: Duration,
+    pub(crate) machine: usize,
+    pub(crate) message: String,
+    /// The file and the line.
+    pub(crate) location: Option<String>,
+}
+
+impl fmt::Display for TaskPanic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "machine {}: {}", self.machine, self.message)
     }
 }
 

@@ -254,7 +254,7 @@ impl Access {
             WriteLease::Raft(raft) => return Ok(raft.request().try_acquire().await?.into()),
             WriteLease::Local => {
                 let local = LocalLease::default();
-                (local.clock().clone(), Some(local.granted_ttl()))
+                (local.clock(), Some(local.granted_ttl()))
             }
             other => (self.clock.clone(), other.store().map(StoreLease::granted_ttl)),
         };

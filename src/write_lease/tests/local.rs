@@ -11,7 +11,8 @@ fn at(ms: u64) -> Moment {
 fn new_registry() -> (Arc<ManualClock>, Arc<Registry>, [LocalLease; 2]) {
     let clock = Arc::new(ManualClock::at(at(1_000)));
     let registry = Arc::new(Registry::new(Arc::clone(&clock) as _));
-    let leases = ["graph.db", "orders.db"].map(|name| LocalLease::of(&registry, Name::new(name).unwrap()));
+    let leases = ["graph.db", "orders.db"]
+        .map(|name| LocalLease::of(Some(registry.clone()), Name::new(name).unwrap()));
     (clock, registry, leases)
 }
 

@@ -287,7 +287,10 @@ fn a_panic_is_reported_and_ends_one_task() {
     });
     let joined = executor.run(receiver).unwrap().unwrap();
     assert!(matches!(joined, Err(runtime::JoinError::Panicked)));
-    assert_eq!(executor.panics(), ["machine 1: as asked"]);
+    assert_eq!(
+        executor.panics().iter().map(ToString::to_string).collect::<Vec<_>>(),
+        ["machine 1: as asked"]
+    );
 }
 
 #[test]

@@ -1,0 +1,145 @@
+//! Explains a failure by running its seed again.
+//!
+//! 1. *Replay.* If a replay differs, further runs would tell nothing about this one.
+//! 2. *The moment.* A check sees only the result of the workload. So the workload is told to end earlier, and a bisection finds the
+//!    first time at which the check fails.
+//! 3. *The faults.* `shrink.rs` leaves out the faults that the failure doesn't need. These runs end soon after the moment.
+
+use std::time::Duration;
+
+use super::{
+    CHECK, Failure, RUN,
+    variation::{self, Variation},
+};
+use crate::chaos::{check::Violation, panics, shrink::shrink_faults, timeline::timeline};
+
+/// A random choice may be the same once more by chance.
+const REPLAYS: usize = 2;
+/// The precision of the moment.
+const PRECISION: Duration = Duration::from_millis(1);
+/// With fewer faults, the violation may happen this much later.
+const MARGIN: Duration = Duration::from_secs(5);
+/// Shrinking makes as many runs as have this many polls together, within the bounds below. A limit of real time would give another
+/// report on another machine.
+const SHRINK_POLLS: u64 = 5_000_000;
+const SHRINK_RUNS: (u64, u64) = (16, 200);
+/// Two violations are alike if their texts begin with this many equal words. Numbers don't count.
+const WORDS_COMPARED: usize = 6;
+
+/// Fills in the explanation of a failure. `run` calls the user's function with its seed.
+pub(in crate::chaos) fn explain(
+    failure: &mut Failure,
+    usual: &Variation,
+    run: &mut dyn FnMut() -> Option<Box<Failure>>,
+) {
+    let (Some(first), false) = (failure.violations.first().cloned(), failure.details.is_void) else { return };
+    let mut reruns = Reruns { run, usual, number: failure.details.number, first };
+    let is_same = |again: Box<Failure>| {
+        again.trace.hash == failure.trace.hash && again.violations == failure.violations
+    };
+    let is_repeatable = (0..REPLAYS).all(|_| reruns.run(None, None).is_some_and(is_same));
+    failure.is_repeatable = Some(is_repeatable);
+    // A run on another thread has no number, and no variation reaches it.
+    if is_repeatable && reruns.number.is_some() {
+        reruns.locate(failure, None, None);
+        if usual.faults.is_none() && !failure.schedule.is_empty() {
+            reruns.shrink(failure);
+        }
+    }
+    let shown = failure.shown();
+    let (Some(program), Some(command)) = (&shown.details.program, shown.replay_command()) else { return };
+    let page = timeline(&shown.history, &shown.violations, &command);
+    match program.write_timeline(shown.seed, shown.trace.hash, &page) {
+        Ok(path) => failure.timeline = Some(path),
+        Err(error) => failure.details.timeline_error = Some(error),
+    }
+}
+
+struct Reruns<'a> {
+    run: &'a mut dyn FnMut() -> Option<Box<Failure>>,
+    usual: &'a Variation,
+    /// The number of the run that has failed.
+    number: Option<usize>,
+    /// The violation that is explained.
+    first: Violation,
+}
+
+impl Reruns<'_> {
+    /// Runs the seed with only these faults, until this time. Returns the failure, if it has a violation like the first one.
+    fn run(&mut self, faults: Option<&[usize]>, cut: Option<Duration>) -> Option<Box<Failure>> {
+        let faults = faults.map(<[usize]>::to_vec).or_else(|| self.usual.faults.clone());
+        let special = self.number.map(|number| (number, Variation { faults, cut }));
+        // The user's function may panic when it gets the result of a shorter run.
+        let failure = panics::quietly(|| variation::with(self.usual, special, &mut *self.run))??;
+        let is_alike = failure.violations.iter().any(|violation| are_alike(violation, &self.first));
+        (is_alike && failure.details.number == self.number).then_some(failure)
+    }
+
+    /// Gives the violation of a check its moment. `bound` is a time at which the check is known to fail.
+    fn locate(&mut self, failure: &mut Failure, faults: Option<&[usize]>, bound: Option<Duration>) {
+        // A check that fails without any work asks for progress, or the workload doesn't end when it is told to.
+        if self.first.rule != CHECK || self.run(faults, Some(Duration::ZERO)).is_some() {
+            return;
+        }
+        let end = failure.history.healed.unwrap_or(failure.details.ended);
+        let (mut passes, mut fails) = (Duration::ZERO, bound.map_or(end, |bound| end.min(bound + PRECISION)));
+        let mut found = None;
+        while fails - passes > PRECISION / 2 {
+            let middle = passes + (fails - passes) / 2;
+            match self.run(faults, Some(middle)) {
+                Some(cut) => (fails, found) = (middle, cut.details.cut_at.map(|at| (at, cut.details.ended))),
+                None => passes = middle,
+            }
+        }
+        let Some((at, until)) = found else { return };
+        if let Some(violation) =
+            failure.violations.iter_mut().find(|violation| are_alike(violation, &self.first))
+        {
+            violation.at = at;
+        }
+        failure.violations.sort_by_key(|violation| violation.at);
+        failure.details.located_until = Some(until);
+    }
+
+    /// Finds the faults that the failure needs.
+    fn shrink(&mut self, failure: &mut Failure) {
+        let moment = failure.moment();
+        let started = failure.history.faults.iter().filter(|fault| fault.from <= moment);
+        let earlier: Vec<usize> = started.map(|fault| fault.number).collect();
+        // The checkers of the rules need a whole run.
+        let can_be_cut = failure.details.located_until.is_some() || self.first.rule == RUN;
+        let cut = can_be_cut.then_some(moment + MARGIN);
+        let (faults, cut, polls) = match self.run(Some(&earlier), cut) {
+            Some(shorter) => (earlier, cut, shorter.details.polls),
+            None => (failure.fault_numbers(), None, failure.details.polls),
+        };
+        let mut runs_left = (SHRINK_POLLS / polls.max(1)).clamp(SHRINK_RUNS.0, SHRINK_RUNS.1);
+        let needed = shrink_faults(faults, |faults| match runs_left.checked_sub(1) {
+            Some(left) => {
+                runs_left = left;
+                self.run(Some(faults), cut).is_some()
+            }
+            None => false,
+        });
+        failure.details.may_need_fewer = runs_left == 0;
+        // The report shows a whole run, because its command replays a whole one.
+        let Some(mut shrunk) = self.run(Some(&needed), None) else { return };
+        if shrunk.trace.hash == failure.trace.hash {
+            shrunk.violations.clone_from(&failure.violations);
+            shrunk.details.located_until = failure.details.located_until;
+        } else {
+            self.locate(&mut shrunk, Some(&needed), cut);
+        }
+        failure.shrunk = Some(shrunk);
+    }
+}
+
+/// Whether two violations show the same bug. One check or workload can fail for several reasons, such as too little progress in a
+/// shorter run.
+fn are_alike(one: &Violation, other: &Violation) -> bool {
+    fn words(text: &str) -> impl Iterator<Item = &str> {
+        text.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty()).take(WORDS_COMPARED)
+    }
+    let has_same_words = || words(&one.text).zip(words(&other.text)).all(|(one, other)| one == other);
+    one.rule == other.rule && (![CHECK, RUN].contains(&one.rule) || has_same_words())
+}

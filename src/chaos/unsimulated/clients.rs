@@ -1,0 +1,109 @@
+//! Observes the clients of a workload: which one has used tokio, and which one waits for a task outside of the simulation.
+//!
+//! A channel doesn't tell where its other side is. So a run fails if both signs are there: a client has waited until its end for
+//! something other than a timer or a call of this library, and the runtime around the simulation has tasks.
+
+use std::{
+    future::{Future, poll_fn},
+    pin::Pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use super::{Cause, Detector, Finding, Origin};
+use crate::runtime::simulation::{self, ProcessId};
+
+/// A shorter wait may be for a message that is on its way.
+const WAIT_MIN: Duration = Duration::from_secs(1);
+
+impl Detector {
+    /// The same client, observed.
+    pub(in crate::chaos) fn observe<F: Future>(
+        self: &Rc<Self>,
+        origin: Origin,
+        client: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let number = self.clients.replace(self.clients.get() + 1);
+        let mut observer = Observer { detector: self.clone(), origin, number, process: None, relay: None };
+        let mut client = Box::pin(client);
+        poll_fn(move |cx| observer.poll(client.as_mut(), cx))
+    }
+
+    /// The client that has waited longest, if a task of the runtime around the simulation may be the reason.
+    pub(super) fn client_of_outer_task(&self) -> Option<Finding> {
+        let (since, origin) = self.waiting.borrow().values().copied().min_by_key(|(since, _)| *since)?;
+        let is_suspect = self.is_long(since) && self.trap.upgrade()?.outer_tasks() > 0;
+        is_suspect.then(|| Finding::new(since, Cause::OuterTask, Some(origin), None))
+    }
+
+    fn is_long(&self, since: Duration) -> bool {
+        self.executor.elapsed() >= since + WAIT_MIN
+    }
+}
+
+/// Passes wakes on. Its references tell whether anything can wake the client.
+struct Relay(Waker);
+
+impl Wake for Relay {
+    fn wake(self: Arc<Self>) {
+        self.0.wake_by_ref();
+    }
+}
+
+struct Observer {
+    detector: Rc<Detector>,
+    origin: Origin,
+    number: u64,
+    /// `None` before the first poll.
+    process: Option<ProcessId>,
+    /// Only inside of a runtime. The waker of a task never changes.
+    relay: Option<(Arc<Relay>, Waker)>,
+}
+
+impl Observer {
+    fn poll<F: Future>(&mut self, client: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let detector = &self.detector;
+        if self.process.is_none() {
+            self.process = Some(detector.executor.current());
+            self.relay = (detector.trap.strong_count() > 0).then(|| {
+                let relay = Arc::new(Relay(cx.waker().clone()));
+                (relay.clone(), relay.into())
+            });
+        }
+        // What has happened before is not this client's.
+        detector.inspect(None);
+        let polled = match &self.relay {
+            None => client.poll(cx),
+            Some((relay, waker)) => {
+                let own_waits = simulation::own_waits();
+                let polled = client.poll(&mut Context::from_waker(waker));
+                // `self.relay` has two of the references.
+                let can_be_woken = polled.is_pending() && Arc::strong_count(relay) > 2;
+                let mut waiting = detector.waiting.borrow_mut();
+                if can_be_woken && simulation::own_waits() == own_waits {
+                    waiting.insert(self.number, (detector.executor.elapsed(), self.origin));
+                } else {
+                    waiting.remove(&self.number);
+                }
+                polled
+            }
+        };
+        detector.inspect(Some(self.origin));
+        polled
+    }
+}
+
+impl Drop for Observer {
+    fn drop(&mut self) {
+        let (Some(process), detector) = (self.process, &self.detector) else { return };
+        // A panic has skipped the rest of `poll`.
+        detector.inspect(Some(self.origin));
+        let has_crashed = detector.executor.process(process.machine) != process;
+        let mut waiting = detector.waiting.borrow_mut();
+        if has_crashed || waiting.get(&self.number).is_some_and(|(since, _)| !detector.is_long(*since)) {
+            waiting.remove(&self.number);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The failure of a user's workload explains itself.
+
+use std::{cell::RefCell, env, fs, process::Command, rc::Rc, time::Duration};
+
+use leasehold::chaos::{
+    Failure, Fault, FaultPlan, Report, ScheduledFault, Sim, SimBuilder, Target, run_seeds,
+};
+
+use crate::{MS, S};
+
+/// Set in the child processes of these tests.
+const CHILD: &str = "FAILURE_REPORTS_CHILD";
+
+/// One agent, because further ones only take time. Fault 1 is a pause beyond the ttl, and the others do no harm.
+fn cluster(seed: u64) -> SimBuilder {
+    let harmless = |start| ScheduledFault::new(start, 100 * MS, Fault::WallClock(Target::Agent(0), 5));
+    let pause = ScheduledFault::new(S, 3 * S, Fault::Pause(Target::Holder));
+    let faults = FaultPlan::scheduled([harmless(100 * MS), pause, harmless(5500 * MS)]);
+    Sim::builder().seed(seed).agents(1).faults(faults).fault_time(6 * S)
+}
+
+/// Writes after an await. Returns for each write whether its lease was valid.
+async fn writer(sim: Sim, asserts: bool) -> Vec<bool> {
+    let writes = Rc::new(RefCell::new(Vec::new()));
+    let (client_sim, written) = (sim.clone(), writes.clone());
+    sim.respawn_on(0, move |agent| {
+        let (sim, writes) = (client_sim.clone(), written.clone());
+        async move {
+            let Ok(lease) = agent.lease("invoices").ttl(2 * S).acquire().await else { return };
+            while lease.check().is_ok() {
+                sim.sleep(200 * MS).await;
+                let is_valid = lease.check().is_ok();
+                sim.note(if is_valid { "writes" } else { "writes <b>late</b>\x1b[2J" });
+                assert!(is_valid || !asserts, "the lease is lost");
+                writes.borrow_mut().push(is_valid);
+            }
+        }
+    });
+    sim.healed().await;
+    writes.take()
+}
+
+/// The check also asks for progress, which a shorter run lacks.
+fn run(seed: u64) -> Result<Report<Vec<bool>>, Box<Failure>> {
+    let check = |run: &Report<Vec<bool>>| match run.value.iter().position(|is_valid| !is_valid) {
+        Some(index) => Err(format!("write {index} of {} had no lease", run.value.len())),
+        None if run.value.len() < 3 => Err("too few writes".to_owned()),
+        None => Ok(()),
+    };
+    cluster(seed).workload(|sim| writer(sim, false)).check(check).run()
+}
+
+fn late_write(failure: &Failure) -> Duration {
+    failure.history.notes.iter().find(|note| note.text.contains("late")).unwrap().at
+}
+
+fn fault_numbers(failure: &Failure) -> Vec<usize> {
+    failure.schedule.iter().map(|(number, _)| *number).collect()
+}
+
+#[test]
+fn a_failed_check_gets_its_moment_its_fault_its_holders_its_notes_and_a_timeline() {
+    let failure = run_seeds(0..1, run).unwrap_err();
+    let (text, shrunk) = (failure.to_string(), failure.shrunk.as_ref().unwrap());
+    for run in [&failure, shrunk] {
+        let (at, cause) = (run.violations[0].at, late_write(run));
+        assert!(cause <= at && at < cause + 2 * MS, "{at:?} {cause:?}: {text}");
+    }
+    assert_eq!((fault_numbers(&failure), fault_numbers(shrunk)), (vec![0, 1, 2], vec![1]));
+    assert_eq!(failure.is_repeatable, Some(true));
+    for part in [
+        "faults that it needs (1 of 3)",
+        "pause, the holder (agent [0])",
+        "holders at that time:",
+        "invoices: granted to agent-0",
+        r"agent 0: writes <b>late</b>\u{1b}[2J  (tests/chaos/failure_reports.rs:",
+        "LEASEHOLD_SEEDS=0 LEASEHOLD_FAULTS=1 ",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    let page = fs::read_to_string(failure.timeline.as_ref().unwrap()).unwrap();
+    assert!(
+        page.contains("writes &lt;b&gt;late") && !page.contains("<b>late") && page.contains("notes of 0")
+    );
+}
+
+#[test]
+fn a_panic_of_a_client_has_its_time_its_line_and_its_fault() {
+    let failure = run_seeds(0..1, |seed| cluster(seed).workload(|sim| writer(sim, true)).run()).unwrap_err();
+    let violation = &failure.violations[0];
+    assert_eq!(violation.at, late_write(&failure));
+    assert!(
+        violation.text.contains("the lease is lost, on agent 0, at tests/chaos/failure_reports.rs:"),
+        "{failure}"
+    );
+    assert_eq!(fault_numbers(failure.shrunk.as_ref().unwrap()), [1]);
+}
+
+#[test]
+fn a_panic_of_the_script_keeps_its_history() {
+    let script = |sim: Sim| async move {
+        let _lease = sim.ready(0).await.acquire("invoices").await.unwrap();
+        sim.note("before the end");
+        assert_eq!(sim.agents(), 2);
+    };
+    let text = cluster(0).workload(script).run().unwrap_err().to_string();
+    assert!(text.contains("script: before the end") && text.contains("invoices: agent-0, token "), "{text}");
+}
+
+#[test]
+fn a_check_that_always_fails_keeps_the_end_of_the_run_and_needs_no_fault() {
+    let run = |seed| {
+        let check = |run: &Report<()>| {
+            assert_eq!(run.seed, 1, "no progress");
+            Ok(())
+        };
+        cluster(seed).workload(|sim| async move { sim.healed().await }).check(check).run()
+    };
+    let failure = run_seeds(0..1, run).unwrap_err();
+    assert!(failure.violations[0].at > 6 * S);
+    let text = failure.to_string();
+    for part in ["no progress", "is the end of the run", "needs no fault", "LEASEHOLD_FAULTS=none"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[test]
+fn the_report_says_that_a_replay_differs() {
+    let mut calls = 0;
+    let result = run_seeds(0..1, |seed| {
+        calls += 1;
+        let script = move |sim: Sim| async move { sim.sleep(calls * MS).await };
+        cluster(seed).workload(script).check(|_| Err("wrong".to_owned())).run()
+    });
+    let failure = result.unwrap_err();
+    assert!(failure.is_repeatable == Some(false) && failure.shrunk.is_none() && failure.timeline.is_some());
+    assert!(failure.to_string().contains("A replay of the seed DIFFERS"), "{failure}");
+}
+
+/// Runs a command in a shell, and returns the report of the test in it.
+fn report_of(command: &str) -> String {
+    let output = Command::new("sh").args(["-c", &format!("{command} --nocapture")]).env(CHILD, "1").output();
+    String::from_utf8(output.unwrap().stdout).unwrap()
+}
+
+#[test]
+#[cfg(unix)]
+fn the_command_in_the_report_replays_the_shrunk_run() {
+    let failure = run_seeds(4..5, |seed| cluster(seed).workload(|sim| writer(sim, true)).run()).unwrap_err();
+    if env::var_os(CHILD).is_some() {
+        return println!("{failure}\nhash {}", failure.trace.hash);
+    }
+    let text = failure.to_string();
+    let command = text.rsplit_once("replay it alone: ").unwrap().1;
+    let replayed = report_of(command);
+    assert!(
+        replayed.contains(&format!("hash {}", failure.shrunk.unwrap().trace.hash)),
+        "{command}: {replayed}"
+    );
+    for (valid, invalid) in [
+        ("SEEDS=4", "SEEDS=x"),
+        ("SEEDS=4", "SEEDS=4..4"),
+        ("FAULTS=1", "FAULTS=1,"),
+        ("FAULTS=1", "FAULTS=9"),
+    ] {
+        let refused = report_of(&command.replacen(valid, invalid, 1));
+        assert!(
+            refused.contains(" is invalid: ") && refused.contains("no seed has run"),
+            "{invalid}: {refused}"
+        );
+    }
+}

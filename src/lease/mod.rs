@@ -34,7 +34,7 @@ mod requester;
 mod retry;
 mod shards;
 mod state;
-mod time_limit;
+pub(crate) mod time_limit;
 mod transfer;
 mod watch;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// What the first attempt, and leaving the queue, may add to a positive limit.
-const FURTHER_TIME: Duration = Duration::from_secs(1);
+pub(crate) const FURTHER_TIME: Duration = Duration::from_secs(1);
 /// The time for the cluster's answer, if the call doesn't wait and has no positive limit.
 const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -8,6 +8,7 @@ use std::{future::Future, time::Duration};
 use super::{Access, WriteAttempt, WriteGuard, lock};
 use crate::{
     error::{AccessError, AcquireError},
+    lease::time_limit::FURTHER_TIME,
     lease::{Error, Result},
     runtime::{self, BoxFuture, Either, Spawner, Stopwatch},
     write_lease::{StoreLease, WriteLease},
@@ -18,8 +19,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause, and at most this fraction of the ttl.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSES_PER_TTL: u32 = 10;
-/// An attempt that is under way at the end of the time may take this much longer.
-const OVERTIME: Duration = Duration::from_secs(1);
 
 impl Access {
     /// Acquires the right to write, and waits for its turn. The calls of this access and its clones are served in their order.
@@ -110,7 +109,7 @@ impl<'a> Wait<'a> {
     /// Waits until the access has no other writer. `None` if the time ends first.
     async fn begin_attempt(&self) -> Result<Option<WriteAttempt<'a>>, AccessError> {
         loop {
-            match self.limited(OVERTIME, self.access.begin_attempt()).await {
+            match self.limited(FURTHER_TIME, self.access.begin_attempt()).await {
                 Some(Err(AccessError::AlreadyWriting)) => {}
                 attempt => return attempt.transpose(),
             }
@@ -135,7 +134,7 @@ impl<'a> Wait<'a> {
         loop {
             // Closing the access doesn't drop this call. Otherwise its lease would not be released.
             let acquire = self.access.acquire(attempt.lease, &attempt.runtime.spawner);
-            let error = match self.limited(OVERTIME, acquire).await {
+            let error = match self.limited(FURTHER_TIME, acquire).await {
                 Some(Ok(granted)) => return attempt.finish(granted),
                 Some(Err(error)) if error.is_retryable() || matches!(error, Error::Provider(_)) => error,
                 Some(Err(error)) => return Err(error),

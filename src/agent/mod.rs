@@ -213,16 +213,17 @@ impl Agent {
     /// So never call it at every start: use [`AgentBuilder::expect`] for that.
     ///
     /// # Errors
-    /// [`InitError`] if an agent knows a cluster already, or if none was formed within 10 s.
+    /// [`InitError`] if an agent knows a cluster already, or if none was formed within 10 s, or 30 s with hints.
     pub async fn init(&self) -> Result<ClusterId, InitError> {
         self.init_boxed().await
     }
 
     fn init_boxed(&self) -> BoxFuture<'_, Result<ClusterId, InitError>> {
         let current = &self.shared.current;
+        let has_hints = current.settings().contacts.has_hints();
         Box::pin(crate::lease::repeat_init(
             current.settings().clock.as_ref(),
-            INIT_TIMEOUT,
+            if has_hints { crate::config::timers::INIT_TIME_WITH_HINTS } else { INIT_TIMEOUT },
             move |within| async move {
                 current
                     .check_running()

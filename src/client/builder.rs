@@ -250,7 +250,7 @@ impl ClientBuilder {
 
     /// Instead of connecting, tells agents with [discovery](crate::AgentBuilder::discover) or [peers](crate::AgentBuilder::peers) to form a new cluster, as
     /// [`Agent::init`](crate::Agent::init) does, with the same hazard. Needs the rights of a member. Tries for
-    /// [`connect_within`](Self::connect_within).
+    /// [`connect_within`](Self::connect_within), whose default is 30 s here if the client has hints.
     ///
     /// # Errors
     /// [`InitError`] if an agent knows a cluster already, or if none was formed in time.
@@ -260,8 +260,11 @@ impl ClientBuilder {
 
     fn init_boxed(self) -> BoxFuture<'static, Result<ClusterId, InitError>> {
         Box::pin(async move {
-            let (clock, within) = (self.clock.clone(), self.connect_time().within);
-            self.connector().await?.init(clock.as_ref(), within).await
+            let (clock, within, connector) =
+                (self.clock.clone(), self.connect_within, self.connector().await?);
+            let default =
+                if connector.has_hints() { config::timers::INIT_TIME_WITH_HINTS } else { CONNECT_TIMEOUT };
+            connector.init(clock.as_ref(), within.unwrap_or(default)).await
         })
     }
 

@@ -36,3 +36,6 @@ pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) const MEASURED_DELAY_MAX: Duration = Duration::from_secs(3);
 /// A disk that finishes no write for this long hangs.
 pub(crate) const DISK_HANGS_AFTER: Duration = Duration::from_secs(4);
+
+/// How long `init` tries with hints. Each new hint of any peer makes it wait for some seconds.
+pub(crate) const INIT_TIME_WITH_HINTS: Duration = Duration::from_secs(30);

@@ -44,6 +44,8 @@ pub(crate) struct Answers {
     hosts: BTreeMap<String, Host>,
     /// The last answer for all names, and since when it is the same.
     last: Option<(BTreeSet<String>, Moment)>,
+    /// When it came. The time since then says nothing about a cache, because the lookups may have failed.
+    last_at: Option<Moment>,
     swaps: Option<Swaps>,
     is_sample: bool,
 }
@@ -95,6 +97,7 @@ impl Answers {
         if has_changed {
             self.note_change(now, answer);
         }
+        self.last_at = Some(now);
         let is_sample = |it: &Swaps| it.count >= SWAPS_MIN && it.length == answer.len() && now < it.until;
         self.is_sample = self.swaps.as_ref().is_some_and(is_sample);
         self.add_part(answer);
@@ -130,7 +133,8 @@ impl Answers {
         let is_swap = answer.difference(&last).any(|host| self.hosts.get(host).is_some_and(returns));
         let before = self.swaps.as_ref().filter(|it| it.length == length && now < it.until);
         let count = before.map_or(0, |it| it.count).saturating_add(u32::from(is_swap));
-        let steady = now.since(since).saturating_mul(STEADY_FACTOR).clamp(STEADY_TIME.0, STEADY_TIME.1);
+        let same_for = self.last_at.unwrap_or(now).since(since);
+        let steady = same_for.saturating_mul(STEADY_FACTOR).clamp(STEADY_TIME.0, STEADY_TIME.1);
         if count > 0 {
             self.swaps = Some(Swaps { length, count, until: now + steady });
         }

@@ -85,6 +85,10 @@ impl Contacts {
         Self { lists, fixed, kind, has_complete_list, state: Mutex::default() }
     }
 
+    pub(crate) fn has_hints(&self) -> bool {
+        self.lists.iter().any(|list| !list.is_complete())
+    }
+
     pub(crate) fn hints(&self) -> BTreeSet<String> {
         let mut hints = Peers::union(&self.lists, false, self.kind);
         hints.extend(self.fixed.iter().cloned());
@@ -130,12 +134,11 @@ impl Contacts {
         }
         let others = former_members.iter().filter(|_| is_due).chain(&*callers).chain(&*kin);
         addresses.extend(others.filter(|it| !skipped(it)).cloned());
-        let has_hints = self.lists.iter().any(|list| !list.is_complete());
         Turn {
             addresses,
             former_members: former_members.clone(),
             former_cluster: *former_cluster,
-            has_unsettled_hints: has_hints && (has_unasked || now.since(last_new) < settle_time),
+            has_unsettled_hints: self.has_hints() && (has_unasked || now.since(last_new) < settle_time),
         }
     }
 

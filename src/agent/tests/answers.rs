@@ -84,6 +84,17 @@ fn answers_that_stay_the_same_are_whole_lists_again() {
 }
 
 #[test]
+fn time_without_answers_is_no_sign_of_a_cache() {
+    let mut answers = Answers::default();
+    for (second, answer) in [(0, "ab"), (1, "ac"), (2, "ab"), (3, "ac"), (12, "ab")] {
+        answers.add(at(1_000 * second), &hosts(answer));
+    }
+    assert!(answers.is_sample());
+    (13..30).for_each(|second| answers.add(at(1_000 * second), &hosts("ab")));
+    assert_eq!(listed(&answers), "ab");
+}
+
+#[test]
 fn endless_new_hosts_take_limited_memory() {
     let mut answers = Answers::default();
     for round in 0..20 {

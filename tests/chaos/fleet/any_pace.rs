@@ -193,6 +193,19 @@ impl Scaler<'_> {
         self.fleet.nemesis(NemesisOp::LinkConditions(LinkConditions::default()));
     }
 
+    /// Discovery may have hidden a voter from a member for all of that voter's life. Then the member can't know that it has ended, and
+    /// the manual tells an operator to restart it.
+    async fn restart_survivors_of_unlisted_voters(&self) {
+        let fleet = self.fleet;
+        fleet.sleep(15 * S).await;
+        let waits = |agent: &usize| {
+            let has_ended = |voter: &usize| !fleet.has_process(*voter);
+            fleet.agent(*agent).is_some_and(|it| !it.has_quorum())
+                && fleet.voters(*agent).iter().any(has_ended)
+        };
+        fleet.start(fleet.running().into_iter().filter(waits).collect::<Vec<_>>());
+    }
+
     /// Moves to another number of replicas, and replaces some on the way.
     async fn scale(&mut self) {
         let size = self.fleet.running().len();
@@ -251,6 +264,9 @@ impl Scaler<'_> {
             while fleet.running().len() < EXPECT {
                 self.start_one();
             }
+        }
+        if self.kind == Kind::Beyond && fleet.storage == Storage::Memory {
+            self.restart_survivors_of_unlisted_voters().await;
         }
         fleet.settled().await;
         if self.kind == Kind::Gentle {

@@ -2,7 +2,7 @@
 
 The file compiles as long as the library keeps the release's interface. `.ci/released` checks that. To record a release:
 
-    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,metrics,tls \\
+    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,tls \\
         -- -Z unstable-options --output-format json
     python3 .ci/record_interface.py target/doc/leasehold.json > tests/released/VERSION/interface.rs.in
 

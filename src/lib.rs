@@ -161,6 +161,7 @@ pub mod operations {
         fleet: "fleet.md",
         founders: "founders.md",
         kubernetes: "kubernetes.md",
+        lan: "lan.md",
         membership: "membership.md",
         migrate_format_3: "migrate-format-3.md",
         monitoring: "monitoring.md",

@@ -2,6 +2,7 @@
 
 mod check;
 mod defaults;
+mod lan;
 #[cfg(feature = "tls")]
 mod secret;
 
@@ -33,12 +34,13 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`name`](Self::name) | that of the certificate, or of the host | the holder of the agent's leases, as others see it |
 /// | [`discover`](Self::discover) | none | DNS names or addresses that list all agents |
 /// | [`peers`](Self::peers) | none | a list of agents that the program keeps current |
+/// | `lan` (feature `lan`) | `false` | whether mDNS finds the other agents |
 /// | [`expect`](Self::expect) | none: wait for [`Agent::init`] | with how many discovered agents a cluster forms by itself |
 /// | [`cluster_name`](Self::cluster_name) | none | keeps deployments with the same secret apart |
-/// | [`listen`](Self::listen) | with `discover`, its port; otherwise required | the address to listen on |
+/// | [`listen`](Self::listen) | with `discover`, its port; with `lan`, a free one; otherwise required | the address to listen on |
 /// | [`founders`](Self::founders) | none | the agents that form a new cluster |
 /// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
-/// | [`join`](Self::join) | none | members of an existing cluster; without `peers`, set one of `discover`, `founders` and this |
+/// | [`join`](Self::join) | none | members of an existing cluster; without `peers` or `lan`, set one of `discover`, `founders` and this |
 /// | [`learner_only`](Self::learner_only) | `false` | whether the agent never votes |
 /// | [`advertise`](Self::advertise) | the discovered or listening address | the address at which the others reach the agent |
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
@@ -71,6 +73,7 @@ pub struct AgentBuilder {
     name: Option<String>,
     discover: Vec<String>,
     peers: Vec<Peers>,
+    pub(crate) uses_lan: bool,
     expect: Option<usize>,
     cluster_name: Option<String>,
     ttl_max: Option<Duration>,
@@ -104,6 +107,7 @@ impl Default for AgentBuilder {
             name: None,
             discover: Vec::new(),
             peers: Vec::new(),
+            uses_lan: false,
             expect: None,
             cluster_name: None,
             ttl_max: None,
@@ -461,7 +465,13 @@ impl AgentBuilder {
 
     async fn start_at(mut self, listen: Option<String>) -> Result<Agent, StartError> {
         self.listen = listen;
-        let name = self.name.take().unwrap_or_else(|| self.default_name());
+        let name = match self.name.take().or_else(|| self.certified_name()) {
+            Some(name) => name,
+            None if self.has_lan_defaults() => {
+                self.lan_name(self.listen.as_deref().unwrap_or_default()).await?
+            }
+            None => self.default_name(),
+        };
         let within = self.start_within;
         self.backends.security = self.backends.security.for_identity(&name);
         let tls_faults = self.backends.security.faults(Role::Member, &name).await;

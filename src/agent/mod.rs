@@ -156,6 +156,10 @@ impl Agent {
         };
         let current = CurrentNode::new(settings.clone(), startup.handle());
         current.stop_with_runtime();
+        if let Some(lan) = &settings.lan {
+            lan.start(startup.listen_address().parse().ok());
+            lan.end_with(current.tasks());
+        }
         if let Some(within) = disk_limit {
             current.tasks().spawn(current.clone().limit_first_start(within));
         }

@@ -17,6 +17,7 @@ use crate::{
     lease::Renewer,
     raft::Member,
     runtime::{clock::Clock, lock},
+    transport::Lan,
     types::{AgentName, ClusterName, floor_ms, limits::TTL_MAX},
 };
 
@@ -35,6 +36,8 @@ pub(crate) struct AgentSettings {
     pub(super) start_mode: StartMode,
     /// With discovery, its own.
     pub(super) contacts: Arc<Contacts>,
+    /// Its hints are among those of the start mode.
+    pub(super) lan: Option<Lan>,
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
@@ -112,6 +115,11 @@ impl AgentSettings {
             StartMode::Discover(discovery) => Some(discovery),
             _ => None,
         }
+    }
+
+    /// For the message of a wait: that mDNS has found no other agent, if that is so.
+    pub(super) fn lan_failure(&self) -> Option<(String, String)> {
+        Some(("the LAN".to_owned(), self.lan.as_ref()?.trouble(false)?))
     }
 
     /// The entry of this agent in a membership, without a start number.

@@ -9,13 +9,13 @@ use super::{
     same_fleet::Statuses,
 };
 use crate::{
-    config::{self, AddressKind, ConfigError, ConfigFault, Peers},
+    config::{self, AddressKind, ConfigError, ConfigFault, LAN_CLUSTER_NAME, Peers},
     error::{ConnectError, InitError},
     runtime::{
         self, BoxFuture, Host, HostSettings, Tasks,
         clock::{Clock, SystemClock},
     },
-    transport::{InProcessNetwork, Role, Security, StreamNetwork},
+    transport::{InProcessNetwork, Lan, Role, Security, StreamNetwork},
     types::{AgentName, ClusterId, ClusterName},
 };
 
@@ -25,8 +25,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
-/// | [`agents`](Self::agents) | required without `peers` | the addresses of one or more agents |
+/// | [`agents`](Self::agents) | required without `peers` or `lan` | the addresses of one or more agents |
 /// | [`peers`](Self::peers) | none | a list of agents that the program keeps current |
+/// | `lan` (feature `lan`) | `false` | whether mDNS finds the agents |
 /// | [`cluster_name`](Self::cluster_name) | none | the name that the agents must have |
 /// | [`connect_within`](Self::connect_within) | 5 s | the timeout of `connect` |
 /// | [`allow_for_slow_network`](Self::allow_for_slow_network) | 30 s, or none after `connect_within` | what slow lookups and links may add to it |
@@ -42,6 +43,7 @@ pub struct ClientBuilder {
     name: String,
     addresses: Vec<String>,
     peers: Vec<Peers>,
+    pub(crate) uses_lan: bool,
     cluster_name: Option<String>,
     connect_within: Option<Duration>,
     slow_network_allowance: Option<Duration>,
@@ -55,9 +57,11 @@ pub struct ClientBuilder {
 
 #[cfg(feature = "tls")]
 impl Client {
-    /// Starts to configure a client with the name, the role, the addresses and the cluster name in a ticket.
+    /// Starts to configure a client with the name, the role, the addresses and the cluster name in a ticket. It uses mDNS if the
+    /// ticket [says so](crate::Ticket::with_lan).
     pub fn from_ticket(ticket: crate::Ticket) -> ClientBuilder {
         let builder = Self::builder(ticket.name().as_str()).agents(ticket.addresses());
+        let builder = ClientBuilder { uses_lan: ticket.uses_lan(), ..builder };
         let builder = ticket.cluster_name().into_iter().fold(builder, ClientBuilder::cluster_name);
         builder.tls(crate::Tls::from_ticket(ticket))
     }
@@ -69,6 +73,7 @@ impl ClientBuilder {
             name,
             addresses: Vec::new(),
             peers: Vec::new(),
+            uses_lan: false,
             cluster_name: None,
             connect_within: None,
             slow_network_allowance: None,
@@ -98,6 +103,17 @@ impl ClientBuilder {
     /// [`cluster_name`](Self::cluster_name). While the list has no agent, [`connect`](Self::connect) waits up to its timeout.
     pub fn peers(mut self, peers: &Peers) -> Self {
         self.peers.push(peers.clone());
+        self
+    }
+
+    /// Finds the agents on this machine's links with mDNS, beside or in place of [`agents`](Self::agents). They must have
+    /// [`AgentBuilder::lan`](crate::AgentBuilder::lan). Needs the secret, a ticket or certificates. The default of
+    /// [`cluster_name`](Self::cluster_name) is then `lan`.
+    ///
+    /// The first answer can take a second. That counts as a [slow lookup](Self::allow_for_slow_network).
+    #[cfg(feature = "lan")]
+    pub fn lan(mut self, uses_lan: bool) -> Self {
+        self.uses_lan = uses_lan;
         self
     }
 
@@ -214,7 +230,9 @@ impl ClientBuilder {
     fn validate(&self, mut faults: Vec<ConfigFault>) -> Result<AgentName, ConfigError> {
         let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
         crate::types::look_alike::log_warning(&self.name);
-        if !self.security.is_tls() && self.network.is_none() && !self.security.plaintext_anywhere {
+        if self.uses_lan {
+            faults.extend(self.security.lan_fault(self.network.is_none() && self.streams.is_none()));
+        } else if !self.security.is_tls() && self.network.is_none() && !self.security.plaintext_anywhere {
             faults.extend(match self.streams {
                 Some(_) => Some(ConfigFault::StreamNetworkWithoutTls),
                 None => config::plaintext_fault(&self.addresses),
@@ -281,11 +299,20 @@ impl ClientBuilder {
     pub(super) async fn connector(mut self) -> Result<Connector, ConfigError> {
         self.address_kind().split_lists(&mut self.addresses);
         self.addresses.retain(|address| !address.is_empty());
+        let lan_hints = self.uses_lan.then(Peers::hints);
+        if let Some(hints) = &lan_hints {
+            self.peers.push(hints.clone());
+            self.cluster_name.get_or_insert_with(|| LAN_CLUSTER_NAME.to_owned());
+        }
         self.security = self.security.for_identity(&self.name);
         let mut faults = self.security.faults(Role::Reader, &self.name).await;
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
         let cluster_name = cluster_name.and_then(|name| name.map_err(|error| faults.push(error.into())).ok());
         let name = self.validate(faults)?;
+        let lan = lan_hints.zip(self.cluster_name.as_deref());
+        let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.security, cluster_name, hints));
+        let lan = lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?;
+        lan.iter().for_each(|lan| lan.start(None));
         // Without the certificate of a client, the agents accept it only as a reader.
         let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
         let Self { addresses, peers, network, streams, security, is_short_lived, .. } = self;
@@ -297,6 +324,7 @@ impl ClientBuilder {
             network,
             streams,
             peers,
+            lan,
             security,
             is_short_lived,
             lookup: Default::default(),
@@ -309,6 +337,7 @@ impl ClientBuilder {
             let connector = self.connector().await?;
             let (hosts, connection) = connector.connect(clock.as_ref(), within).await?;
             let tasks = Tasks::new();
+            connector.lan.iter().for_each(|lan| lan.end_with(&tasks));
             let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
             Ok(Client::new(requester, tasks, host))
         }))

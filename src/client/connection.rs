@@ -46,7 +46,7 @@ use crate::{
     rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{
-        CallError, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
+        CallError, Lan, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
     },
     types::{AgentName, ClusterId, ClusterName, Deadline, NodeId, round_to_ms},
 };
@@ -96,6 +96,8 @@ pub(super) struct Connector {
     pub(super) network: Option<Network>,
     pub(super) streams: Option<StreamNetwork>,
     pub(super) peers: Vec<Peers>,
+    /// Its hints are among the `peers`.
+    pub(super) lan: Option<Lan>,
     pub(super) security: Security,
     pub(super) is_short_lived: bool,
     pub(super) lookup: Lookup,
@@ -171,8 +173,9 @@ impl Connector {
         let mut failure = None;
         loop {
             let lookup = transport.slowest_lookup();
-            let allowance =
-                lookup.as_ref().map(|(_, delay)| *delay).unwrap_or_default() + slow_link_allowance(transport);
+            let allowance = lookup.as_ref().map(|(_, delay)| *delay).unwrap_or_default()
+                + slow_link_allowance(transport)
+                + self.lan_time();
             let remaining_max = deadline.remaining(clock.now()).unwrap_or_default();
             let remaining = remaining_max.saturating_sub(allowance_max.saturating_sub(allowance));
             if remaining.is_zero() {

@@ -14,6 +14,8 @@ use crate::{
 
 /// A list counts as filled when it has stayed the same for this long.
 const STEADY_TIME: Duration = Duration::from_millis(300);
+/// An agent answers mDNS at most once a second, so the first question may get no answer.
+const LAN_TIME: Duration = Duration::from_secs(2);
 
 /// The result of a search.
 pub(super) struct Found {
@@ -34,11 +36,17 @@ impl Connector {
         self.peers.iter().any(|list| !list.is_complete())
     }
 
+    /// What mDNS may add to the first search.
+    pub(super) fn lan_time(&self) -> Duration {
+        if self.lan.is_some() { LAN_TIME } else { Duration::ZERO }
+    }
+
     /// The addresses and the peers, for an error. At most a few of the peers.
     pub(super) fn described_addresses(&self) -> Vec<String> {
         let peers = self.peers.iter().flat_map(|list| list.read(self.address_kind()).0);
         let addresses: Vec<String> = self.addresses.iter().cloned().chain(peers.take(FIRST_WAVE)).collect();
-        if addresses.is_empty() { vec!["its peers".to_owned()] } else { addresses }
+        let place = if self.lan.is_some() { "the LAN" } else { "its peers" };
+        if addresses.is_empty() { vec![place.to_owned()] } else { addresses }
     }
 
     /// The agents now. Each lookup has the time `lookup`, and each hint the time `answer`. Cancel-safe.
@@ -56,6 +64,7 @@ impl Connector {
         if self.peers.is_empty() {
             return Found { hosts, failed: Vec::new(), failure: String::new() };
         }
+        self.lan.iter().for_each(|lan| lan.search_again());
         let mut hints = Peers::union(&self.peers, false, kind);
         hints.retain(|hint| !hosts.contains(hint));
         let probed = hints::probe(transport, hints, first_wave, answer).await;
@@ -64,6 +73,7 @@ impl Connector {
             probed.failures.iter().filter(|(_, error)| probed.agents.is_empty() && error.is_refusal());
         hosts.extend(probed.agents.iter().chain(refusing.map(|(hint, _)| hint)).cloned());
         let fault = self.peers.iter().find_map(|list| list.read(kind).1);
+        let fault = fault.or_else(|| self.lan.as_ref()?.trouble(true));
         let failure = probed.failures.first().map(|(_, error)| error.to_string()).or(fault);
         let failed = probed.failures.into_iter().map(|(hint, _)| hint).collect();
         Found { hosts, failed, failure: failure.unwrap_or_else(|| "the list of peers is empty".to_owned()) }
@@ -73,7 +83,7 @@ impl Connector {
     pub(super) async fn wait_for_peers(&self, within: Duration) {
         let read = || self.peers.iter().flat_map(|list| list.read(self.address_kind()).0).collect::<Vec<_>>();
         let (began, mut before) = (Stopwatch::start(), read());
-        while !self.peers.is_empty() && began.elapsed() < within {
+        while !self.peers.is_empty() && began.elapsed() < within + self.lan_time() {
             runtime::sleep(STEADY_TIME.min(within)).await;
             if std::mem::replace(&mut before, read()) == before && !before.is_empty() {
                 return;

@@ -251,7 +251,7 @@ pub enum ConfigFault {
     PeersWithoutClusterName,
     /// A number of agents is expected, and there are only [hints](crate::peers::Peers::hints).
     #[error(
-        "a number of agents is expected, and there are only hints; in a partition each side lists only itself, and would form a cluster of its own; remove `expect`, and create the cluster once with `init`"
+        "a number of agents is expected, and there are only hints, as from gossip or mDNS; in a partition each side lists only itself, and would form a cluster of its own; remove `expect`, and create the cluster once with `init`"
     )]
     ExpectWithHints,
     /// An address on a [`StreamNetwork`](crate::peers::StreamNetwork) is malformed.
@@ -274,6 +274,24 @@ pub enum ConfigFault {
         "without TLS, every peer on the stream network can send any request, also if that network encrypts; give a secret or certificates, or permit plaintext (danger_plaintext) if it admits only trusted peers"
     )]
     StreamNetworkWithoutTls,
+    /// mDNS is on, and TLS is missing or optional.
+    #[error(
+        "finding agents on the LAN needs TLS, because anybody there can announce an agent; give the secret (`leasehold secret` makes one), a ticket or certificates, and don't permit plaintext"
+    )]
+    LanWithoutTls,
+    /// mDNS is on, and the network is not TCP.
+    #[error(
+        "mDNS finds addresses of TCP, and the settings have another network; remove `lan`, and give a list of peers"
+    )]
+    LanWithoutTcp,
+    /// mDNS can't run in this process.
+    #[error(
+        "can't use mDNS, which needs multicast on UDP port 5353: {detail}; without multicast, replace --lan by addresses or a DNS name: --discover for an agent (AgentBuilder::discover), or --connect for a client (ClientBuilder::agents)"
+    )]
+    LanUnavailable {
+        /// The reason.
+        detail: String,
+    },
 }
 
 /// One fault in the certificates.

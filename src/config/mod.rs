@@ -15,6 +15,7 @@ pub(crate) use self::address::{
     AddressKind, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
     split_address,
 };
+pub(crate) use self::peers::LAN_CLUSTER_NAME;
 pub use self::{
     error::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
     peers::Peers,

@@ -11,6 +11,9 @@ use std::{
 use super::address::AddressKind;
 use crate::types::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 
+/// The default cluster name of agents and clients that use mDNS. The same in every release.
+pub(crate) const LAN_CLUSTER_NAME: &str = "lan";
+
 /// The addresses of other agents, from the program's own gossip or orchestrator. Clones are the same list.
 ///
 /// Give it to [`AgentBuilder::peers`](crate::AgentBuilder::peers) or [`ClientBuilder::peers`](crate::ClientBuilder::peers), and

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::names::{PREFIX, SETTINGS};
+use super::{
+    names::{PREFIX, SETTINGS},
+    variables::parse_switch,
+};
 use crate::config;
 
 /// The settings that don't matter to an agent of `local::PerHost`.
@@ -14,6 +17,7 @@ const PATHS: [&str; 8] =
 pub(crate) struct AgentVariables {
     /// The names to discover, sorted, and in their usual form.
     pub(crate) discover: Vec<String>,
+    pub(crate) uses_lan: bool,
     /// For each variable that is set, a checksum of its value.
     #[cfg_attr(
         not(any(target_os = "linux", target_vendor = "apple")),
@@ -44,6 +48,7 @@ impl AgentVariables {
             Some((format!("{PREFIX}{name}"), crc32fast::hash(value.as_bytes())))
         };
         let checksums = SETTINGS.iter().filter(|name| !IGNORED.contains(name)).filter_map(checksum).collect();
-        Self { discover, checksums }
+        let uses_lan = value("LAN").is_some_and(|text| parse_switch(&text) == Ok(true));
+        Self { discover, uses_lan, checksums }
     }
 }

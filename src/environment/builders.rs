@@ -44,6 +44,7 @@ impl AgentBuilder {
             .join(variables.text("JOIN"))
             .learner_only(variables.is_on("LEARNER_ONLY"))
             .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
+        builder.uses_lan = variables.is_on("LAN");
         let texts: [(_, Setter<String>); 4] = [
             ("AGENT_NAME", Self::name),
             ("CLUSTER_NAME", Self::cluster_name),
@@ -110,7 +111,8 @@ impl ClientBuilder {
     /// | rights | `LEASEHOLD_TICKET` or `LEASEHOLD_TICKET_FILE`; `LEASEHOLD_SECRET` or `LEASEHOLD_SECRET_FILE`, and the certificates in `LEASEHOLD_TLS_CA`, `LEASEHOLD_TLS_CERT` and `LEASEHOLD_TLS_KEY` |
     /// | name | that in the ticket; that in the certificate; `host/pid` |
     ///
-    /// It also reads `LEASEHOLD_CLUSTER_NAME` and `LEASEHOLD_DANGER_PLAINTEXT`. An empty variable counts as not set, and an
+    /// It also reads `LEASEHOLD_CLUSTER_NAME`, `LEASEHOLD_DANGER_PLAINTEXT`, and `LEASEHOLD_LAN`, which excludes `LEASEHOLD_CONNECT`.
+    /// An empty variable counts as not set, and an
     /// [unknown](crate::environment::unknown_variables) one gets a warning in the log. Blocks while it reads the files.
     ///
     /// ```no_run
@@ -124,9 +126,10 @@ impl ClientBuilder {
     /// can start that cluster. [`connect`](Self::connect) checks the settings as a whole.
     pub fn from_env() -> Result<Self, ConfigError> {
         let mut variables = Variables::default();
+        let uses_lan = variables.is_on("LAN");
         if variables.is_on("LOCAL") {
             let others = ["CONNECT", "DISCOVER", "TICKET", "TICKET_FILE"];
-            match others.into_iter().find(|other| variables.is_set(other)) {
+            match others.into_iter().find(|other| variables.is_set(other)).or(uses_lan.then_some("LAN")) {
                 Some(other) => variables.exclude("LOCAL", other),
                 None => variables.refuse(
                     "LOCAL",
@@ -142,6 +145,10 @@ impl ClientBuilder {
         if !has_addresses || variables.is_set("CONNECT") {
             builder = builder.agents(variables.text("CONNECT").or_else(|| variables.text("DISCOVER")));
         }
+        if uses_lan {
+            variables.exclude("LAN", "CONNECT");
+        }
+        builder.uses_lan = (uses_lan || builder.uses_lan) && !variables.is_set("CONNECT");
         builder = variables.text("CLUSTER_NAME").into_iter().fold(builder, Self::cluster_name);
         if variables.is_on("DANGER_PLAINTEXT") {
             builder = builder.danger_plaintext();

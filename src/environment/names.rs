@@ -26,6 +26,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "HTTP",
     "HTTP_TOKEN_FILE",
     "JOIN",
+    "LAN",
     "LEARNER_ONLY",
     "LEAVE_ON_STOP",
     "LISTEN",

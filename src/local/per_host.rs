@@ -49,9 +49,15 @@ impl PerHost {
     /// Reads the variables of `leasehold agent`, and those of [`ClientBuilder::from_env`] for the client.
     ///
     /// # Errors
-    /// [`ConfigError`] if `LEASEHOLD_DISCOVER` is missing, or a variable of the client can't be read.
+    /// [`ConfigError`] if `LEASEHOLD_DISCOVER` is missing, `LEASEHOLD_LAN` is on, or a variable of the client can't be read.
     pub fn from_env() -> Result<Self, ConfigError> {
         let settings = AgentVariables::read();
+        if settings.uses_lan {
+            let detail = "the agent of per_host() ends with its workers, and a cluster that mDNS finds doesn't form again by itself; run \
+                          `leasehold agent --lan` on each host, and connect the workers as clients; or replace it by LEASEHOLD_DISCOVER";
+            let fault = ConfigFault::Variable { name: "LEASEHOLD_LAN".to_owned(), detail: detail.to_owned() };
+            return Err(ConfigError { faults: vec![fault] });
+        }
         if settings.discover.is_empty() {
             let detail = "it is not set; give it the DNS name of all hosts, such as app:7100; without other hosts, use local()";
             let fault =

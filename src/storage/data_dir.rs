@@ -126,6 +126,11 @@ impl DataDir {
         Self::open(path)
     }
 
+    /// The agent's name from when this directory was created. `None` if it can't be read: opening the directory says why. Takes no lock.
+    pub(crate) fn agent_name(path: &Path) -> Option<AgentName> {
+        read_identity_file(&path.join(IDENTITY)).ok().map(|(file, _)| file.identity.agent)
+    }
+
     /// Checks that this program can read the identity.
     pub(crate) fn check_identity(&self) -> Result<(), StorageError> {
         read_identity_file(&self.path.join(IDENTITY)).map(drop)

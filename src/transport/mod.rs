@@ -41,6 +41,11 @@ pub(crate) mod framed;
 pub(crate) mod fuzz;
 pub(crate) mod handshake;
 mod in_process;
+#[cfg(feature = "lan")]
+mod lan;
+#[cfg(not(feature = "lan"))]
+#[path = "no_lan.rs"]
+mod lan;
 pub(crate) mod local_handshake;
 pub(crate) mod lookups;
 pub(crate) mod open_files;
@@ -67,6 +72,7 @@ pub use self::tls::{Certificate, Secret, Ticket, Tls};
 pub use self::{error::BindError, in_process::InProcessNetwork, tcp::StreamNetwork};
 pub(crate) use self::{
     error::{CallError, NotSentReason, RequestRefusal},
+    lan::Lan,
     security::Security,
     tcp::{Resolver, TcpSettings, TcpTransport},
 };

@@ -59,6 +59,14 @@ impl Security {
         self.plaintext_anywhere && self.has_only_secret() && !self.permissions.get().lists_certificates()
     }
 
+    /// Why a process with these settings can't use mDNS. Anybody on the link can announce an address.
+    pub(crate) fn lan_fault(&self, is_tcp: bool) -> Option<ConfigFault> {
+        match is_tcp {
+            true => (!self.is_tls() || self.plaintext_anywhere).then_some(ConfigFault::LanWithoutTls),
+            false => Some(ConfigFault::LanWithoutTcp),
+        }
+    }
+
     /// When this side's certificate expires, in seconds since 1970.
     #[cfg(feature = "http")]
     pub(crate) fn certificate_expires(&self) -> Option<i64> {

@@ -6,6 +6,7 @@
 //! | `process.rs` | the tokio runtime; safety after a fork |
 //! | `call.rs` | waiting for a call, with threads, asyncio and gevent |
 //! | `settings.rs` | starting agents, and connecting clients |
+//! | `peers.rs` | lists of peers that the program keeps current |
 //! | `connection.rs`, `handle.rs` | the life of an agent or client, and its calls |
 //! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
@@ -23,6 +24,7 @@ mod lease;
 mod log;
 mod names;
 mod own_leases;
+mod peers;
 mod process;
 mod releasing_method;
 mod reports;
@@ -47,6 +49,7 @@ mod _native {
         handle::Handle,
         lease::Lease,
         log::{flush_messages, next_messages},
+        peers::Peers,
         process::{after_fork, begin_exit, end_exit, next_events},
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},

@@ -58,14 +58,16 @@ pub(crate) fn issue_ticket(
     addresses: Vec<String>,
     valid_for: f64,
     cluster_name: Option<&str>,
+    lan: bool,
 ) -> PyResult<String> {
     let role: Role = role.parse().map_err(rejected)?;
     let ticket = secret.read()?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?;
+    let ticket = if lan { ticket.with_lan() } else { ticket };
     Ok(cluster_name.into_iter().try_fold(ticket, Ticket::with_cluster_name).map_err(rejected)?.reveal())
 }
 
-/// The name, role, addresses and cluster name of a ticket, and its end in seconds since 1970.
-type TicketFields = (String, &'static str, Vec<String>, Option<String>, i64);
+/// The name, role, addresses and cluster name of a ticket, its end in seconds since 1970, and whether it uses the LAN.
+type TicketFields = (String, &'static str, Vec<String>, Option<String>, i64, bool);
 
 /// Checks the ticket.
 #[pyfunction]
@@ -78,5 +80,6 @@ pub(crate) fn read_ticket(ticket: TicketSource) -> PyResult<TicketFields> {
         ticket.addresses().to_vec(),
         ticket.cluster_name().map(str::to_owned),
         ticket.expires().timestamp(),
+        ticket.uses_lan(),
     ))
 }

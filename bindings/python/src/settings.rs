@@ -15,6 +15,7 @@ use crate::{
     connection::AgentOrClient,
     errors::{Failure, rejected},
     handle::{Handle, duration},
+    peers::Peers,
     process::Process,
     secret::{SecretSource, TicketSource},
 };
@@ -60,6 +61,8 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 pub(crate) struct ClientSettings {
     from_env: bool,
     agents: Vec<String>,
+    peers: Vec<Py<Peers>>,
+    lan: bool,
     cluster_name: Option<String>,
     name: Option<String>,
     default_name: String,
@@ -72,7 +75,7 @@ pub(crate) struct ClientSettings {
 
 impl ClientSettings {
     /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
-    fn builder(self) -> PyResult<ClientBuilder> {
+    fn builder(self, py: Python<'_>) -> PyResult<ClientBuilder> {
         let tls = self.tls.map(Tls::from);
         let builder = if self.from_env {
             ClientBuilder::from_env().map_err(rejected)?
@@ -84,8 +87,14 @@ impl ClientSettings {
             let certified_name = certificate.and_then(|it| it.identity).map(|(_, name)| name.to_string());
             Client::builder(certified_name.unwrap_or(self.default_name))
         };
-        Ok(builder
+        // Addresses replace the LAN of a ticket or of the environment, as they replace the addresses there.
+        let lan = (self.lan || !self.agents.is_empty()).then_some(self.lan);
+        Ok(self
+            .peers
+            .iter()
+            .fold(builder, |builder, peers| builder.peers(&peers.borrow_mut(py).list()))
             .share_runtime(true)
+            .with(lan, ClientBuilder::lan)
             .with(self.name, ClientBuilder::name)
             .with(self.cluster_name, ClientBuilder::cluster_name)
             .with(Some(self.agents).filter(|agents| !agents.is_empty()), ClientBuilder::agents)
@@ -99,7 +108,7 @@ impl ClientSettings {
 /// Connects a client.
 #[pyfunction]
 pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
-    let (process, builder) = (Process::current(py)?, settings.builder()?);
+    let (process, builder) = (Process::current(py)?, settings.builder(py)?);
     Call::start(py, async move {
         builder.connect().await.map(|client| Handle::new(process, AgentOrClient::Client(client)))
     })
@@ -146,7 +155,7 @@ pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: Pa
 /// Makes agents form a cluster. Returns its id.
 #[pyfunction]
 pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
-    let builder = settings.builder()?;
+    let builder = settings.builder(py)?;
     Call::start(py, async move { builder.init().await.map(|id| id.to_string()).map_err(Failure::of_init) })
 }
 
@@ -157,6 +166,8 @@ pub(crate) struct AgentSettings {
     name: Option<String>,
     listen: Option<String>,
     discover: Option<Vec<String>>,
+    peers: Vec<Py<Peers>>,
+    lan: Option<bool>,
     expect: Option<usize>,
     cluster_name: Option<String>,
     founders: Option<Vec<String>>,
@@ -182,11 +193,15 @@ pub(crate) struct AgentSettings {
 
 impl AgentSettings {
     /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
-    fn builder(self) -> PyResult<AgentBuilder> {
+    fn builder(self, py: Python<'_>) -> PyResult<AgentBuilder> {
         let builder =
             if self.from_env { AgentBuilder::from_env().map_err(rejected)? } else { AgentBuilder::default() };
-        Ok(builder
+        Ok(self
+            .peers
+            .iter()
+            .fold(builder, |builder, peers| builder.peers(&peers.borrow_mut(py).list()))
             .share_runtime(true)
+            .with(self.lan, AgentBuilder::lan)
             .with(self.name, AgentBuilder::name)
             .with(self.listen, AgentBuilder::listen)
             .with(self.discover, AgentBuilder::discover)
@@ -228,7 +243,7 @@ fn timing(profile: &str) -> PyResult<Timing> {
 /// Opens the port and the storage of an agent. The rest of the start continues in the background.
 #[pyfunction]
 pub(crate) fn start_agent(py: Python<'_>, settings: AgentSettings) -> PyResult<Call> {
-    let (process, builder) = (Process::current(py)?, settings.builder()?);
+    let (process, builder) = (Process::current(py)?, settings.builder(py)?);
     Call::start(py, async move {
         builder.start_in_background().await.map(|agent| Handle::new(process, AgentOrClient::Agent(agent)))
     })

@@ -118,17 +118,22 @@ pub(crate) struct AgentArgs {
     /// The agent's name, shown as the holder of its leases [default: that in the certificate, or of the host]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// The address to listen on [default with --discover: all interfaces, at the port that it names]
+    /// The address to listen on [default with --discover: all interfaces, at the port that it names; with --lan: all interfaces, at a
+    /// free port from 7100 to 7199]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
     /// DNS names or addresses behind which all agents are, including this one. Give every agent the same
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["founders", "join"], value_name = "HOST:PORT,…")]
     pub(crate) discover: Vec<String>,
+    /// Find the other agents on this machine's links with mDNS. It needs only the secret, and `leasehold init --lan` once
+    #[arg(long)]
+    pub(crate) lan: bool,
     /// With --discover: form a cluster when it lists at least N agents and all of them answer [default: wait for
     /// `leasehold init`]
     #[arg(long, value_parser = parse_count, conflicts_with_all = ["founders", "join"], value_name = "N")]
     pub(crate) expect: Option<usize>,
-    /// A name for this deployment: refuse agents and clients that have another one. Give every agent the same
+    /// A name for this deployment: refuse agents and clients that have another one. Give every agent the same [default with
+    /// --lan: lan]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster_name: Option<String>,
     /// To form a cluster without --discover: the addresses of its first agents. Give every agent the same list; one that is not in it
@@ -168,7 +173,7 @@ pub(crate) struct AgentArgs {
     /// Set a limit on what clients may use, as in leases=50000; see below
     #[arg(long = "quota", value_parser = parse_quotas, value_name = "NAME=N,…")]
     pub(crate) quotas: Vec<QuotaList>,
-    /// The address at which others reach this agent [default: the one it listens on; with --discover, the one at which
+    /// The address at which others reach this agent [default: the one it listens on; with --discover or --lan, the one at which
     /// it finds itself]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,

@@ -44,6 +44,7 @@ pub(crate) struct Connector {
 
 struct Cluster {
     addresses: Vec<String>,
+    lan: bool,
     name: Option<String>,
     ticket: Option<Ticket>,
     secret: Option<Secret>,
@@ -97,9 +98,13 @@ impl Connector {
         u32::try_from(items.count()).unwrap_or(u32::MAX).max(1)
     }
 
+    pub(crate) fn uses_lan(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.lan)
+    }
+
     /// `None` with `--local`.
     pub(crate) fn builder(&self) -> Option<ClientBuilder> {
-        let Cluster { addresses, name, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
+        let Cluster { addresses, lan, name, ticket, secret, tls, plaintext } = self.cluster.as_ref()?;
         let builder = ticket.clone().map_or_else(|| Client::builder(&self.name), Client::from_ticket);
         let mut builder = builder.share_runtime(true);
         if let Some(name) = name {
@@ -114,7 +119,7 @@ impl Connector {
         if *plaintext {
             builder = builder.danger_plaintext();
         }
-        Some(builder.agents(addresses).allow_for_slow_network(SLOW_NETWORK_ALLOWANCE))
+        Some(builder.agents(addresses).lan(*lan).allow_for_slow_network(SLOW_NETWORK_ALLOWANCE))
     }
 
     /// Limits how long each attempt waits for an agent of `--local` in another network.
@@ -160,13 +165,22 @@ impl Cluster {
         };
         let in_ticket = ticket.as_ref().map(Ticket::addresses).filter(|_| args.connect.is_empty());
         let addresses = addresses_or_discovered(in_ticket.unwrap_or(&args.connect));
-        if addresses.is_empty() {
+        let lan = match &ticket {
+            Some(ticket) if ticket.uses_lan() => args.connect.is_empty(),
+            // Its addresses may be those of another cluster.
+            Some(ticket) if !ticket.addresses().is_empty() => {
+                args.lan && args.origins.of("lan") >= credentials::ticket_origin(args)
+            }
+            _ => args.lan,
+        };
+        if addresses.is_empty() && !lan {
             return Err(CliError::usage(
-                "no cluster is given; name its agents with --connect or LEASEHOLD_CONNECT, or give a ticket with their addresses; for this machine alone, give --local",
+                "no cluster is given; name its agents with --connect or LEASEHOLD_CONNECT, or give a ticket with their addresses; for agents with --lan, give --lan; for this machine alone, give --local",
             ));
         }
         Ok(Self {
             addresses,
+            lan,
             name: args.cluster_name.clone(),
             ticket,
             secret,

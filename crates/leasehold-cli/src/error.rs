@@ -97,7 +97,9 @@ impl From<&ConfigError> for CliError {
         let flags = error.faults.iter().filter_map(|fault| match fault {
             ConfigFault::NotAFounder { .. } => Some("--founder or --advertise"),
             ConfigFault::MissingFounders { .. } => Some("--missing-founder"),
-            ConfigFault::NoFounders => Some("--discover, --founder or --join"),
+            ConfigFault::NoFounders => Some("--discover, --founder or --join, or --lan"),
+            ConfigFault::ExpectWithHints => Some("`leasehold init --lan` in place of --expect"),
+            ConfigFault::LanWithoutTls => Some("LEASEHOLD_SECRET or --secret-file, without --danger-plaintext"),
             ConfigFault::Expect { .. } => Some("--expect"),
             ConfigFault::ExpectWithoutDiscover => Some("--discover"),
             ConfigFault::TtlMax { .. } => Some("--ttl or --ttl-max"),

@@ -56,6 +56,10 @@ its log and in /readyz. Further replicas join by themselves. At SIGTERM, an
 agent hands its vote over, so give it 30 s to stop. With a data directory, the
 voters don't shrink below --expect unless the agent has --leave-on-stop.
 
+One LAN: give every agent --lan and the same secret, and run `leasehold init
+--lan` once. They find each other with mDNS, which needs multicast. With
+--data-dir, they go on after a stop of all, also at new addresses.
+
 Fixed addresses: agents that are started with the same --founder list form a
 cluster. Further agents join it with --join, or with that same list.
 
@@ -140,9 +144,9 @@ Example:
     --connect 127.0.0.1:7101";
 
 pub(crate) const INIT: &str = "\
-Agents with --discover and without --expect wait for this command. Run it once,
-when they have started. It needs the secret or a member's certificate. The new
-cluster grants leases at once.
+Agents with --lan, or with --discover and without --expect, wait for this
+command. Run it once, when they have started. It needs the secret or a member's
+certificate. The new cluster grants leases at once.
 
 Danger: if there was a cluster before, whose agents have lost their data, all
 its leases must have ended, and none of its agents may run. Otherwise a name can

@@ -17,7 +17,7 @@ use crate::{
     config::{self, AddressKind, ConfigError, ConfigFault, Peers, Timing},
     lease::Renewer,
     runtime::Host,
-    transport::security::CurrentPermissions,
+    transport::{Lan, security::CurrentPermissions},
     types::{
         AgentName, ClusterName, LeasePermissions,
         limits::{FOUNDERS_MAX, MEMBERS_MAX, TTL_MAX, VOTERS_MAX},
@@ -53,7 +53,7 @@ impl AgentBuilder {
         name: &str,
         tls_faults: Vec<ConfigFault>,
     ) -> Result<AgentSettings, ConfigError> {
-        let mut faults = Vec::new();
+        let (mut faults, lan_hints) = (Vec::new(), self.add_lan_hints());
         crate::types::look_alike::log_warning(name);
         let name = AgentName::new(name).map_err(|error| faults.push(error.into())).ok();
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
@@ -72,7 +72,10 @@ impl AgentBuilder {
             StartMode::Discover(discovery) => discovery.contacts.clone(),
             _ => Arc::new(Contacts::new(Vec::new(), Vec::new(), self.backends.address_kind(), false)),
         };
+        let lan = lan_hints.zip(self.cluster_name.as_deref());
+        let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.backends.security, cluster_name, hints));
         Ok(AgentSettings {
+            lan: lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?,
             name,
             cluster_name,
             listen,
@@ -102,7 +105,9 @@ impl AgentBuilder {
     }
 
     fn check_security(&mut self, faults: &mut Vec<ConfigFault>) {
-        if !self.backends.security.is_tls() && self.backends.is_real_network() {
+        if self.uses_lan {
+            faults.extend(self.backends.security.lan_fault(self.backends.is_tcp()));
+        } else if !self.backends.security.is_tls() && self.backends.is_real_network() {
             if !self.backends.security.plaintext_anywhere && self.backends.streams.is_some() {
                 faults.push(ConfigFault::StreamNetworkWithoutTls);
             } else if !self.backends.security.plaintext_anywhere {

@@ -16,6 +16,9 @@ impl AgentBuilder {
         if self.backends.streams.is_some() {
             return Vec::from_iter(self.advertise.clone());
         }
+        if self.has_lan_defaults() {
+            return self.lan_listen_candidates();
+        }
         let listed: Vec<(&str, u16)> = self.discover.iter().filter_map(|it| split_address(it)).collect();
         let is_local = listed.iter().all(|(host, _)| config::is_loopback(host));
         let mut candidates = Vec::new();
@@ -34,14 +37,19 @@ impl AgentBuilder {
         candidates
     }
 
-    /// The name in the certificate, or that of the host.
-    pub(super) fn default_name(&self) -> String {
+    /// The name in the certificate.
+    pub(super) fn certified_name(&self) -> Option<String> {
         #[cfg(feature = "tls")]
         if let Some(Ok(certificate)) = self.backends.security.tls.as_ref().map(crate::Tls::certificate)
             && let Some((_, name)) = certificate.identity
         {
-            return name.as_str().to_owned();
+            return Some(name.as_str().to_owned());
         }
+        None
+    }
+
+    /// The name of the host.
+    pub(super) fn default_name(&self) -> String {
         if let Some(address) = self.listen.as_ref().filter(|_| self.backends.streams.is_some()) {
             return name_on_stream_network(&config::host_name(), address);
         }
@@ -75,7 +83,7 @@ fn name_on_stream_network(host: &str, address: &str) -> String {
 }
 
 /// The unspecified address that accepts the most callers. On Unix, that of IPv6 accepts IPv4 as well.
-fn all_interfaces() -> &'static str {
+pub(super) fn all_interfaces() -> &'static str {
     if cfg!(unix) && config::has_ipv6() { "[::]" } else { "0.0.0.0" }
 }
 

@@ -33,8 +33,8 @@ fn source_for(remote: SocketAddr) -> Option<SocketAddr> {
 
 /// The address for others of an agent that is `bound` to all interfaces, if the `present` one isn't right.
 ///
-/// It is the one from which this machine calls its `peers`. Without any, the agent keeps the present one while the machine has it.
-/// Otherwise it takes that of the default route, or the one for any of the `hints`.
+/// It is the one from which this machine calls its `peers` on other machines. Without any, the agent keeps the present one while the
+/// machine has it. Otherwise it takes that of the default route, or the one for any of the `hints`. Loopback is the last choice.
 pub(crate) fn own_address<'a>(
     (bound, present): (SocketAddr, &str),
     peers: impl Iterator<Item = &'a String> + Clone,
@@ -48,16 +48,20 @@ pub(crate) fn own_address<'a>(
         (!is_link_local && (source.is_ipv4() || bound.is_ipv6())).then(|| source.to_string())
     };
     let source_of = |address: &String| source(address.parse().ok()?);
-    let mut sources = peers.filter_map(source_of).filter(|source| !is_loopback(source));
+    // A peer on this machine answers at all of its addresses, also at those of a bridge for containers.
+    let remote_peers = peers.filter(|peer| find_remote([*peer]).is_some());
+    let mut sources = remote_peers.filter_map(source_of).filter(|source| !is_loopback(source));
     if sources.clone().any(|source| source == present) {
         return None;
     }
-    let is_own = present
-        .parse()
-        .is_ok_and(|it: SocketAddr| !it.ip().is_unspecified() && UdpSocket::bind((it.ip(), 0)).is_ok());
+    let is_own = !is_loopback(present)
+        && present
+            .parse()
+            .is_ok_and(|it: SocketAddr| !it.ip().is_unspecified() && UdpSocket::bind((it.ip(), 0)).is_ok());
     let of_hints = hints.filter_map(source_of);
     let any = || source(FAR_AWAY).or_else(|| of_hints.clone().find(|source| !is_loopback(source)));
-    sources.next().or_else(|| if is_own { None } else { any().or_else(|| of_hints.clone().next()) })
+    let last_choice = || of_hints.clone().next().filter(|_| !is_loopback(present));
+    sources.next().or_else(|| if is_own { None } else { any().or_else(last_choice) })
 }
 
 /// These hosts as the `others` see them, if one of those is on another machine: this machine has its address in their network.

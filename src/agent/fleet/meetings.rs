@@ -222,6 +222,9 @@ impl Meetings {
     ) -> Round {
         let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };
         round.hosts = round.listing.hosts.union(&lock(&self.listed_by_others)).cloned().collect();
+        if let Some(lan) = self.settings.lan.as_ref().filter(|_| known.is_empty()) {
+            lan.search_again();
+        }
         let own_address = self.settings.address.get();
         // A network may not lead an agent back to its own public address.
         if self.settings.address.is_advertised {
@@ -254,6 +257,7 @@ impl Meetings {
             round
                 .useless_hints
                 .extend(discovery.contacts.fault().map(|fault| ("the hints".to_owned(), fault)));
+            round.useless_hints.extend(self.settings.lan_failure());
         } else {
             *lock(&self.listed_by_others) = listed_by_others(&own, &round);
         }

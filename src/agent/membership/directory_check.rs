@@ -254,7 +254,7 @@ impl DirectoryCheck {
                 // The members may have come back at other addresses.
                 discovery.list(transport).await;
             }
-            let (answers, failures) =
+            let (answers, mut failures) =
                 self.ask(transport, settings, &question, is_copy, addresses.clone()).await;
             forgotten = forgotten.or_else(|| answers.iter().find_map(|answer| answer.forgotten.clone()));
             let is_doubtful = is_copy || forgotten.is_some();
@@ -284,6 +284,7 @@ impl DirectoryCheck {
             let wait = "waiting for other members, to check that the data directory is not an old copy";
             let remedy = "start them; if the data of a majority is lost, see `leasehold disaster-recovery --help`; if they \
                  have formed another cluster, start this agent with an empty directory";
+            failures.extend(settings.lan_failure());
             progress.report(clock, wait, remedy, &failures);
             sleep_between(RETRY_PAUSE).await;
         }

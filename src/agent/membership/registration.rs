@@ -178,6 +178,7 @@ impl Registration {
                 };
                 // The others say it if they have tried to call a new member. They never try for a founder.
                 let remedy = if can_wait { format!("{remedy}; {BEHIND_NAT}") } else { remedy.to_owned() };
+                failures.extend(self.settings.lan_failure());
                 progress.report(self.settings.clock.as_ref(), wait, &remedy, &failures);
             }
             sleep_between(if is_silent { CHECK_PAUSE } else { RETRY_PAUSE }).await;

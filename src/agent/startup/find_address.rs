@@ -40,7 +40,12 @@ pub(super) async fn run(
                 settings.listen
             );
             let remedy = "connect this machine to a network, or give the agent its address (--advertise, AgentBuilder::advertise)";
-            progress.report(settings.clock.as_ref(), &wait, remedy, &Failures::new());
+            progress.report(
+                settings.clock.as_ref(),
+                &wait,
+                remedy,
+                &Failures::from_iter(settings.lan_failure()),
+            );
         } else {
             let others = round
                 .agents

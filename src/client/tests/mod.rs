@@ -99,6 +99,7 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         network: None,
         streams: None,
         peers: Vec::new(),
+        lan: None,
         security: Security::default(),
         is_short_lived: false,
         lookup: Default::default(),

@@ -52,7 +52,7 @@ pub(in super::super) struct Credentials {
     /// The first of this side's own certificates, which also has this role and name.
     pub(super) certificate: CertificateDer<'static>,
     pub(super) own: Arc<[OwnCertificate]>,
-    authorities: RootCertStore,
+    pub(super) authorities: RootCertStore,
     pub(in super::super) client_config: Arc<ClientConfig>,
     pub(in super::super) server_config: Arc<ServerConfig>,
     /// For the HTTP interface, where callers can also have a token instead of a certificate.

@@ -217,6 +217,13 @@ impl Tls {
         }
     }
 
+    /// The public keys of the trusted authorities. Empty if the credentials were not read yet.
+    #[cfg(feature = "lan")]
+    pub(super) fn authority_keys(&self) -> Vec<Vec<u8>> {
+        let Some(credentials) = self.credentials() else { return Vec::new() };
+        credentials.authorities.roots.iter().map(|root| root.subject_public_key_info.to_vec()).collect()
+    }
+
     /// Whether this side's certificate permits the role. True if it was not read yet.
     pub(super) fn covers(&self, role: Role) -> bool {
         self.credentials().is_none_or(|credentials| credentials.role.covers(role))

@@ -24,6 +24,9 @@ use crate::{
     types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING},
 };
 
+/// Stands for mDNS among the addresses in the text of a ticket. No address looks like it.
+const LAN: &str = "lan";
+
 /// Admits one client or reader to a cluster that has a [`Secret`](crate::Secret): under one name, with one role, and for
 /// a limited time.
 ///
@@ -48,6 +51,7 @@ pub struct Ticket {
     role: Role,
     name: AgentName,
     addresses: Vec<String>,
+    uses_lan: bool,
     cluster_name: Option<ClusterName>,
     expires: DateTime<Utc>,
     /// For how many seconds it was issued.
@@ -148,6 +152,7 @@ impl Ticket {
             role,
             name,
             addresses,
+            uses_lan: false,
             cluster_name: None,
             expires,
             valid_secs,
@@ -159,7 +164,8 @@ impl Ticket {
     #[must_use]
     pub fn reveal(&self) -> String {
         let Issued { authority, certificate, key } = &*self.issued;
-        let (addresses, valid_secs) = (self.addresses.join(","), self.valid_secs.to_be_bytes());
+        let addresses = self.addresses.iter().map(String::as_str).chain(self.uses_lan.then_some(LAN));
+        let (addresses, valid_secs) = (Vec::from_iter(addresses).join(","), self.valid_secs.to_be_bytes());
         let mut fields: Vec<&[u8]> =
             vec![authority, certificate, key.secret_der(), addresses.as_bytes(), &valid_secs];
         fields.extend(self.cluster_name().map(str::as_bytes));
@@ -178,6 +184,18 @@ impl Ticket {
             ));
         }
         Ok(Self { cluster_name: Some(ClusterName::new(name).map_err(invalid)?), ..self })
+    }
+
+    /// The same ticket for a client that finds the agents [on its LAN](crate::operations::lan). That client needs the feature `lan`.
+    #[must_use]
+    pub fn with_lan(self) -> Self {
+        Self { uses_lan: true, ..self }
+    }
+
+    /// Whether its client finds the agents on its LAN.
+    #[must_use]
+    pub fn uses_lan(&self) -> bool {
+        self.uses_lan
     }
 
     /// The cluster name that the agents must have, if there is one.
@@ -266,8 +284,10 @@ impl FromStr for Ticket {
         let key = PrivateKeyDer::Pkcs8(key.into());
         let issued = Issued { authority: authority.into(), certificate: certificate.into(), key };
         let addresses = config::address_list(String::from_utf8(addresses).map_err(|_| damaged())?.split(','));
+        let (lan, addresses): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address == LAN);
         let valid_secs = u64::from_be_bytes(valid_secs.try_into().map_err(|_| damaged())?);
         let ticket = Self::new(issued, addresses, valid_secs).ok_or_else(damaged)?;
+        let ticket = Self { uses_lan: !lan.is_empty(), ..ticket };
         match cluster_name {
             Some(name) => ticket.with_cluster_name(&String::from_utf8(name).map_err(|_| damaged())?),
             None => Ok(ticket),
@@ -282,6 +302,7 @@ impl fmt::Debug for Ticket {
             .field("name", &self.name)
             .field("role", &self.role)
             .field("addresses", &self.addresses)
+            .field("uses_lan", &self.uses_lan)
             .field("cluster_name", &self.cluster_name())
             .field("expires", &self.expires)
             .finish_non_exhaustive()

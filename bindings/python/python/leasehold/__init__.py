@@ -37,6 +37,7 @@ from ._errors import (
 from ._fence import Fence
 from ._lease import Lease, Lost
 from ._lock import Lock
+from ._peers import Peers
 from ._reports import Change, Holder, Leader, Member, NameReport, SetInfo, Waiter, Worker
 from ._secret import Secret, Ticket
 from ._shards import Recalled, Shard, ShardWorker, shard_of
@@ -66,6 +67,7 @@ __all__ = [
     "NotAcquired",
     "NothingHappened",
     "Observer",
+    "Peers",
     "Recalled",
     "Rejected",
     "Secret",

@@ -24,6 +24,7 @@ from ._errors import Rejected
 from ._events import result, wait
 from ._greenlets import refuse_eventlet
 from ._lease_users import begin_close
+from ._peers import Peers, native_lists
 from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
 from ._secret import Secret, given_secret
 
@@ -36,7 +37,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     refuse_eventlet()
     check_name(given.get("name"))
     conversions: list[tuple[str, Callable[[Any], object]]] = [
-        ("name expect profile learner_only leave_on_stop voters_max", lambda value: value),
+        ("name lan expect profile learner_only leave_on_stop voters_max", lambda value: value),
         ("cluster_name", lambda name: refuse_secret(name, "the cluster name")),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
@@ -52,6 +53,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     }
     for key in ("allow_members", "allow_clients", "allow_readers"):
         settings[key] = name_list(given.get(key, ()))
+    settings["peers"] = native_lists(given.get("peers", ()))
     settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
     settings["danger_plaintext"] = given.get("danger_plaintext", False)
     settings["from_env"] = from_env
@@ -90,7 +92,10 @@ class Agent(Cluster):
     - `name`: the name that others see as the holder. Give each agent its own. The default is the name in the
       certificate, or that of the host.
     - `discover`: DNS names or addresses of all agents, `host:port`. The agent asks them again and again.
-    - `expect`: with `discover`, so many agents form the cluster. Without it, they wait for `init`.
+    - `peers`: one or more lists of `Peers` that the program keeps current. They need `cluster_name` and `listen`.
+    - `lan`: whether mDNS finds the other agents on this machine's links. It needs only the secret, and `init` once.
+      `name`, `listen` and `cluster_name` have defaults then.
+    - `expect`: with `discover` or a complete list, so many agents form the cluster. Otherwise they wait for `init`.
     - `cluster_name`: a name for this deployment. The agent refuses agents and clients that have another one.
     - `secret`, `secret_file`: the secret of the cluster, which encrypts all connections.
     - `ttl_max`: the longest ttl. A new cluster waits for so long before its first grant, because leases of an
@@ -118,6 +123,8 @@ class Agent(Cluster):
         name: str | None = None,
         *,
         discover: str | Iterable[str] = (),
+        peers: Peers | Iterable[Peers] = (),
+        lan: bool = False,
         expect: int | None = None,
         cluster_name: str | None = None,
         secret: str | Secret | None = None,
@@ -174,7 +181,9 @@ class Agent(Cluster):
         return self._handle.waiting_for()
 
     def init(self) -> str:
-        """Forms a cluster of the agents that `discover` finds, which grants leases at once. Returns its id.
+        """Forms a cluster of the agents that `discover`, `peers` or `lan` finds. Returns its id.
+
+        It first waits until hints have had no new address for 3 seconds. The cluster grants leases at once.
 
         Call it once, as an operator, and never at each start: the leases of an earlier cluster must have ended. Raises
         `AlreadyFormed` if an agent knows a cluster.

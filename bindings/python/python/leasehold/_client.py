@@ -20,6 +20,7 @@ from ._cluster import Cluster, Tls, check_name, warn_of_unknown_variables
 from ._errors import Rejected
 from ._events import result, wait
 from ._greenlets import refuse_eventlet
+from ._peers import Peers, native_lists
 from ._program import installed_program
 from ._secret import Secret, Ticket, given_secret, given_ticket
 
@@ -37,7 +38,8 @@ class Client(Cluster):
         """Connects with the settings in the environment. The arguments replace them.
 
         The variables are those of the command line, such as `LEASEHOLD_CONNECT`, `LEASEHOLD_SECRET`, `LEASEHOLD_TICKET`
-        and `LEASEHOLD_LOCAL`. An unknown variable that begins with `LEASEHOLD_` gets a warning in the log.
+        and `LEASEHOLD_LAN` or `LEASEHOLD_LOCAL`. An unknown variable that begins with `LEASEHOLD_` gets a warning in
+        the log.
         """
         return cls(wait(_connect_from_env(agents, name, connect_within)))
 
@@ -62,6 +64,8 @@ def _client_settings(
     secret: Secret | None = None,
     ticket: Ticket | None = None,
     cluster_name: str | None = None,
+    peers: Peers | Iterable[Peers] = (),
+    lan: bool = False,
 ) -> dict[str, Any]:
     refuse_eventlet()
     check_name(name)
@@ -71,6 +75,8 @@ def _client_settings(
     return {
         "from_env": False,
         "agents": address_list(agents),
+        "peers": native_lists(peers),
+        "lan": lan,
         "name": name,
         "cluster_name": cluster_name and refuse_secret(cluster_name, "the cluster name"),
         "default_name": _default_name(),
@@ -90,8 +96,9 @@ def _connect_from_env(
     if connect_within is None:
         settings["connect_within"] = None
     others = [os.environ.get(f"LEASEHOLD_{variable}") for variable in ("CONNECT", "TICKET", "TICKET_FILE")]
+    has_other = settings["agents"] or any(others) or variable_is_on("LEASEHOLD_LAN")
     # The library refuses both at once.
-    if variable_is_on("LEASEHOLD_LOCAL") and not settings["agents"] and not any(others):
+    if variable_is_on("LEASEHOLD_LOCAL") and not has_other:
         return _connect_local(name, settings["connect_within"])
     return _native.connect(settings)
 
@@ -108,6 +115,8 @@ def connect(
     tls: Tls | None = None,
     danger_plaintext: bool = False,
     cluster_name: str | None = None,
+    peers: Peers | Iterable[Peers] = (),
+    lan: bool = False,
 ) -> Client:
     """Connects to a cluster.
 
@@ -121,9 +130,13 @@ def connect(
     - `tls`: instead of these, certificates. Without any of them, every address must be on this machine.
     - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
     - `cluster_name`: the client connects only to agents that have this one. The default is the one in the ticket.
+    - `peers`: beside or instead of `agents`, lists of `Peers` that the program keeps current. They need `cluster_name`.
+    - `lan`: beside or instead of `agents`, mDNS finds agents that have `lan`, too. A ticket can also say so.
     """
     secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
-    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name)
+    settings = _client_settings(
+        agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name, peers, lan
+    )
     return Client(wait(_native.connect(settings)))
 
 
@@ -139,10 +152,14 @@ async def aconnect(
     tls: Tls | None = None,
     danger_plaintext: bool = False,
     cluster_name: str | None = None,
+    peers: Peers | Iterable[Peers] = (),
+    lan: bool = False,
 ) -> Client:
     """`connect` for asyncio."""
     secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
-    settings = _client_settings(agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name)
+    settings = _client_settings(
+        agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name, peers, lan
+    )
     return Client(await result(_native.connect(settings)))
 
 
@@ -194,7 +211,8 @@ def per_host(*, name: str | None = None) -> Client:
     It doesn't wait for the other hosts: until they have formed a cluster, a lock does. `name` is what others see as the
     holder. The default is host and process id.
 
-    Raises `Rejected` if the agent can't start, or if it has other workers with other settings.
+    Raises `Rejected` if the agent can't start, or if it has other workers with other settings. It refuses
+    `LEASEHOLD_LAN`.
     """
     return Client(wait(_connect_per_host(name)))
 
@@ -205,32 +223,43 @@ async def aper_host(*, name: str | None = None) -> Client:
 
 
 def init(
-    agents: str | Iterable[str],
+    agents: str | Iterable[str] = (),
     *,
     connect_within: Duration = 5.0,
     secret: str | Secret | None = None,
     secret_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
+    cluster_name: str | None = None,
+    peers: Peers | Iterable[Peers] = (),
+    lan: bool = False,
 ) -> str:
-    """Makes agents that wait with `discover` form a cluster, as `Agent.init` does. Returns its id.
+    """Makes agents that wait with `discover`, `peers` or `lan` form a cluster, as `Agent.init` does. Returns its id.
 
     The arguments are those of `connect`. It needs the secret, or the certificate of a member.
     """
     secret = given_secret(secret, secret_file)
-    return wait(_native.init_cluster(_client_settings(agents, None, connect_within, tls, danger_plaintext, secret)))
+    settings = _client_settings(
+        agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
+    )
+    return wait(_native.init_cluster(settings))
 
 
 async def ainit(
-    agents: str | Iterable[str],
+    agents: str | Iterable[str] = (),
     *,
     connect_within: Duration = 5.0,
     secret: str | Secret | None = None,
     secret_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
     danger_plaintext: bool = False,
+    cluster_name: str | None = None,
+    peers: Peers | Iterable[Peers] = (),
+    lan: bool = False,
 ) -> str:
     """`init` for asyncio."""
     secret = given_secret(secret, secret_file)
-    settings = _client_settings(agents, None, connect_within, tls, danger_plaintext, secret)
+    settings = _client_settings(
+        agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
+    )
     return await result(_native.init_cluster(settings))

@@ -54,6 +54,7 @@ class Secret:
         agents: str | Iterable[str] = (),
         valid_for: Duration = timedelta(days=365),
         cluster_name: str | None = None,
+        lan: bool = False,
     ) -> Ticket:
         """A ticket for a client with this name.
 
@@ -61,9 +62,10 @@ class Secret:
         - `agents`: the addresses that the ticket contains. Without them, `connect` needs them.
         - `valid_for`: after how many seconds the ticket expires. Only a new secret ends it earlier.
         - `cluster_name`: the client connects only to agents that have this one.
+        - `lan`: the client finds the agents on its LAN, with mDNS.
         """
         addresses, valid_seconds = address_list(agents), seconds(valid_for) or 0.0
-        return Ticket(_native.issue_ticket(self, name, role, addresses, valid_seconds, cluster_name))
+        return Ticket(_native.issue_ticket(self, name, role, addresses, valid_seconds, cluster_name, lan))
 
     def __repr__(self) -> str:
         return "<Secret>" if self._path is None else f"<Secret in {self._path!r}>"
@@ -75,7 +77,7 @@ class Ticket:
     `text` is what `reveal` has returned, or what `leasehold ticket` has printed. Raises `Rejected` if it is no ticket.
     """
 
-    __slots__ = ("_path", "_text", "agents", "cluster_name", "expires", "name", "role")
+    __slots__ = ("_path", "_text", "agents", "cluster_name", "expires", "lan", "name", "role")
 
     name: str
     """The only name under which the client can connect."""
@@ -85,12 +87,14 @@ class Ticket:
     """The addresses of agents."""
     cluster_name: str | None
     """The cluster name that the agents must have."""
+    lan: bool
+    """Whether the client finds the agents on its LAN."""
     expires: datetime
 
     def __init__(self, text: str) -> None:
         self._text = _checked_text(text, "ticket").strip()
         self._path: str | None = None
-        self.name, self.role, self.agents, self.cluster_name, expires = _native.read_ticket(self)
+        self.name, self.role, self.agents, self.cluster_name, expires, self.lan = _native.read_ticket(self)
         self.expires = datetime.fromtimestamp(expires, timezone.utc)
 
     @classmethod

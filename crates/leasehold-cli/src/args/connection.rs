@@ -13,7 +13,10 @@ pub(crate) struct ConnectArgs {
     /// or LEASEHOLD_DISCOVER]
     #[arg(long, env = "LEASEHOLD_CONNECT", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) connect: Vec<String>,
-    /// Connect only to agents that have this --cluster-name [default: that in the ticket]
+    /// Find the agents on this machine's links with mDNS; they must run with --lan
+    #[arg(long, env = "LEASEHOLD_LAN", conflicts_with_all = ["connect", "local"])]
+    pub(crate) lan: bool,
+    /// Connect only to agents that have this --cluster-name [default: that in the ticket; with --lan: lan]
     #[arg(long, env = "LEASEHOLD_CLUSTER_NAME", value_name = "NAME")]
     pub(crate) cluster_name: Option<String>,
     /// Use this user's cluster on this machine alone, and start it if it doesn't run

@@ -143,6 +143,7 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     let mut builder = AgentBuilder::default()
         .share_runtime(true)
         .discover(&args.discover)
+        .lan(args.lan)
         .founders(&args.founders)
         .missing_founders(&args.missing_founders)
         .join(&args.join)

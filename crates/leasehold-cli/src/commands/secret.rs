@@ -29,6 +29,9 @@ pub(crate) struct TicketArgs {
     /// The addresses or DNS names of agents to put into the ticket [default: LEASEHOLD_DISCOVER, or none]
     #[arg(long, env = "LEASEHOLD_CONNECT", value_delimiter = ',', value_name = "HOST:PORT,…")]
     connect: Vec<String>,
+    /// Let the client find the agents with mDNS, as --lan does
+    #[arg(long, env = "LEASEHOLD_LAN", conflicts_with = "connect")]
+    lan: bool,
     /// Let the client connect only to agents that have this --cluster-name
     #[arg(long, env = "LEASEHOLD_CLUSTER_NAME", value_name = "NAME")]
     cluster_name: Option<String>,
@@ -72,6 +75,7 @@ pub(crate) fn ticket(args: &TicketArgs) -> Result<(), CliError> {
         Some(name) => ticket.with_cluster_name(name).map_err(CliError::usage)?,
         None => ticket,
     };
+    let ticket = if args.lan { ticket.with_lan() } else { ticket };
     output::print_line(&ticket.reveal())
 }
 

@@ -52,6 +52,8 @@ pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
                 return Err(show_waiting_agents(&connector, args.json).await?.unwrap_or(failure.error));
             }
         };
+    // The wait for mDNS says nothing about the agents.
+    let start = if connector.uses_lan() { SystemClock.now() } else { start };
     // A cluster with longer timeouts has a slower network.
     let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
     let remaining =

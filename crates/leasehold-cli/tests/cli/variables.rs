@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{
     harness::{Process, free_addresses, json_lines, leasehold},
-    replicas::{first_line, output, printed, ready},
+    replicas::{first_line, new_secret, output, printed, ready},
     single_agent::SingleAgent,
 };
 
@@ -93,6 +93,25 @@ fn wrong_variable_is_named() {
         &[("LOCAL", "0"), ("CONECT", &address)],
         &["did you mean LEASEHOLD_CONNECT?", "--connect"],
     );
+}
+
+/// Each of these ends before mDNS begins. `.ci/lan` tests the rest.
+#[test]
+fn lan_needs_tls_and_no_other_cluster() {
+    let fail = |args: &str, variables: &[(&str, &str)], expected: &[&str]| {
+        let variables = variables.iter().map(|(name, value)| (format!("LEASEHOLD_{name}"), value));
+        output(leasehold(&Vec::from_iter(args.split(' '))).envs(variables)).assert(2, expected);
+    };
+    let (secret, needs_tls) = (new_secret(), ["the LAN needs TLS", "LEASEHOLD_SECRET"]);
+    fail("agent --lan", &[], &needs_tls);
+    fail("run job --lan -- true", &[], &needs_tls);
+    fail("status", &[("LAN", "true")], &needs_tls);
+    fail("agent --lan --danger-plaintext", &[("SECRET", &secret)], &needs_tls);
+    fail("agent --lan --expect 3", &[("SECRET", &secret)], &["mDNS", "leasehold init --lan"]);
+    fail("status", &[("LAN", "true"), ("LOCAL", "true")], &["LEASEHOLD_LAN and LEASEHOLD_LOCAL"]);
+    let agent = SingleAgent::start("10s");
+    let mut status = leasehold(&["status", "--connect", &agent.address]);
+    assert!(printed(status.env("LEASEHOLD_LAN", "true")).contains(&agent.address));
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl HostAgent {
     /// # Errors
     /// The socket can't be opened.
     pub fn claim() -> io::Result<Option<Self>> {
-        let AgentVariables { discover, checksums } = AgentVariables::read();
+        let AgentVariables { discover, checksums, .. } = AgentVariables::read();
         let Some(listener) = Socket::of_fleet(&discover).listen()? else { return Ok(None) };
         let (log, lines) = mpsc::channel(LOG_LINES_MAX);
         let state = watch::Sender::new(State::default());

@@ -118,7 +118,11 @@ fn flags(
     prefix: &str,
 ) -> Result<Vec<(&'static str, Option<String>)>, CliError> {
     let connect = &args.connect;
-    let switches = [("--local", connect.local), ("--danger-plaintext", connect.tls.danger_plaintext)];
+    let switches = [
+        ("--local", connect.local),
+        ("--lan", connect.lan),
+        ("--danger-plaintext", connect.tls.danger_plaintext),
+    ];
     let mut flags: Vec<_> =
         switches.into_iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (flag, None)).collect();
     if !connect.connect.is_empty() {
@@ -140,9 +144,9 @@ fn flags(
             flags.push((flag, Some(absolute.to_string_lossy().into_owned())));
         }
     }
-    if !connect.local && connect.connect.is_empty() && connect.ticket_file.is_none() {
+    if !connect.local && !connect.lan && connect.connect.is_empty() && connect.ticket_file.is_none() {
         return Err(CliError::usage(
-            "the settings must name the cluster; give --local, --connect or --ticket-file",
+            "the settings must name the cluster; give --local, --lan, --connect or --ticket-file",
         ));
     }
     flags.extend((!prefix.is_empty()).then(|| ("--prefix", Some(prefix.to_owned()))));

@@ -42,6 +42,20 @@ def test_agents_init_and_clients_need_only_the_secret(lan: Lan) -> None:
     assert "ada" in lan.output(laptop, "leases", "--lan")
 
 
+def test_certificates_work_in_place_of_the_secret(lan: Lan) -> None:
+    machines, folder = lan.machines(2), lan.folder / "certs"
+    for args in (["init"], ["issue", "a", "b"], ["issue", "backup", "--role", "client"]):
+        lan.output(machines[0], "certs", *args, "--dir", folder)
+
+    def certificates(name: str) -> dict[str, str]:
+        files = {"TLS_CA": "ca.crt", "TLS_CERT": f"{name}.crt", "TLS_KEY": f"{name}.key"}
+        return {"SECRET": ""} | {variable: str(folder / file) for variable, file in files.items()}
+
+    agents = [lan.agent(machine, **certificates(name)) for machine, name in zip(machines, "ab", strict=True)]
+    assert [fields["agent"] for fields in lan.form(machines[0], agents, **certificates("a"))] == ["a", "b"]
+    assert lan.token(machines[1], "--lan", **certificates("backup")) > 0
+
+
 def test_agents_share_a_machine_that_has_a_bridge_for_containers(lan: Lan) -> None:
     shared, other = lan.machines(2)
     for machine in (shared, other):

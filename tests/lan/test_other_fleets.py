@@ -6,6 +6,7 @@ import signal
 import socket
 import struct
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from machines import Lan, Machine, ready, wait_for_log
@@ -27,7 +28,8 @@ def test_fleets_with_another_secret_or_name_never_meet(lan: Lan) -> None:
     clusters = set()
     for fleet, own in zip(fleets, agents, strict=True):
         first, second = lan.form(machines[0], own, **fleet)
-        assert {member["agent"] for member in lan.members(machines[1], **fleet)} == {first["agent"], second["agent"]}
+        members = wait_for("the members", partial(lan.members, machines[1], **fleet))
+        assert {member["agent"] for member in members} == {first["agent"], second["agent"]}
         ticket = lan.output(machines[0], "ticket", "backup", "--lan", **fleet)
         lan.token(machines[1], SECRET="", TICKET=ticket)
         clusters.add(first["cluster"])

@@ -149,10 +149,11 @@ impl Consensus {
     async fn answer_pre_vote(&self, request: VoteRequest) -> Option<VoteResponse> {
         let vote = read_state(&self.raft, |state| *state.vote_ref()).await?;
         let (last_log_id, is_leader) = (self.log.last_id(), self.leadership().is_leader);
+        let rival = (request.last_log_id == last_log_id).then_some(request.vote.leader_id.voted_for);
         let is_granted = request.last_log_id >= last_log_id
             && request.vote >= vote
             && self.with_voters(|it, now, term, voters| {
-                it.handle_pre_vote(now, is_leader.then_some((term, voters)))
+                it.handle_pre_vote(now, rival, is_leader.then_some((term, voters)))
             });
         Some(VoteResponse { vote, is_granted, last_log_id })
     }

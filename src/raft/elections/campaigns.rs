@@ -14,6 +14,7 @@ const PAUSE_FACTOR_MAX: u32 = 4;
 /// The elections since this node last heard a leader.
 #[derive(Default)]
 pub(super) struct Campaigns {
+    first_start: Option<Moment>,
     last_start: Option<Moment>,
     /// The last term that had a leader, or the first one that this node has seen.
     settled_term: Option<u64>,
@@ -24,11 +25,16 @@ pub(super) struct Campaigns {
 }
 
 impl Campaigns {
+    pub(super) fn first_start(&self) -> Option<Moment> {
+        self.first_start
+    }
+
     pub(super) fn last_start(&self) -> Option<Moment> {
         self.last_start
     }
 
     pub(super) fn start(&mut self, now: Moment) {
+        self.first_start.get_or_insert(now);
         (self.last_start, self.chance) = (Some(now), None);
     }
 

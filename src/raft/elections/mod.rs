@@ -6,7 +6,8 @@
 //! No rule for leases depends on this machine, except on [`Peers::has_confirmed`].
 //!
 //! **A silent leader.** The voters take turns, so that they don't split the votes. One that grants a pre-vote lets that candidate
-//! go first. A failed election is repeated after a random pause, in which the measured round trips and syncs of another one fit.
+//! go first. If two begin at once all the same, as after a stall of both disks, the one with the lower id refuses the other's
+//! pre-vote. A failed election is repeated after a random pause, in which the measured round trips and syncs of another one fit.
 //!
 //! **An ended process.** The operating system closes its connections. Each voter that sees this stops to protect the leader. Then
 //! one voter after the other asks the leader whether it still leads, and asks for a pre-vote if that fails.
@@ -273,9 +274,24 @@ impl Elections {
         }
     }
 
-    /// A candidate whose term and log would get this node's vote asks for a pre-vote. Returns whether it is granted.
-    pub(super) fn handle_pre_vote(&mut self, now: Moment, leads: Option<(u64, &VoterSets)>) -> bool {
-        let is_granted = !self.protects_leader(now, leads);
+    /// Whether this node has just asked for a pre-vote itself, and goes before `rival`. Only in its first campaign, because it may
+    /// not hear the answers.
+    fn goes_before(&self, now: Moment, rival: NodeId) -> bool {
+        let is_open =
+            |start: Moment| now.since(start) < self.timing.heartbeat / 2 + self.contact.round_trip();
+        self.node < rival && self.campaigns.first_start().is_some_and(is_open)
+    }
+
+    /// A candidate whose term and log would get this node's vote asks for a pre-vote. Returns whether it is granted. `rival` is the
+    /// candidate, unless its log is longer than this node's.
+    pub(super) fn handle_pre_vote(
+        &mut self,
+        now: Moment,
+        rival: Option<NodeId>,
+        leads: Option<(u64, &VoterSets)>,
+    ) -> bool {
+        let is_granted =
+            !self.protects_leader(now, leads) && !rival.is_some_and(|it| self.goes_before(now, it));
         if is_granted {
             self.contact.give_way(now);
         }

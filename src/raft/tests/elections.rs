@@ -73,7 +73,7 @@ impl Script {
     }
 
     fn grants_pre_vote(&mut self) -> bool {
-        self.elections.handle_pre_vote(self.now(), None)
+        self.elections.handle_pre_vote(self.now(), None, None)
     }
 
     /// Ticks after each pause, until the node campaigns. Returns that time, or `None` if it doesn't within a minute.
@@ -176,6 +176,21 @@ fn follower_protects_its_leader_and_then_gives_way_once() {
     assert!(script.at(750).grants_pre_vote());
     assert!(script.at(1_100).grants_pre_vote());
     assert_eq!(script.next_campaign(), Some(750 + 400));
+}
+
+#[test]
+fn of_two_voters_that_begin_at_once_the_lower_id_goes_first() {
+    let grants_after = |number: u64, rival: Option<u64>, campaigns: usize, delay: u64| {
+        let mut script = Script::follower(number);
+        let start = (0..campaigns).filter_map(|_| script.next_campaign()).last().unwrap();
+        let now = script.at(start + delay).now();
+        script.elections.handle_pre_vote(now, rival.map(node), None)
+    };
+    assert!(!grants_after(2, Some(3), 1, 49));
+    assert!(grants_after(3, Some(2), 1, 0));
+    assert!(grants_after(2, None, 1, 0), "it can't win against a longer log");
+    assert!(grants_after(2, Some(3), 1, 50), "its own pre-vote has failed");
+    assert!(grants_after(2, Some(3), 2, 0), "it may be deaf");
 }
 
 #[test]

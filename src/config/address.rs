@@ -68,6 +68,7 @@ fn address_items<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<Str
 
 /// The same without empty items. Not for founders: if a variable for one of them is unset on each machine, the shorter
 /// lists could form several clusters.
+#[cfg(feature = "tls")]
 pub(crate) fn address_list<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Vec<String> {
     address_items(texts).into_iter().filter(|item| !item.is_empty()).collect()
 }

@@ -8,12 +8,13 @@ mod quotas;
 pub(crate) mod timers;
 mod timing;
 
+#[cfg(feature = "tls")]
+pub(crate) use self::address::address_list;
 pub(crate) use self::address::has_ipv6;
 #[cfg(feature = "http")]
 pub(crate) use self::address::without_missing_ipv6;
 pub(crate) use self::address::{
-    AddressKind, address_list, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault,
-    split_address,
+    AddressKind, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault, split_address,
 };
 pub(crate) use self::peers::LAN_CLUSTER_NAME;
 pub use self::{

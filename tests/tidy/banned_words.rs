@@ -81,6 +81,10 @@ const RULES: &[Rule] = &[
             ("src/runtime/host.rs", "the runtime of agents and clients, beside that of the program"),
             ("src/runtime/kept_lock.rs", "keeps file locks until a lease has expired"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
+            (
+                "crates/leasehold-cli/src/commands/chaos/harness/",
+                "the network of `chaos exec`, and its namespaces",
+            ),
         ],
     },
 ];

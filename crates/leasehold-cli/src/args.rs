@@ -95,9 +95,8 @@ pub(crate) enum Command {
     /// Convert a stopped agent's data directory of format 3
     #[command(after_help = commands::migrate::HELP)]
     Migrate(commands::migrate::MigrateArgs),
-    /// Simulate clusters under faults, and check all guarantees
-    #[cfg(feature = "chaos")]
-    #[command(after_help = help::CHAOS)]
+    /// Test a program under random partitions, pauses and kills
+    #[command(after_help = commands::chaos::HELP)]
     Chaos(commands::chaos::ChaosArgs),
     /// Create TLS certificates for agents and clients
     #[command(after_help = help::CERTS, subcommand_required = true, arg_required_else_help = true)]

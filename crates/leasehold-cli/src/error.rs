@@ -14,7 +14,10 @@ use crate::standard_error::{self, Kind};
 pub(crate) const FAILURE: u8 = 1;
 /// The command line is wrong. clap exits with the same code.
 pub(crate) const USAGE: u8 = 2;
-/// `run` and `is-current`: no agent answered, or no majority of them.
+/// `chaos exec`: no lease was granted, or no holder was hit.
+#[cfg(target_os = "linux")]
+pub(crate) const SHOWN_NOTHING: u8 = 3;
+/// `run` and `is-current`: no agent answered, or no majority of them. `chaos exec`: this system can't create the hosts.
 pub(crate) const UNAVAILABLE: u8 = 69;
 /// `agent`: the storage failed, and the agent stopped.
 pub(crate) const STORAGE_FAILED: u8 = 74;

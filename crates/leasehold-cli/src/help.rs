@@ -16,7 +16,9 @@ Exit codes:
   0    success
   1    an error; standard error says what failed and what to do
   2    a mistake on the command line, in a variable or in the --config file
+  3    chaos exec: no lease was granted, or no holder was hit
   69   run, is-current: no agent answered, or no majority of them is connected
+       chaos exec: this system can't create the hosts
   74   agent: the storage failed or is full, and the agent stopped
   75   run: the lease was not acquired in time
   76   run: the lease was lost, and the command was ended
@@ -546,6 +548,9 @@ Example:
 
 #[cfg(feature = "chaos")]
 pub(crate) const CHAOS: &str = "\
+`leasehold chaos exec --help` describes the test of your own program. The other
+commands test leasehold itself:
+
 Each seed runs a cluster in this process, with a simulated clock, network and
 disks, and with faults that follow from the seed. Checkers verify the rules L1
 to L10 of ARCHITECTURE.md. If a rule is broken, the command prints how to replay

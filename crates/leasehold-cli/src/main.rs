@@ -50,6 +50,11 @@ use crate::{
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
+    #[cfg(target_os = "linux")]
+    if args.get(1).is_some_and(|arg| commands::chaos::isolation::is_command(arg)) {
+        let isolated = commands::chaos::isolation::run(&args[1..]);
+        return block_on(&mut Builder::new_current_thread(), isolated).unwrap_or_else(CliError::print);
+    }
     let mut is_long_running = true;
     let result = if args.get(1).is_some_and(|arg| arg == guard::COMMAND) {
         let args = GuardArgs::parse_from(args.into_iter().skip(1));

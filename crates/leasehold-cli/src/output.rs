@@ -71,6 +71,15 @@ pub(crate) fn set_suffix(set: Option<&SetInfo>) -> String {
     set.map_or_else(String::new, |set| format!(" ({set})"))
 }
 
+/// One word of a command that a shell will read.
+#[cfg(any(feature = "mcp", target_os = "linux"))]
+pub(crate) fn quote_for_shell(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 /// Prints each item as a JSON object on a line of its own.
 pub(crate) fn print_json_lines(items: impl IntoIterator<Item = Value>) -> Result<(), CliError> {
     items.into_iter().try_for_each(|item| print_line(&item.to_string()))

@@ -35,7 +35,7 @@ pub(crate) fn spawn_blocking(work: impl FnOnce() + Send + 'static) {
 }
 
 /// Runs the future in a task of its own.
-#[cfg(feature = "mcp")]
+#[cfg(any(feature = "mcp", target_os = "linux"))]
 #[expect(clippy::disallowed_methods, reason = "nothing replays the command line")]
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     drop(tokio::spawn(future));

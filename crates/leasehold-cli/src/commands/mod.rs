@@ -2,7 +2,6 @@
 
 mod agent;
 mod certs;
-#[cfg(feature = "chaos")]
 pub(crate) mod chaos;
 #[cfg(feature = "mcp")]
 mod claims;
@@ -85,8 +84,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::MemoryBudget(args) => memory_budget::memory_budget(args).await?,
         Command::DisasterRecovery(args) => disaster_recovery::disaster_recovery(args).await?,
         Command::Migrate(args) => migrate::migrate(&args)?,
-        #[cfg(feature = "chaos")]
-        Command::Chaos(args) => chaos::chaos(&args)?,
+        Command::Chaos(args) => chaos::chaos(args).await?,
         Command::Certs(args) => certs::certs(args)?,
         Command::Completions(args) => manual::completions(&args)?,
         Command::Man(args) => manual::man(&args)?,

@@ -11,6 +11,8 @@
 
 mod aliases;
 mod certs;
+#[cfg(target_os = "linux")]
+mod chaos_exec;
 mod cluster;
 mod config_file;
 mod copied_directories;
@@ -41,7 +43,6 @@ mod memory_budget;
 mod migrate;
 mod missing_founder;
 mod moved_names;
-#[path = "../common/namespaces.rs"]
 mod namespaces;
 mod nested_runs;
 mod network;

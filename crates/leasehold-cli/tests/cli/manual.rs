@@ -177,6 +177,10 @@ fn every_example_works() {
     for name in commands(&text(&["--help"])) {
         let example = example(&text(&[&name, "--help"]));
         assert!(example.starts_with(&format!("leasehold {name}")), "{example}");
+        // That of `chaos exec` needs a user's program, and takes minutes. `.ci/planted-bugs` runs such a line.
+        if name == "chaos" && cfg!(not(feature = "chaos")) {
+            continue;
+        }
         let address = if matches!(&*name, "agent" | "init") { &free_address } else { &agent.address };
         // Create what the example refers to.
         let member = matches!(&*name, "promote" | "remove" | "leave").then(|| start_member(&agent, &name));

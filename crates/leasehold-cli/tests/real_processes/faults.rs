@@ -1,160 +1,105 @@
-//! Injects random faults into processes, the network and disks, and repairs them.
+//! The faults of `chaos exec`, but denser: a round begins before the last one is over. Disks fill up, too.
 
 use std::{
     collections::BTreeMap,
+    fs,
+    path::PathBuf,
     time::{Duration, Instant},
 };
 
-use rand::{Rng, RngExt as _, rngs::StdRng};
-use rustix::process::Signal;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    hosts::{Hosts, Role},
-    virtual_network::LinkConditions,
+    HOSTS, commands,
+    harness::{
+        fault::{Fault, Kind, Role},
+        hosts::Hosts,
+        injector::{Event, Injector, Targets},
+        schedule::Schedule,
+    },
+    worker::TTL,
 };
 
-/// How long faults are injected in each round.
-const ROUND: Duration = Duration::from_secs(35);
+/// The number of rounds between two examinations.
+const ROUNDS: usize = 12;
+/// The time from the start of one round to that of the next.
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+/// Every so many rounds, a disk is full.
+const FULL_DISK_ROUNDS: usize = 4;
 
-/// How to repair a fault.
-enum Repair {
-    Links,
-    Resume(usize, Role),
-    Start(usize, Role),
-    FreeDisk(usize),
+pub(crate) struct Faults {
+    pub(crate) injector: Injector,
+    schedule: Schedule,
+    random: StdRng,
+    dir: PathBuf,
+    /// The number of faults of each kind.
+    pub(crate) counts: BTreeMap<String, u64>,
 }
 
-impl Repair {
-    fn apply(self, hosts: &mut Hosts, random: &mut impl Rng) {
-        match self {
-            Self::Links => hosts.network.set(LinkConditions::default(), |_, _| true),
-            Self::Resume(host, role) => hosts.signal(host, role, Signal::CONT),
-            Self::Start(host, role) if hosts.is_started(host, role) => {}
-            Self::Start(host, Role::Agent) => hosts.start_agent(host),
-            Self::Start(host, Role::Worker) => hosts.start_worker(host, random.random()),
-            Self::FreeDisk(host) => hosts.free_disk(host),
+impl Faults {
+    pub(crate) fn start(hosts: Hosts, seed: u64) -> Self {
+        let dir = hosts.dir().to_owned();
+        let injector =
+            Injector::new(hosts, &[Role::Agent, Role::Program], commands::launcher(dir.clone(), seed));
+        Self {
+            injector,
+            schedule: Schedule::new(seed),
+            random: StdRng::seed_from_u64(seed),
+            dir,
+            counts: BTreeMap::new(),
         }
     }
-}
 
-#[derive(Default)]
-pub(crate) struct FaultInjector {
-    /// The number of faults of each kind.
-    pub(crate) counts: BTreeMap<&'static str, u64>,
-}
+    pub(crate) fn inject_and_repair(&mut self) {
+        for round in 0..ROUNDS {
+            self.injector.add_round(self.schedule.next_round(TTL));
+            let ballast = (round % FULL_DISK_ROUNDS == 1).then(|| self.fill_disk());
+            self.run_for(ROUND_INTERVAL);
+            ballast.into_iter().for_each(|file| fs::remove_file(file).unwrap());
+        }
+        while !self.injector.is_quiet() {
+            self.run_for(Duration::from_millis(100));
+        }
+    }
 
-impl FaultInjector {
-    /// Injects faults for one round. Several may overlap.
-    pub(crate) fn inject(&mut self, hosts: &mut Hosts, random: &mut StdRng) {
-        let end = Instant::now() + ROUND;
-        let mut repairs: Vec<(Instant, Repair)> = Vec::new();
-        let mut next_fault = Instant::now();
+    /// Keeps the commands and the faults going. An agent that has stopped because its disk was full starts again, as with a service
+    /// manager.
+    pub(crate) fn run_for(&mut self, duration: Duration) {
+        let end = Instant::now() + duration;
         while Instant::now() < end {
-            let now = Instant::now();
-            let (due, later) = repairs.into_iter().partition(|(at, _)| *at <= now);
-            repairs = later;
-            due.into_iter().for_each(|(_, repair): (_, Repair)| repair.apply(hosts, random));
-            self.restart_failed_agents(hosts);
-            if now >= next_fault {
-                let lasts = Duration::from_millis(random.random_range(50..6_000));
-                let (kind, repair) = inject_one(hosts, random);
-                *self.counts.entry(kind).or_default() += 1;
-                repairs.push((now + lasts, repair));
-                next_fault = now + Duration::from_millis(random.random_range(200..2_500));
+            // All workers hold leases most of the time, so any host will do.
+            for event in self.injector.step(&Targets::default()).unwrap() {
+                match event {
+                    Event::Injected(fault) => self.count(fault.to_string().split(':').next().unwrap()),
+                    Event::Exited(_, Role::Agent, status) if matches!(status.code(), Some(1 | 74)) => {
+                        self.count("agent failed");
+                        std::thread::sleep(Duration::from_millis(100));
+                    }
+                    Event::Exited(host, role, status) => {
+                        panic!("{role:?} {host} ended with {status}:\n{}", commands::agent_logs(&self.dir))
+                    }
+                    _ => {}
+                }
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        repairs.into_iter().for_each(|(_, repair)| repair.apply(hosts, random));
     }
 
-    /// Restarts agents that have stopped because their disk was full, as a service manager would.
-    fn restart_failed_agents(&mut self, hosts: &mut Hosts) {
-        for host in 0..hosts.count() {
-            match hosts.exit_code_of_agent(host) {
-                None => {}
-                // The disk was full when the agent started, or while it was running.
-                Some(Some(1 | 74)) => {
-                    *self.counts.entry("agent failed").or_default() += 1;
-                    hosts.start_agent(host);
-                    std::thread::sleep(Duration::from_millis(100));
-                }
-                Some(code) => panic!("agent {host} ended with {code:?}:\n{}", hosts.agent_logs()),
-            }
+    /// Returns the file that fills it.
+    fn fill_disk(&mut self) -> PathBuf {
+        self.count("disk full");
+        let host = self.random.random_range(0..HOSTS);
+        let ballast = commands::disk(&self.dir, host).join("ballast");
+        assert!(fs::write(&ballast, vec![0; 64 << 20]).is_err(), "the disk is larger than expected");
+        // A running agent has reserved enough space for a while, so usually restart it.
+        if self.random.random_bool(0.7) {
+            let (role, length) = (Some(Role::Agent), Duration::ZERO);
+            self.injector.inject(Fault { kind: Kind::Restart, host, peers: Vec::new(), role, length });
         }
+        ballast
     }
 
-    /// Repairs everything.
-    pub(crate) fn repair_all(&mut self, hosts: &mut Hosts, random: &mut StdRng) {
-        Repair::Links.apply(hosts, random);
-        for host in 0..hosts.count() {
-            Repair::FreeDisk(host).apply(hosts, random);
-            for role in [Role::Agent, Role::Worker] {
-                Repair::Resume(host, role).apply(hosts, random);
-                Repair::Start(host, role).apply(hosts, random);
-            }
-        }
-        // Some agents may be about to fail.
-        std::thread::sleep(Duration::from_millis(500));
-        self.restart_failed_agents(hosts);
-    }
-}
-
-/// Returns the kind of the fault, and how to repair it.
-fn inject_one(hosts: &mut Hosts, random: &mut StdRng) -> (&'static str, Repair) {
-    let host = random.random_range(0..hosts.count());
-    let other = (host + random.random_range(1..hosts.count())) % hosts.count();
-    let cut = LinkConditions { is_cut: true, ..LinkConditions::default() };
-    match random.random_range(0..12) {
-        0 => {
-            hosts.network.set(cut, |from, to| from == host || to == host);
-            ("host isolated", Repair::Links)
-        }
-        1 => {
-            hosts.network.set(cut, |from, _| from == host);
-            ("host can't send", Repair::Links)
-        }
-        2 => {
-            hosts.network.set(cut, |_, to| to == host);
-            ("host can't receive", Repair::Links)
-        }
-        3 => {
-            hosts.network.set(cut, |from, to| (from, to) == (host, other));
-            ("link cut in one direction", Repair::Links)
-        }
-        4 | 5 => {
-            let conditions = LinkConditions {
-                loss: random.random_range(0.0..0.3),
-                duplication: random.random_range(0.0..0.2),
-                delay_max: Duration::from_millis(random.random_range(0..60)),
-                is_cut: false,
-            };
-            hosts.network.set(conditions, |_, _| true);
-            ("unreliable network", Repair::Links)
-        }
-        6 => {
-            hosts.signal(host, Role::Agent, Signal::STOP);
-            ("agent stopped", Repair::Resume(host, Role::Agent))
-        }
-        7 | 8 => {
-            hosts.signal(host, Role::Worker, Signal::STOP);
-            ("worker stopped", Repair::Resume(host, Role::Worker))
-        }
-        9 => {
-            hosts.kill(host, Role::Agent);
-            ("agent killed", Repair::Start(host, Role::Agent))
-        }
-        10 => {
-            hosts.kill(host, Role::Worker);
-            ("worker killed", Repair::Start(host, Role::Worker))
-        }
-        _ => {
-            hosts.fill_disk(host);
-            // A running agent has reserved enough space for a while, so usually restart it.
-            if random.random_bool(0.7) {
-                hosts.kill(host, Role::Agent);
-                hosts.start_agent(host);
-            }
-            ("disk full", Repair::FreeDisk(host))
-        }
+    fn count(&mut self, kind: &str) {
+        *self.counts.entry(kind.to_owned()).or_default() += 1;
     }
 }

@@ -7,9 +7,9 @@
 //! machine's. With `LEASEHOLD_SOAK_PPM=300000` the errors are up to 30 %, and the test must fail: a worker with a slow
 //! clock uses its lease beside the next holder.
 //!
-//! An extended test, which runs for about a minute. To run it for longer, with an optimised build:
-//! `LEASEHOLD_SOAK_MINUTES=30 RUSTFLAGS="--cfg extended_tests" cargo test --release --all-features --test real_processes -- --nocapture`.
-#![cfg(all(target_os = "linux", extended_tests))]
+//! The hosts, the network and the faults are those of `leasehold chaos exec`. The test runs for about a minute; docs/testing.md says how
+//! to run it for longer.
+#![cfg(target_os = "linux")]
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -18,25 +18,25 @@
     reason = "a test observes other processes in real time, and fails by a panic"
 )]
 
+mod commands;
 mod faults;
-mod hosts;
-#[path = "../common/namespaces.rs"]
-mod namespaces;
+#[path = "../../src/commands/chaos/harness/mod.rs"]
+#[expect(dead_code, reason = "`chaos exec` uses the rest")]
+mod harness;
 mod observations;
 mod skewed_clock;
-mod virtual_network;
 mod worker;
 
 use std::{
     io::{self, Write as _},
+    path::Path,
+    process::Command,
     time::{Duration, Instant},
 };
 
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-
 use crate::{
-    faults::FaultInjector,
-    hosts::Hosts,
+    faults::Faults,
+    harness::hosts::Hosts,
     worker::{NAMES, Record, WORKER},
 };
 
@@ -62,36 +62,28 @@ fn agent() {
 }
 
 #[test]
+#[ignore = "runs for a minute; `.ci/full real-processes` runs it"]
 fn no_rule_is_broken_when_processes_networks_and_disks_fail() {
+    if !harness::is_isolated() {
+        return run_isolated("no_rule_is_broken_when_processes_networks_and_disks_fail");
+    }
     let minutes = std::env::var("LEASEHOLD_SOAK_MINUTES").map_or(0.0, |text| text.parse().unwrap());
     let duration = Duration::from_secs_f64(minutes * 60.0);
     let seed = std::env::var("LEASEHOLD_SOAK_SEED").map_or(1, |text| text.parse().unwrap());
-    let mut hosts = match Hosts::start(HOSTS, seed) {
+    let hosts = match Hosts::create(HOSTS, seed) {
         Ok(hosts) => hosts,
-        Err(reason) => {
-            // The test harness shows what a test prints only when it fails, so write to the real standard error.
-            let _ = writeln!(
-                io::stderr(),
-                "\n*** SKIPPED: real processes under faults: needs root, ip from iproute2 and /dev/net/tun: {reason} ***"
-            );
-            return;
-        }
+        Err(error) => return report_skipped(&error.to_string()),
     };
-    let mut random = StdRng::seed_from_u64(seed);
-    hosts.wait_for_leader();
-    for host in 0..HOSTS {
-        hosts.start_worker(host, random.random());
-    }
-    println!("errors of the agents' and workers' clocks in ppm: {:?}", hosts.clock_errors());
+    let dir = hosts.dir().to_owned();
+    let mut faults = Faults::start(hosts, seed);
     let start = Instant::now();
-    let mut faults = FaultInjector::default();
+    wait_for_grants(&mut faults, &dir);
     loop {
-        faults.inject(&mut hosts, &mut random);
-        faults.repair_all(&mut hosts, &mut random);
-        wait_for_grants(&hosts, worker::now());
-        let history = observations::collect(hosts.dir.path(), HOSTS - 1);
+        faults.inject_and_repair();
+        wait_for_grants(&mut faults, &dir);
+        let history = observations::collect(&dir, HOSTS - 1);
         let violations = observations::check(&history);
-        let (delivered, lost) = hosts.network.packet_counts();
+        let (delivered, lost) = faults.injector.hosts.network.packet_counts();
         println!(
             "{:4.0} s, seed {seed}: {} grants, {} leases used, {} writes, {} log entries; {delivered} packets delivered, {lost} lost; {:?}",
             start.elapsed().as_secs_f64(),
@@ -113,11 +105,26 @@ fn no_rule_is_broken_when_processes_networks_and_disks_fail() {
     }
 }
 
-/// Waits until each name was granted after this time.
-fn wait_for_grants(hosts: &Hosts, repaired_at: u64) {
-    let start = Instant::now();
+/// Runs this test again, in the namespaces that hosts need.
+fn run_isolated(test: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
+    command.arg("__isolate").arg(std::env::current_exe().unwrap());
+    match command.args([test, "--exact", "--ignored", "--nocapture"]).status().unwrap().code() {
+        Some(69) => report_skipped("it needs root or user namespaces"),
+        code => assert_eq!(code, Some(0)),
+    }
+}
+
+/// The test harness shows what a test prints only when it fails, so this writes to the real standard error.
+fn report_skipped(reason: &str) {
+    let _ = writeln!(io::stderr(), "\n*** SKIPPED: real processes under faults: {reason} ***");
+}
+
+/// Waits until each name is granted again.
+fn wait_for_grants(faults: &mut Faults, dir: &Path) {
+    let (start, repaired_at) = (Instant::now(), worker::now());
     loop {
-        let logs = observations::read_worker_logs(hosts.dir.path());
+        let logs = observations::read_worker_logs(dir);
         let is_granted = |name: &&str| {
             let mut records = logs.iter().flat_map(|(_, records)| records);
             records.any(|record| {
@@ -131,8 +138,8 @@ fn wait_for_grants(hosts: &Hosts, repaired_at: u64) {
         assert!(
             start.elapsed() < RECOVERY_TIMEOUT,
             "{missing:?} not granted within {RECOVERY_TIMEOUT:?} after the repair:\n{}",
-            hosts.agent_logs()
+            commands::agent_logs(dir)
         );
-        std::thread::sleep(Duration::from_millis(500));
+        faults.run_for(Duration::from_millis(500));
     }
 }

@@ -23,7 +23,7 @@ pub(crate) const WORKER: &str = "LEASEHOLD_TEST_WORKER";
 pub(crate) const NAMES: [&str; 3] = ["orders", "users", "mail"];
 /// The number of tasks in each worker that acquire leases.
 const TASKS: usize = 3;
-const TTL: Duration = Duration::from_secs(2);
+pub(crate) const TTL: Duration = Duration::from_secs(2);
 
 /// The machine's time in nanoseconds. It is the same in every namespace, and in the logs of the agents: the time of the
 /// library's `SystemClock`, which NTP doesn't steer.

@@ -25,7 +25,7 @@ use crate::{
     connect::Connector,
     error::CliError,
     input::file,
-    output::print_line,
+    output::{print_line, quote_for_shell},
 };
 
 const PROGRAM: &str = "leasehold";
@@ -175,13 +175,6 @@ fn program() -> Result<String, CliError> {
 
 fn flags_of(call: &str) -> Option<&str> {
     call.split_once(" hook --").map(|(_, flags)| flags)
-}
-
-fn quote_for_shell(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// A file of settings, which need not exist.

@@ -1,4 +1,5 @@
-//! `chaos`: runs simulated clusters under injected faults, replays a seed, and finds the faults that break it.
+//! The subcommands of `chaos` that need its feature. They run simulated clusters under injected faults, replay a seed, and find the
+//! faults that break it.
 
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
@@ -20,14 +21,8 @@ const NO_FAULTS: &str = "none";
 /// An error lists at most this many violations.
 const VIOLATIONS_SHOWN_MAX: usize = 5;
 
-#[derive(Args)]
-pub(crate) struct ChaosArgs {
-    #[command(subcommand)]
-    command: ChaosCommand,
-}
-
 #[derive(Subcommand)]
-enum ChaosCommand {
+pub(super) enum SimulationCommand {
     /// Run many seeds, and stop at the first that breaks a rule
     Run(RunArgs),
     /// Run one seed again, exactly as before, and print its faults
@@ -59,7 +54,7 @@ enum FaultKind {
 }
 
 #[derive(Args)]
-struct RunArgs {
+pub(super) struct RunArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
     /// One seed, or a range without its end
@@ -71,7 +66,7 @@ struct RunArgs {
 }
 
 #[derive(Args)]
-struct SeedArgs {
+pub(super) struct SeedArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
     /// The seed
@@ -79,7 +74,7 @@ struct SeedArgs {
 }
 
 #[derive(Args)]
-struct ReportArgs {
+pub(super) struct ReportArgs {
     #[command(flatten)]
     seed: SeedArgs,
     /// Inject only the faults with these numbers, or "none"
@@ -91,7 +86,7 @@ struct ReportArgs {
 }
 
 #[derive(Args)]
-struct ReplayArgs {
+pub(super) struct ReplayArgs {
     #[command(flatten)]
     seed: SeedArgs,
     /// Inject only the faults with these numbers, or "none"
@@ -172,12 +167,12 @@ impl ClusterArgs {
 }
 
 /// Blocks the thread: a simulation uses one core, and never waits.
-pub(crate) fn chaos(args: &ChaosArgs) -> Result<(), CliError> {
-    match &args.command {
-        ChaosCommand::Run(args) => run(args),
-        ChaosCommand::Replay(args) => replay(args),
-        ChaosCommand::Report(args) => report(args),
-        ChaosCommand::Shrink(args) => shrink_seed(args),
+pub(super) fn simulate(command: &SimulationCommand) -> Result<(), CliError> {
+    match command {
+        SimulationCommand::Run(args) => run(args),
+        SimulationCommand::Replay(args) => replay(args),
+        SimulationCommand::Report(args) => report(args),
+        SimulationCommand::Shrink(args) => shrink_seed(args),
     }
 }
 

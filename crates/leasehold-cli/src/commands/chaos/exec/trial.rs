@@ -1,0 +1,398 @@
+//! The phases of a run: the start, rounds of faults with a quiet phase after each, the stop, and the check.
+
+use std::{
+    collections::BTreeMap, io, os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration,
+};
+
+use super::{
+    capture::{Capture, Sink},
+    launch::{self, Fleet},
+    observer::{self, SharedRecord},
+    record::{Record, Row, RowKind},
+    report,
+};
+use crate::{
+    commands::chaos::{
+        exec_args::{ExecArgs, GRANTS_WITHIN, SPAN_MAX},
+        harness::{
+            fault::Role,
+            hosts::{Hosts, SERVICE, replica_name},
+            injector::{Event, Injector, STOP_TIMEOUT},
+            process::Process,
+            schedule::Schedule,
+        },
+        isolation::unavailable,
+    },
+    error::{COMMAND_NOT_FOUND, CliError, FAILURE, NOT_EXECUTABLE, SHOWN_NOTHING, USAGE, signal_exit_code},
+    runtime::{self, Either, select2},
+    signals::Signals,
+    standard_error::{self, Kind},
+};
+
+/// The name of the check's output.
+pub(super) const CHECK: &str = "check";
+/// How often the faults and the output are looked after.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// The shortest quiet phase.
+const QUIET_MIN: Duration = Duration::from_secs(2);
+
+/// Why a run has not passed.
+pub(super) struct Failure {
+    pub(super) exit_code: u8,
+    pub(super) message: String,
+    /// The commands whose last output may explain it.
+    pub(super) sources: Vec<String>,
+}
+
+impl Failure {
+    fn new(exit_code: u8, message: String, sources: impl IntoIterator<Item = String>) -> Self {
+        Self { exit_code, message, sources: sources.into_iter().collect() }
+    }
+
+    fn cant_start(error: io::Error) -> Self {
+        Self::new(USAGE, format!("{error}; check the command"), None)
+    }
+}
+
+pub(super) struct Trial<'a> {
+    args: &'a ExecArgs,
+    fleet: Fleet,
+    schedule: Schedule,
+    service: Option<Process>,
+    injector: Injector,
+    have_replicas_started: bool,
+    /// By the name of the command.
+    captures: BTreeMap<String, Capture>,
+    record: SharedRecord,
+    signals: Signals,
+}
+
+/// The name of a replica's command, in the timeline and in messages.
+fn source(host: usize, role: Role) -> String {
+    match role {
+        Role::Program => replica_name(host),
+        Role::Agent => format!("{} agent", replica_name(host)),
+    }
+}
+
+fn describe_exit(status: ExitStatus) -> String {
+    match status.code() {
+        Some(code) => format!("with exit code {code}"),
+        None => format!("by signal {}", status.signal().unwrap_or_default()),
+    }
+}
+
+impl<'a> Trial<'a> {
+    /// Creates the hosts, and begins to observe them. Starts no command.
+    pub(super) fn prepare(args: &'a ExecArgs, seed: u64, signals: Signals) -> Result<Self, CliError> {
+        let replicas = usize::from(args.replicas);
+        let hosts = Hosts::create(replicas, seed).map_err(unavailable)?;
+        let fleet = Fleet::new(replicas, hosts.dir(), &args.command);
+        let roles: &[Role] = if args.agents { &[Role::Agent, Role::Program] } else { &[Role::Program] };
+        let sources = roles.iter().flat_map(|&role| (0..replicas).map(move |host| source(host, role)));
+        let captures =
+            sources.chain([SERVICE, CHECK].map(str::to_owned)).map(|name| Ok((name, Capture::new()?)));
+        let captures: BTreeMap<String, Capture> = captures.collect::<io::Result<_>>().map_err(unavailable)?;
+        let sinks: BTreeMap<String, Sink> =
+            captures.iter().map(|(name, capture)| (name.clone(), capture.sink.clone())).collect();
+        let launcher = {
+            let fleet = fleet.clone();
+            move |host, role| sinks[&source(host, role)].attach(fleet.replica_command(host, role)?)
+        };
+        let record = SharedRecord::new(Record::new(replicas));
+        let ticket = fleet.secret.ticket("chaos-exec", leasehold::Role::Reader, None::<String>, 4 * SPAN_MAX);
+        let ticket = ticket.map_err(CliError::new)?;
+        (0..replicas)
+            .for_each(|host| runtime::spawn(observer::observe(host, ticket.clone(), record.clone())));
+        Ok(Self {
+            args,
+            fleet,
+            schedule: Schedule::new(seed),
+            service: None,
+            injector: Injector::new(hosts, roles, Box::new(launcher)),
+            have_replicas_started: false,
+            captures,
+            record,
+            signals,
+        })
+    }
+
+    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+        self.start_service().await?;
+        self.start_replicas().await?;
+        self.inject_rounds().await?;
+        self.begin_phase("the replicas get SIGTERM".to_owned());
+        self.injector.retire(Role::Program);
+        self.wait_until(Duration::MAX, |trial| trial.injector.is_quiet()).await?;
+        self.check().await?;
+        let record = self.record.lock();
+        if record.hits() > 0 {
+            return Ok(());
+        }
+        let advice = match &record.tenures.latest {
+            Some(latest) if latest.host.is_none() => "put the name of the host into the names of the holders",
+            _ => "let the program hold its leases for longer",
+        };
+        let message =
+            format!("the run has shown nothing, because no fault has hit a holder; {advice}, or raise --for");
+        Err(Failure::new(SHOWN_NOTHING, message, None))
+    }
+
+    /// Kills what still runs, and returns what has happened.
+    pub(super) fn finish(mut self) -> Record {
+        let (delivered, lost) = self.injector.hosts.network.packet_counts();
+        self.read_output();
+        let mut record = self.record.lock();
+        for (name, capture) in &mut self.captures {
+            record.add_lines(name, capture.unfinished_line().into_iter().collect());
+        }
+        record.add_note(
+            RowKind::Phase,
+            "",
+            format!("the end; packets delivered: {delivered}, dropped: {lost}"),
+        );
+        std::mem::replace(&mut *record, Record::new(self.args.replicas.into()))
+    }
+
+    /// The replicas would fail if they started before the service.
+    async fn start_service(&mut self) -> Result<(), Failure> {
+        let Some(script) = &self.args.service else { return Ok(()) };
+        self.begin_phase("the service starts; the replicas wait until it listens on a TCP port".to_owned());
+        self.service = Some(self.start_script(SERVICE, script)?);
+        if !self.wait_until(self.grants_within(), |_| is_service_listening()).await? {
+            self.warn(
+                "the service listens on no TCP port that the replicas can reach; let it listen on 0.0.0.0",
+            );
+        }
+        Ok(())
+    }
+
+    async fn start_replicas(&mut self) -> Result<(), Failure> {
+        let wait = launch::wait_of_new_cluster().min(SPAN_MAX);
+        self.begin_phase(format!("the replicas start; a new cluster grants nothing for {wait:?}"));
+        self.have_replicas_started = true;
+        let limit = wait + self.grants_within();
+        if self.wait_until(limit, |trial| trial.record.lock().tenures.latest.is_some()).await? {
+            return Ok(());
+        }
+        let silent = self.record.lock().agent_names.iter().position(Option::is_none);
+        let cause = match silent {
+            Some(_) if self.args.agents => "the agents have formed no cluster; see their output".to_owned(),
+            Some(_) => "the replicas have formed no cluster; let the program start its agent with `from_env`, or give --agents if it is only a client".to_owned(),
+            None => "the cluster runs; let the program connect with `from_env`, and raise --grants-within if it needs more time".to_owned(),
+        };
+        let message =
+            format!("the run has shown nothing, because no lease was granted within {limit:?}: {cause}");
+        let agent = silent.filter(|_| self.args.agents).map(|host| source(host, Role::Agent));
+        Err(Failure::new(
+            SHOWN_NOTHING,
+            message,
+            [source(silent.unwrap_or(0), Role::Program)].into_iter().chain(agent),
+        ))
+    }
+
+    async fn inject_rounds(&mut self) -> Result<(), Failure> {
+        let (start, latest) = {
+            let record = self.record.lock();
+            (record.now, record.tenures.latest.clone())
+        };
+        if let Some(tenure) = latest.filter(|tenure| tenure.host.is_none()) {
+            self.warn(&format!(
+                "the name of the holder {:?} doesn't show its replica, so faults hit it only by chance; put the name of the host into it",
+                tenure.holder
+            ));
+        }
+        let end = start + self.args.length;
+        self.wait_until(QUIET_MIN, |_| false).await?;
+        for number in 1_u64.. {
+            // A program may hold its leases only now and then.
+            self.wait_until(self.grants_within(), |trial| {
+                let record = trial.record.lock();
+                record.tenures.open().next().is_some() || record.now >= end
+            })
+            .await?;
+            self.inject_round(number, start).await?;
+            if self.quiet_phase(end).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn inject_round(&mut self, number: u64, start: Duration) -> Result<(), Failure> {
+        let (now, ttl) = {
+            let record = self.record.lock();
+            (record.now, record.tenures.ttl())
+        };
+        if ttl > self.args.length {
+            self.warn(&format!(
+                "a lease has a ttl of {ttl:?}, which no fault outlasts; raise --for, or lower the ttl"
+            ));
+        }
+        let (elapsed, length) = ((now - start).as_secs(), self.args.length.as_secs_f64());
+        self.begin_phase(format!("round {number}, after {elapsed} s of {length} s"));
+        self.injector.add_round(self.schedule.next_round(ttl.min(self.args.length)));
+        self.wait_until(Duration::MAX, |trial| trial.injector.is_quiet()).await.map(drop)
+    }
+
+    /// Returns whether it was the last one.
+    async fn quiet_phase(&mut self, end: Duration) -> Result<bool, Failure> {
+        let (from, ttl, counts) = {
+            let record = self.record.lock();
+            (record.now, record.tenures.ttl().min(SPAN_MAX), report::counts(&record))
+        };
+        self.begin_phase(format!("quiet; {counts}"));
+        let is_over = |record: &Record| record.now + QUIET_MIN >= end;
+        let limit = QUIET_MIN + ttl + self.grants_within();
+        let has_recovered = self.wait_until(limit, |trial| {
+            let record = trial.record.lock();
+            record.now >= from + QUIET_MIN && record.have_grants_returned(from, is_over(&record))
+        });
+        let has_recovered = has_recovered.await?;
+        let record = self.record.lock();
+        if has_recovered {
+            return Ok(is_over(&record));
+        }
+        let cause = if record.leaders.last().is_some_and(|leader| leader.until + QUIET_MIN >= record.now) {
+            "the cluster has a leader, so let the program acquire again after a loss or an error, or raise --grants-within"
+        } else {
+            "the cluster has no leader; see whether the replicas have started their agents again"
+        };
+        let message =
+            format!("the program has failed: grants didn't return within {limit:?} without faults; {cause}");
+        Err(Failure::new(FAILURE, message, (0..self.args.replicas).map(|host| replica_name(host.into()))))
+    }
+
+    async fn check(&mut self) -> Result<(), Failure> {
+        let Some(script) = &self.args.check else {
+            self.warn("without --check, nothing examines what the program has written");
+            return Ok(());
+        };
+        self.begin_phase("the check runs".to_owned());
+        let mut check = self.start_script(CHECK, script)?;
+        self.wait_until(Duration::MAX, |_| check.exit_status().is_some()).await?;
+        let Some(status) = check.exit_status().filter(|status| !status.success()) else { return Ok(()) };
+        let (exit_code, verdict) = match status.code().and_then(|code| u8::try_from(code).ok()) {
+            Some(NOT_EXECUTABLE | COMMAND_NOT_FOUND) => (USAGE, "the shell can't run a command of --check"),
+            _ => (FAILURE, "the program has failed"),
+        };
+        let message = format!("{verdict}: the check has ended {}", describe_exit(status));
+        Err(Failure::new(exit_code, message, [CHECK.to_owned()]))
+    }
+
+    fn start_script(&self, name: &str, script: &str) -> Result<Process, Failure> {
+        let hosts = &self.injector.hosts;
+        let command = self.captures[name].sink.attach(self.fleet.script_command(script));
+        command
+            .and_then(|mut command| hosts.spawn(hosts.replicas(), &mut command))
+            .map_err(Failure::cant_start)
+    }
+
+    /// Keeps the run going until the condition holds. Returns false after the limit.
+    async fn wait_until(
+        &mut self,
+        limit: Duration,
+        mut is_done: impl FnMut(&Self) -> bool,
+    ) -> Result<bool, Failure> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let before = self.record.lock().now;
+            self.step()?;
+            if is_done(self) {
+                return Ok(true);
+            }
+            if waited >= limit {
+                return Ok(false);
+            }
+            if let Either::First(signal) = select2(self.signals.next(), runtime::sleep(STEP_INTERVAL)).await {
+                let message = "a signal has ended the run before its check".to_owned();
+                return Err(Failure::new(signal_exit_code(signal.as_raw()), message, None));
+            }
+            // The network stands still with this process, as after Ctrl-Z. That is not the program's time.
+            waited += self.record.lock().now.saturating_sub(before).min(QUIET_MIN);
+        }
+    }
+
+    fn step(&mut self) -> Result<(), Failure> {
+        self.read_output();
+        if let Some(status) = self.service.as_mut().and_then(Process::exit_status) {
+            return Err(ended_by_itself(SERVICE.to_owned(), status, "it must stay in the foreground"));
+        }
+        if !self.have_replicas_started {
+            return Ok(());
+        }
+        let targets = self.record.lock().targets();
+        let events = self.injector.step(&targets).map_err(Failure::cant_start)?;
+        let mut record = self.record.lock();
+        for event in events {
+            let (name, text) = match event {
+                Event::Injected(fault) => {
+                    show_progress(&record.add_fault(fault));
+                    continue;
+                }
+                Event::Repaired(fault) => (replica_name(fault.host), format!("the fault is over ({fault})")),
+                Event::Started(host, role) => (source(host, role), "starts".to_owned()),
+                Event::StopTimedOut(host, role) => (
+                    source(host, role),
+                    format!("gets SIGKILL, because it still runs {STOP_TIMEOUT:?} after SIGTERM"),
+                ),
+                Event::Exited(host, role, status) => {
+                    let advice = "a replica must run until it gets SIGTERM, also after a lost lease";
+                    return Err(ended_by_itself(source(host, role), status, advice));
+                }
+            };
+            record.add_note(RowKind::Note, &name, text);
+        }
+        Ok(())
+    }
+
+    fn read_output(&mut self) {
+        for (name, capture) in &mut self.captures {
+            let lines = capture.read_lines();
+            if !lines.is_empty() {
+                self.record.lock().add_lines(name, lines);
+            }
+        }
+    }
+
+    fn grants_within(&self) -> Duration {
+        self.args.grants_within.unwrap_or(GRANTS_WITHIN)
+    }
+
+    fn begin_phase(&self, text: String) {
+        self.announce(RowKind::Phase, text);
+    }
+
+    fn warn(&self, text: &str) {
+        self.announce(RowKind::Note, format!("warning: {text}"));
+    }
+
+    fn announce(&self, kind: RowKind, text: String) {
+        let mut record = self.record.lock();
+        record.add_note(kind, "", text);
+        record.notes.last().into_iter().for_each(show_progress);
+    }
+}
+
+fn ended_by_itself(source: String, status: ExitStatus, advice: &str) -> Failure {
+    let message =
+        format!("the program has failed: {source} has ended by itself, {}; {advice}", describe_exit(status));
+    Failure::new(FAILURE, message, [source])
+}
+
+fn show_progress(row: &Row) {
+    standard_error::write(Kind::Message, report::format_row(row) + "\n");
+}
+
+/// Whether a socket of the service host accepts connections from other hosts.
+fn is_service_listening() -> bool {
+    const LISTENING: &str = "0A";
+    let tables =
+        ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
+    let loopback = format!("{:08X}:", u32::from_ne_bytes([127, 0, 0, 1]));
+    let loopback_v6 = format!("{:032X}:", u32::from_ne_bytes([0, 0, 0, 1]));
+    tables.iter().flat_map(|table| table.lines()).any(|line| {
+        matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, LISTENING, ..]
+            if !local.contains(&loopback) && !local.starts_with(&loopback_v6))
+    })
+}

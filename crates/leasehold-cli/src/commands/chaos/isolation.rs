@@ -1,0 +1,174 @@
+//! `__isolate COMMAND…`: runs a command in new namespaces for the network, mounts and process ids. The help doesn't show it.
+//!
+//! ```text
+//! leasehold __isolate      outside; the process that the user has started
+//! └─ leasehold __init      process 1 of the namespace; collects orphans
+//!    └─ COMMAND            may create hosts
+//! ```
+//!
+//! **No process stays behind:** the kernel kills all processes of the namespace when its first one ends. That one ends with the
+//! command, and gets SIGKILL when its parent dies. **No packet leaves:** no device leads out of the network namespace.
+//!
+//! A user without root also gets a user namespace, with the same user id, because some programs refuse to run as root. The
+//! command keeps the capabilities that it needs there as ambient ones.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fs, io,
+    os::unix::process::CommandExt as _,
+    process::{Child, Command, ExitCode, Stdio},
+};
+
+use nix::sched::{CloneFlags, unshare};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    mount::{MountFlags, MountPropagationFlags, mount, mount_change},
+    process::{
+        Pid, Signal, WaitOptions, getegid, geteuid, getpid, kill_process, set_parent_process_death_signal,
+        wait,
+    },
+    thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities},
+};
+
+use super::harness::{ISOLATED, failed_to};
+use crate::{
+    error::{CliError, FAILURE, UNAVAILABLE, signal_exit_code},
+    runtime::{Either, select2},
+    signals::Signals,
+    standard_error,
+};
+
+const ISOLATE: &str = "__isolate";
+const INIT: &str = "__init";
+/// The signals that end a run early. They are passed on to the command.
+pub(super) const ENDING_SIGNALS: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
+const NEEDED: CapabilitySet =
+    CapabilitySet::SYS_ADMIN.union(CapabilitySet::NET_ADMIN).union(CapabilitySet::NET_RAW);
+/// Settings of the kernel that forbid user namespaces: each with the value that does so, and one that doesn't.
+const OBSTACLES: [(&str, &str, &str); 3] = [
+    ("user.max_user_namespaces", "0", "10000"),
+    ("kernel.unprivileged_userns_clone", "0", "1"),
+    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
+];
+const IN_A_CONTAINER: &str = "in a container, start that with --privileged";
+
+/// Whether this first argument is one of the two commands.
+pub(crate) fn is_command(arg: &OsStr) -> bool {
+    arg == ISOLATE || arg == INIT
+}
+
+/// Replaces this process by the same command line in new namespaces, without these variables. Returns only after a failure.
+pub(super) fn restart_isolated(without: Vec<OsString>) -> CliError {
+    let program = match std::env::current_exe() {
+        Ok(program) => program,
+        Err(error) => return unavailable(failed_to("find this program")(error)),
+    };
+    let mut command = Command::new(&program);
+    command.arg(ISOLATE).arg(&program).args(std::env::args_os().skip(1));
+    for name in without {
+        command.env_remove(name);
+    }
+    standard_error::flush();
+    unavailable(failed_to("start this program again")(command.exec()))
+}
+
+/// Runs one of the two commands. The process must have only one thread.
+pub(crate) async fn run(args: &[OsString]) -> Result<ExitCode, CliError> {
+    let [own, program, arguments @ ..] = args else {
+        return Err(CliError::usage("only `chaos exec` starts this"));
+    };
+    let mut signals = Signals::listen(&ENDING_SIGNALS)?;
+    let mut child_ends = Signals::listen_always([Signal::CHILD])?;
+    let child = if own == ISOLATE {
+        start_init(&args[1..])
+    } else {
+        prepare_namespaces().and_then(|()| Command::new(program).args(arguments).env(ISOLATED, "1").spawn())
+    };
+    let code = wait_for(&child.map_err(unavailable)?, &mut signals, &mut child_ends).await;
+    // A shell stops its script after Ctrl-C only if the signal has ended the present step.
+    if own == ISOLATE && signals.has_received(Signal::INT) && !getpid().is_init() {
+        let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
+    }
+    Ok(ExitCode::from(code))
+}
+
+/// The error for a system that can't have hosts.
+pub(super) fn unavailable(error: io::Error) -> CliError {
+    CliError::with_exit_code(UNAVAILABLE, format!("`chaos exec` can't create its hosts: {error}"))
+}
+
+fn start_init(command: &[OsString]) -> io::Result<Child> {
+    if !capabilities(None)?.effective.contains(NEEDED) {
+        enter_user_namespace().map_err(|error| {
+            io::Error::other(format!(
+                "it needs root or a user namespace, and got none: {error}; {}",
+                remedy()
+            ))
+        })?;
+    }
+    unshare(CloneFlags::CLONE_NEWPID).map_err(|error| {
+        io::Error::other(format!("can't create a namespace for process ids: {error}; {}", remedy()))
+    })?;
+    Command::new(std::env::current_exe()?).arg(INIT).args(command).stdin(Stdio::piped()).spawn()
+}
+
+fn enter_user_namespace() -> io::Result<()> {
+    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    unshare(CloneFlags::CLONE_NEWUSER)?;
+    fs::write("/proc/self/setgroups", "deny")?;
+    fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
+    fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+    let mut rights = capabilities(None)?;
+    // The last one shows the namespace of a process that forbids debuggers.
+    rights.inheritable = NEEDED | CapabilitySet::SYS_PTRACE;
+    set_capabilities(None, rights)?;
+    Ok(rights.inheritable.iter().try_for_each(|right| configure_capability_in_ambient_set(right, true))?)
+}
+
+fn remedy() -> String {
+    let is_set = |name: &str, value: &str| {
+        fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/")))
+            .is_ok_and(|text| text.trim() == value)
+    };
+    match OBSTACLES.into_iter().find(|(name, forbids, _)| is_set(name, forbids)) {
+        Some((name, _, allows)) => format!("run it as root, or run `sudo sysctl {name}={allows}`"),
+        None => format!("run it as root; {IN_A_CONTAINER}"),
+    }
+}
+
+fn prepare_namespaces() -> io::Result<()> {
+    if !getpid().is_init() {
+        return Err(io::Error::other("only `chaos exec` starts this"));
+    }
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The parent may have died before that. Then its end of the pipe is closed.
+    if poll(&mut [PollFd::new(&io::stdin(), PollFlags::empty())], Some(&Timespec::default()))? > 0 {
+        return Err(io::Error::other("it was killed"));
+    }
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).map_err(|error| {
+        io::Error::other(format!(
+            "can't create namespaces for the network and for mounts: {error}; see `sysctl user.max_net_namespaces user.max_mnt_namespaces`, or {}",
+            remedy()
+        ))
+    })?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
+        .and_then(|()| mount("proc", "/proc", "proc", flags, None))
+        .map_err(|error| io::Error::other(format!("can't mount /proc: {error}; {IN_A_CONTAINER}")))
+}
+
+/// Passes signals on to the child, and collects all children, until that one has ended. Returns its exit code.
+async fn wait_for(child: &Child, signals: &mut Signals, child_ends: &mut Signals) -> u8 {
+    let child = Pid::from_child(child);
+    loop {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if pid == child {
+                let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+                return code.or(status.terminating_signal().map(signal_exit_code)).unwrap_or(FAILURE);
+            }
+        }
+        if let Either::First(signal) = select2(signals.next(), child_ends.next()).await {
+            let _ = kill_process(child, signal);
+        }
+    }
+}

@@ -39,8 +39,10 @@ pub(crate) struct Faults {
 impl Faults {
     pub(crate) fn start(hosts: Hosts, seed: u64) -> Self {
         let dir = hosts.dir().to_owned();
-        let injector =
+        let mut injector =
             Injector::new(hosts, &[Role::Agent, Role::Program], commands::launcher(dir.clone(), seed));
+        injector.start(Role::Agent);
+        injector.start(Role::Program);
         Self {
             injector,
             schedule: Schedule::new(seed),

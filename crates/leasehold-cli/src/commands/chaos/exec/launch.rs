@@ -25,14 +25,13 @@ const DEFAULT_TTL: &str = "3s";
 const TTL_VARIABLES: [&str; 4] =
     ["LEASEHOLD_TTL", "LEASEHOLD_TTL_MAX", "LEASEHOLD_MEMORY_TTL_MAX", "LEASEHOLD_PROFILE"];
 /// The user's further variables that the hosts get. The others have the addresses, files or rights of another cluster.
-const PASSED_VARIABLES: [&str; 9] = [
+const PASSED_VARIABLES: [&str; 8] = [
     "LEASEHOLD_CLUSTER_NAME",
     "LEASEHOLD_DEAD_AFTER",
     "LEASEHOLD_FORGET_AFTER",
     "LEASEHOLD_HTTP",
     "LEASEHOLD_HTTP_TOKEN_FILE",
     "LEASEHOLD_LOG_FORMAT",
-    "LEASEHOLD_PROGRAM",
     "LEASEHOLD_QUOTA",
     "LEASEHOLD_VOTERS_MAX",
 ];

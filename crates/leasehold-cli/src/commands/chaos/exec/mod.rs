@@ -47,8 +47,8 @@ pub(super) async fn exec(args: ExecArgs) -> Result<(), CliError> {
     let record = trial.finish();
     let verdict =
         result.as_ref().map_or_else(|failure| failure.message.as_str(), |()| "the program has passed");
-    let written = file.write_all(timeline::page(&record, verdict, &repeat).as_bytes());
     let mut lines = report::summary(&record, result.as_ref().err());
+    let written = file.write_all(timeline::page(&record, verdict, &lines, &repeat).as_bytes());
     match &written {
         Ok(()) => lines.push(format!("timeline: {}", path.display())),
         Err(_) if result.is_err() => lines.push(format!("the timeline could not be written to {path:?}")),

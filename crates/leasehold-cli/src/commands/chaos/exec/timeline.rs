@@ -3,10 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-use super::{
-    record::{Record, Row, RowKind},
-    report,
-};
+use super::record::{Record, Row, RowKind};
 use crate::commands::chaos::harness::{fault::Role, hosts::replica_name};
 
 const HEAD: &str = r#"<!DOCTYPE html>
@@ -24,10 +21,10 @@ const LEGEND: &str = r#"<p class="legend"><span class="held">holds a lease</span
 /// The axis has about this many marks.
 const MARKS: u64 = 12;
 
-pub(super) fn page(record: &Record, verdict: &str, repeat_command: &str) -> String {
+pub(super) fn page(record: &Record, verdict: &str, summary: &[String], repeat_command: &str) -> String {
     let rows = record.rows();
     let mut page = format!("{HEAD}<style>\n{STYLE}</style>\n<h1>{}</h1>\n", escape(verdict));
-    let _ = writeln!(page, "<p>{}</p>", report::counts(record));
+    let _ = writeln!(page, "<pre>{}</pre>", escape(&summary.join("\n")));
     let _ = writeln!(page, "<p>To repeat the schedule: <code>{}</code></p>", escape(repeat_command));
     for omission in omissions(record) {
         let _ = writeln!(page, "<p><strong>{}</strong></p>", escape(&omission));
@@ -138,7 +135,7 @@ mod tests {
         let mut record = Record::new(2);
         record.at(1).add_grant(1, MARKUP.to_owned(), MARKUP, Duration::ZERO, 1);
         record.at(2).add_lines("replica-1", vec![format!("printed {MARKUP}")]);
-        let page = page(&record, MARKUP, MARKUP);
+        let page = page(&record, MARKUP, &[MARKUP.to_owned()], MARKUP);
         assert!(!page.contains("<script"), "{page}");
         assert!(page.contains("<span>printed &quot;&gt;&lt;script&gt;&amp;lt;</span>"), "{page}");
     }

@@ -33,8 +33,12 @@ use crate::{
 pub(super) const CHECK: &str = "check";
 /// How often the faults and the output are looked after.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// The shortest quiet phase.
-const QUIET_MIN: Duration = Duration::from_secs(2);
+/// The shortest wait for grants, in which the replicas notice that the faults are over.
+const QUIET_MIN: Duration = Duration::from_secs(1);
+/// The time between a grant and the next round, in which the holder begins to work.
+const WORK_TIME: Duration = Duration::from_millis(1_500);
+/// A longer time without a sign of the leader, or without a step of this process, is no mere delay.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Why a run has not passed.
 pub(super) struct Failure {
@@ -60,7 +64,6 @@ pub(super) struct Trial<'a> {
     schedule: Schedule,
     service: Option<Process>,
     injector: Injector,
-    have_replicas_started: bool,
     /// By the name of the command.
     captures: BTreeMap<String, Capture>,
     record: SharedRecord,
@@ -110,7 +113,6 @@ impl<'a> Trial<'a> {
             schedule: Schedule::new(seed),
             service: None,
             injector: Injector::new(hosts, roles, Box::new(launcher)),
-            have_replicas_started: false,
             captures,
             record,
             signals,
@@ -119,7 +121,8 @@ impl<'a> Trial<'a> {
 
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
         self.start_service().await?;
-        self.start_replicas().await?;
+        self.start_agents().await?;
+        self.start_programs().await?;
         self.inject_rounds().await?;
         self.begin_phase("the replicas get SIGTERM".to_owned());
         self.injector.retire(Role::Program);
@@ -167,28 +170,51 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    async fn start_replicas(&mut self) -> Result<(), Failure> {
+    /// A client expects a cluster that runs.
+    async fn start_agents(&mut self) -> Result<(), Failure> {
+        if !self.args.agents {
+            return Ok(());
+        }
         let wait = launch::wait_of_new_cluster().min(SPAN_MAX);
-        self.begin_phase(format!("the replicas start; a new cluster grants nothing for {wait:?}"));
-        self.have_replicas_started = true;
-        let limit = wait + self.grants_within();
+        self.begin_phase(format!("the agents start; a new cluster grants nothing for {wait:?}"));
+        self.injector.start(Role::Agent);
+        let unready = |trial: &Self| {
+            let record = trial.record.lock();
+            let mut agents = (0..trial.args.replicas).map(|host| source(host.into(), Role::Agent));
+            agents.find(|agent| !record.output_rows(agent).any(|row| row.text.starts_with("ready ")))
+        };
+        // The limit for the program's own start may be much shorter.
+        let limit = wait + self.grants_within().max(GRANTS_WITHIN);
+        if self.wait_until(limit, |trial| unready(trial).is_none()).await? {
+            return Ok(());
+        }
+        let message = format!(
+            "the run has shown nothing, because the agents weren't ready within {limit:?}; see their output"
+        );
+        Err(Failure::new(SHOWN_NOTHING, message, unready(self)))
+    }
+
+    async fn start_programs(&mut self) -> Result<(), Failure> {
+        let mut limit = self.grants_within();
+        if self.args.agents {
+            self.begin_phase("the programs start".to_owned());
+        } else {
+            let wait = launch::wait_of_new_cluster().min(SPAN_MAX);
+            self.begin_phase(format!("the replicas start; a new cluster grants nothing for {wait:?}"));
+            limit += wait;
+        }
+        self.injector.start(Role::Program);
         if self.wait_until(limit, |trial| trial.record.lock().tenures.latest.is_some()).await? {
             return Ok(());
         }
-        let silent = self.record.lock().agent_names.iter().position(Option::is_none);
-        let cause = match silent {
-            Some(_) if self.args.agents => "the agents have formed no cluster; see their output".to_owned(),
-            Some(_) => "the replicas have formed no cluster; let the program start its agent with `from_env`, or give --agents if it is only a client".to_owned(),
-            None => "the cluster runs; let the program connect with `from_env`, and raise --grants-within if it needs more time".to_owned(),
+        let cause = if self.record.lock().leaders.is_empty() {
+            "the replicas have formed no cluster; let the program start its agent with `from_env`, or give --agents if it is only a client"
+        } else {
+            "the cluster runs; let the program connect with `from_env`, and raise --grants-within if it needs more time"
         };
         let message =
             format!("the run has shown nothing, because no lease was granted within {limit:?}: {cause}");
-        let agent = silent.filter(|_| self.args.agents).map(|host| source(host, Role::Agent));
-        Err(Failure::new(
-            SHOWN_NOTHING,
-            message,
-            [source(silent.unwrap_or(0), Role::Program)].into_iter().chain(agent),
-        ))
+        Err(Failure::new(SHOWN_NOTHING, message, [replica_name(0)]))
     }
 
     async fn inject_rounds(&mut self) -> Result<(), Failure> {
@@ -203,14 +229,17 @@ impl<'a> Trial<'a> {
             ));
         }
         let end = start + self.args.length;
-        self.wait_until(QUIET_MIN, |_| false).await?;
         for number in 1_u64.. {
+            self.wait_until(WORK_TIME, |_| false).await?;
             // A program may hold its leases only now and then.
             self.wait_until(self.grants_within(), |trial| {
                 let record = trial.record.lock();
                 record.tenures.open().next().is_some() || record.now >= end
             })
             .await?;
+            if number > 1 && self.record.lock().now >= end {
+                break;
+            }
             self.inject_round(number, start).await?;
             if self.quiet_phase(end).await? {
                 break;
@@ -242,7 +271,7 @@ impl<'a> Trial<'a> {
             (record.now, record.tenures.ttl().min(SPAN_MAX), report::counts(&record))
         };
         self.begin_phase(format!("quiet; {counts}"));
-        let is_over = |record: &Record| record.now + QUIET_MIN >= end;
+        let is_over = |record: &Record| record.now + WORK_TIME >= end;
         let limit = QUIET_MIN + ttl + self.grants_within();
         let has_recovered = self.wait_until(limit, |trial| {
             let record = trial.record.lock();
@@ -253,7 +282,7 @@ impl<'a> Trial<'a> {
         if has_recovered {
             return Ok(is_over(&record));
         }
-        let cause = if record.leaders.last().is_some_and(|leader| leader.until + QUIET_MIN >= record.now) {
+        let cause = if record.leaders.last().is_some_and(|leader| leader.until + SILENCE_MAX >= record.now) {
             "the cluster has a leader, so let the program acquire again after a loss or an error, or raise --grants-within"
         } else {
             "the cluster has no leader; see whether the replicas have started their agents again"
@@ -309,7 +338,7 @@ impl<'a> Trial<'a> {
                 return Err(Failure::new(signal_exit_code(signal.as_raw()), message, None));
             }
             // The network stands still with this process, as after Ctrl-Z. That is not the program's time.
-            waited += self.record.lock().now.saturating_sub(before).min(QUIET_MIN);
+            waited += self.record.lock().now.saturating_sub(before).min(SILENCE_MAX);
         }
     }
 
@@ -317,9 +346,6 @@ impl<'a> Trial<'a> {
         self.read_output();
         if let Some(status) = self.service.as_mut().and_then(Process::exit_status) {
             return Err(ended_by_itself(SERVICE.to_owned(), status, "it must stay in the foreground"));
-        }
-        if !self.have_replicas_started {
-            return Ok(());
         }
         let targets = self.record.lock().targets();
         let events = self.injector.step(&targets).map_err(Failure::cant_start)?;

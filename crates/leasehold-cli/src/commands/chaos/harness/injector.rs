@@ -60,11 +60,12 @@ struct Slot {
     is_paused: bool,
     /// After SIGTERM.
     kill_at: Option<Duration>,
-    is_retired: bool,
+    /// Whether it runs when no fault keeps it down.
+    is_wanted: bool,
 }
 
 impl Injector {
-    /// The first step starts a command for each role on each replica.
+    /// Each replica has a command for each of these roles. None runs yet.
     pub(crate) fn new(hosts: Hosts, roles: &[Role], launcher: Launcher) -> Self {
         let slot = |host, role| Slot {
             host,
@@ -72,7 +73,7 @@ impl Injector {
             process: None,
             is_paused: false,
             kill_at: None,
-            is_retired: false,
+            is_wanted: false,
         };
         let slots = roles.iter().flat_map(|&role| (0..hosts.replicas()).map(move |host| slot(host, role)));
         Self { slots: slots.collect(), hosts, launcher, planned: Vec::new(), active: Vec::new() }
@@ -84,19 +85,24 @@ impl Injector {
         self.planned.extend(round.into_iter().map(|fault| (now + fault.start, fault)));
     }
 
-    /// Whether all faults are over, and all commands run, except for the retired ones, which have ended.
+    /// Whether all faults are over, the started commands run, and the retired ones have ended.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_settled = |slot: &Slot| match &slot.process {
             Some(process) => !process.is_killed() && slot.kill_at.is_none(),
-            None => slot.is_retired,
+            None => !slot.is_wanted,
         };
         self.planned.is_empty() && self.active.is_empty() && self.slots.iter().all(is_settled)
+    }
+
+    /// Lets the next step start the commands with this role.
+    pub(crate) fn start(&mut self, role: Role) {
+        self.slots.iter_mut().filter(|slot| slot.role == role).for_each(|slot| slot.is_wanted = true);
     }
 
     /// Stops the commands with this role for good.
     pub(crate) fn retire(&mut self, role: Role) {
         for slot in self.slots.iter_mut().filter(|slot| slot.role == role) {
-            slot.is_retired = true;
+            slot.is_wanted = false;
             slot.stop();
         }
     }
@@ -116,7 +122,7 @@ impl Injector {
             let mut faults = self.active.iter().map(|(_, fault)| fault);
             if slot.process.is_some() {
                 events.extend(slot.watch(now));
-            } else if !slot.is_retired
+            } else if slot.is_wanted
                 && !faults.any(|fault| fault.kind.is_of_process() && fault.hits(slot.host, slot.role))
             {
                 let mut command = (self.launcher)(slot.host, slot.role)?;

@@ -137,6 +137,7 @@ macro_rules! pages {
 /// The pages of the manual for programs that use leasehold. The [front page](crate#documentation) has the index.
 pub mod guide {
     pages! {
+        chaos_exec: "chaos-exec.md",
         fencing: "fencing.md",
         http: "http.md",
         install: "install.md",

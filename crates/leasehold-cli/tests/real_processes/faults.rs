@@ -1,4 +1,4 @@
-//! The faults of `chaos exec`, but denser: a round begins before the last one is over. Disks fill up, too.
+//! The faults of `chaos exec`, but denser and of any length: a round begins before the last one is over. Disks fill up, too.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use crate::{
 /// The number of rounds between two examinations.
 const ROUNDS: usize = 12;
 /// The time from the start of one round to that of the next.
-const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+const ROUND_INTERVAL: Duration = Duration::from_millis(3_500);
 /// Every so many rounds, a disk is full.
 const FULL_DISK_ROUNDS: usize = 4;
 
@@ -54,7 +54,12 @@ impl Faults {
 
     pub(crate) fn inject_and_repair(&mut self) {
         for round in 0..ROUNDS {
-            self.injector.add_round(self.schedule.next_round(TTL));
+            let mut faults = self.schedule.next_round(TTL);
+            // A wrong clock shows only after a fault that ends close to a deadline.
+            for fault in faults.iter_mut().filter(|fault| !fault.length.is_zero()) {
+                fault.length = Duration::from_millis(self.random.random_range(50..5_000));
+            }
+            self.injector.add_round(faults);
             let ballast = (round % FULL_DISK_ROUNDS == 1).then(|| self.fill_disk());
             self.run_for(ROUND_INTERVAL);
             ballast.into_iter().for_each(|file| fs::remove_file(file).unwrap());

@@ -11,6 +11,7 @@
 //! to run it for longer.
 #![cfg(target_os = "linux")]
 #![allow(
+    clippy::disallowed_macros,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

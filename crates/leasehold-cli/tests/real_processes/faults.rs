@@ -57,7 +57,9 @@ impl Faults {
             let mut faults = self.schedule.next_round(TTL);
             // A wrong clock shows only after a fault that ends close to a deadline.
             for fault in faults.iter_mut().filter(|fault| !fault.length.is_zero()) {
-                fault.length = Duration::from_millis(self.random.random_range(50..5_000));
+                let is_close = fault.kind == Kind::Pause && self.random.random_bool(0.7);
+                fault.length =
+                    TTL.mul_f64(self.random.random_range(if is_close { 0.7..1.3 } else { 0.02..3.0 }));
             }
             self.injector.add_round(faults);
             let ballast = (round % FULL_DISK_ROUNDS == 1).then(|| self.fill_disk());

@@ -64,7 +64,8 @@ fn hosts_have_no_way_out_and_no_process_outlives_kill_9() {
     let script =
         "setsid sleep 600 & cat /proc/net/route > $HOSTNAME.new; mv $HOSTNAME.new $(uname -n); sleep 600";
     let routes = ["replica-1", "replica-2"].map(|host| dir.join(host));
-    let run = start(&dir, &["--replicas", "2"], script);
+    // Without a grant, the run would end by itself before this test gives up.
+    let run = start(&dir, &["--replicas", "2", "--grants-within", "90s"], script);
     let Some(run) = wait_unless_skipped(run, "the replicas", |_| routes.iter().all(|file| file.exists()))
     else {
         return;

@@ -17,13 +17,16 @@ use crate::{
         injector::{Event, Injector, Targets},
         schedule::Schedule,
     },
+    observations,
     worker::TTL,
 };
 
 /// The number of rounds between two examinations.
 const ROUNDS: usize = 12;
-/// The time from the start of one round to that of the next.
+/// The shortest time from the start of one round to that of the next.
 const ROUND_INTERVAL: Duration = Duration::from_millis(3_500);
+/// A holder records a check at least this often.
+const HOLDER_SILENCE_MAX: Duration = Duration::from_millis(40);
 /// Every so many rounds, a disk is full.
 const FULL_DISK_ROUNDS: usize = 4;
 
@@ -54,6 +57,7 @@ impl Faults {
 
     pub(crate) fn inject_and_repair(&mut self) {
         for round in 0..ROUNDS {
+            self.wait_for_holder();
             let mut faults = self.schedule.next_round(TTL);
             // A wrong clock shows only after a fault that ends close to a deadline.
             for fault in faults.iter_mut().filter(|fault| !fault.length.is_zero()) {
@@ -76,8 +80,8 @@ impl Faults {
     pub(crate) fn run_for(&mut self, duration: Duration) {
         let end = Instant::now() + duration;
         while Instant::now() < end {
-            // All workers hold leases most of the time, so any host will do.
-            for event in self.injector.step(&Targets::default()).unwrap() {
+            let targets = Targets { holders: self.holders(), leader: None };
+            for event in self.injector.step(&targets).unwrap() {
                 match event {
                     Event::Injected(fault) => self.count(fault.to_string().split(':').next().unwrap()),
                     Event::Exited(_, Role::Agent, status) if matches!(status.code(), Some(1 | 74)) => {
@@ -92,6 +96,26 @@ impl Faults {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
+    }
+
+    /// Gives up after an interval, because the earlier faults may go on.
+    fn wait_for_holder(&mut self) {
+        let start = Instant::now();
+        while self.holders().is_empty() && start.elapsed() < ROUND_INTERVAL {
+            self.run_for(HOLDER_SILENCE_MAX);
+        }
+        // So that the grants of a busy machine get their turn.
+        self.run_for(TTL / 4);
+    }
+
+    /// The hosts whose worker has just written to its log, as a holder does all the time.
+    fn holders(&self) -> Vec<usize> {
+        let files = fs::read_dir(&self.dir).unwrap().map(Result::unwrap);
+        let is_fresh = |file: &fs::DirEntry| {
+            let written = file.metadata().and_then(|file| file.modified());
+            written.is_ok_and(|time| time.elapsed().unwrap_or_default() < HOLDER_SILENCE_MAX)
+        };
+        files.filter(is_fresh).filter_map(|file| observations::host_of_worker_log(&file.path())).collect()
     }
 
     /// Returns the file that fills it.

@@ -21,14 +21,18 @@ use crate::{
     worker::{self, NAMES, Record},
 };
 
+/// `None` for any other file.
+pub(crate) fn host_of_worker_log(path: &Path) -> Option<usize> {
+    let name = path.file_name()?.to_str()?.strip_prefix("worker-")?.strip_suffix(".log")?;
+    name.split('-').next()?.parse().ok()
+}
+
 /// The records of each worker, with its host.
 pub(crate) fn read_worker_logs(dir: &Path) -> Vec<(usize, Vec<Record>)> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        let Some(host) = name.strip_prefix("worker-").filter(|rest| rest.ends_with(".log")) else { continue };
-        let host = host.split('-').next().unwrap().parse().unwrap();
+        let Some(host) = host_of_worker_log(&path) else { continue };
         let text = fs::read_to_string(&path).unwrap();
         // The last line may be incomplete.
         let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);

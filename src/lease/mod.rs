@@ -268,7 +268,7 @@ impl Lease {
     /// # Errors
     /// [`LeaseLost`] if the lease was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, LeaseLost> {
-        match runtime::select2(self.lost(), future).await {
+        match runtime::select2(runtime::interruption(self.lost()), future).await {
             Either::First(lost) => Err(lost),
             Either::Second(output) => self.check().map(|()| output),
         }

@@ -143,6 +143,16 @@ pub(crate) enum Either<A, B> {
     Second(B),
 }
 
+/// A wait that only interrupts the program's work. It doesn't hide from a simulation what that work waits for.
+#[cfg(feature = "chaos")]
+pub(crate) async fn interruption<F: Future>(future: F) -> F::Output {
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(|cx| simulation::poll_unobserved(future.as_mut(), cx)).await
+}
+
+#[cfg(not(feature = "chaos"))]
+pub(crate) use std::convert::identity as interruption;
+
 /// Waits until one of two futures is ready, and drops the other one. If both are ready, the first one wins,
 /// so that a simulation can replay the choice.
 pub(crate) fn select2<A: Future, B: Future>(first: A, second: B) -> Select2<A, B> {

@@ -77,6 +77,8 @@ pub(crate) trait Simulation {
 thread_local! {
     static CURRENT: RefCell<Option<Rc<dyn Simulation>>> = const { RefCell::new(None) };
     static OWN_WAITS: Cell<u64> = const { Cell::new(0) };
+    /// The data of the waker with which the present client is observed, and the waker of its task.
+    static OBSERVED: RefCell<Option<(*const (), Waker)>> = const { RefCell::new(None) };
 }
 
 /// The simulation that runs on this thread, if there is one.
@@ -106,6 +108,30 @@ pub(crate) fn own_waits() -> u64 {
 /// Adds the present poll to [`own_waits`].
 pub(crate) fn count_own_wait() {
     OWN_WAITS.set(OWN_WAITS.get().wrapping_add(1));
+}
+
+/// Polls a client with the waker `observer`, which passes wakes on to `task`.
+pub(crate) fn poll_observed<F: Future>(
+    client: Pin<&mut F>,
+    observer: &Waker,
+    task: &Waker,
+) -> Poll<F::Output> {
+    OBSERVED.set(Some((observer.data(), task.clone())));
+    let polled = client.poll(&mut Context::from_waker(observer));
+    OBSERVED.set(None);
+    polled
+}
+
+/// Polls a future so that the observer of the client doesn't see its wait.
+pub(super) fn poll_unobserved<F: Future>(future: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
+    let observed = OBSERVED.try_with(|observed| observed.borrow().clone()).ok().flatten();
+    let Some((_, task)) = observed.filter(|(observer, _)| *observer == cx.waker().data()) else {
+        return future.poll(cx);
+    };
+    let before = OWN_WAITS.get();
+    let polled = future.poll(&mut Context::from_waker(&task));
+    OWN_WAITS.set(before);
+    polled
 }
 
 /// Counts a future in [`own_waits`]. For public calls that can wait for long with neither a timer nor a `watch` channel.

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use leasehold::{
     Agent,
     chaos::{Failure, Report, Sim, SimErrorKind, run_seeds},
@@ -114,20 +114,44 @@ fn a_wake_from_another_thread_fails_the_run() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_thread_that_outlasts_the_run_fails_it() {
+fn a_thread_that_outlasts_the_run_fails_it_if_a_client_waits() {
     let name = || std::fs::read("/proc/thread-self/comm").unwrap();
     let before = name();
     let (ends, _kept) = blocking::channel();
-    let result = run(move |_, _| {
-        let (end, ended) = blocking::channel::<()>();
-        ends.send(end).unwrap();
-        thread::spawn(move || ended.recv());
-        pending()
-    });
-    assert_fails(result, &["has started a thread"]);
+    let with_thread = |waits: bool| {
+        let ends = ends.clone();
+        run(move |_, _| {
+            let ((end, ended), (reply, replied)) = (blocking::channel::<()>(), oneshot::channel());
+            ends.send(end).unwrap();
+            thread::spawn(move || reply.send(ended.recv()));
+            if waits { replied.map(drop).boxed_local() } else { pending().boxed_local() }
+        })
+    };
+    assert_fails(with_thread(true), &["has started a thread"]);
     assert_eq!(name(), before);
     // The thread is not one of the next run.
-    run(|_, _| pending()).unwrap();
+    run(wait_for_own_channel).unwrap();
+    // As a pool that starts at its first use.
+    with_thread(false).unwrap();
+}
+
+#[test]
+fn a_guard_doesnt_hide_what_its_work_waits_for() {
+    let guard = |work: fn(Sim, Agent) -> LocalBoxFuture<'static, ()>| {
+        let runtime = current_thread();
+        runtime.spawn(pending::<()>());
+        let script = move |sim: Sim| async move {
+            let agent = sim.ready(0).await;
+            let (lease, work) = (agent.acquire("job").await.unwrap(), work(sim.clone(), agent));
+            drop(sim.spawn_on(0, async move { drop(lease.guard(work).await) }));
+            sim.sleep(5 * S).await;
+        };
+        runtime.block_on(async { Sim::builder().agents(1).run(script).map(drop) })
+    };
+    let error = guard(|sim, agent| wait_for_own_channel(sim, agent).boxed_local()).unwrap_err();
+    assert!(matches!(error.kind, SimErrorKind::NotSimulated(_)), "{error}");
+    guard(|_, _| pending().boxed_local()).unwrap();
+    guard(|sim, _| async move { sim.sleep(3600 * S).await }.boxed_local()).unwrap();
 }
 
 #[test]
@@ -206,11 +230,31 @@ fn leases_elections_watches_and_shards_make_the_same_run_beside_a_task_of_tokio(
     }
 }
 
+async fn wait_for_own_channel(_: Sim, _: Agent) {
+    let (_sender, receiver) = oneshot::channel::<()>();
+    receiver.await.unwrap();
+}
+
 #[test]
 fn a_client_may_wait_for_a_channel_of_the_workload() {
-    let idle = |_, _| async {
-        let (_sender, receiver) = oneshot::channel::<()>();
-        receiver.await.unwrap();
+    current_thread().block_on(async { run(wait_for_own_channel) }).unwrap();
+}
+
+#[test]
+fn a_client_that_the_workload_has_served_may_be_idle_beside_a_task_of_tokio() {
+    let script = |sim: Sim| async move {
+        let (jobs, mut received) = mpsc::channel::<()>(1);
+        sim.ready(0).await;
+        let sender = jobs.clone();
+        drop(sim.spawn_on(0, async move {
+            let _kept = sender;
+            while received.recv().await.is_some() {}
+        }));
+        sim.sleep(S).await;
+        jobs.try_send(()).unwrap();
+        sim.sleep(5 * S).await;
     };
-    current_thread().block_on(async { run(idle) }).unwrap();
+    let runtime = current_thread();
+    runtime.spawn(pending::<()>());
+    runtime.block_on(async { Sim::builder().agents(1).run(script) }).unwrap();
 }

@@ -1,13 +1,17 @@
 //! Observes the clients of a workload: which one has used tokio, and which one waits for a task outside of the simulation.
 //!
 //! A channel doesn't tell where its other side is. So a run fails if both signs are there: a client has waited until its end for
-//! something other than a timer or a call of this library, and the runtime around the simulation has tasks.
+//! something other than a timer or a call of this library, and the runtime around the simulation has tasks. A client that the
+//! workload has once woken from such a wait is taken to be idle.
 
 use std::{
     future::{Future, poll_fn},
     pin::Pin,
     rc::Rc,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
@@ -26,15 +30,22 @@ impl Detector {
         client: F,
     ) -> impl Future<Output = F::Output> + use<F> {
         let number = self.clients.replace(self.clients.get() + 1);
-        let mut observer = Observer { detector: self.clone(), origin, number, process: None, relay: None };
+        let mut observer =
+            Observer { detector: self.clone(), origin, number, process: None, relay: None, is_served: false };
         let mut client = Box::pin(client);
         poll_fn(move |cx| observer.poll(client.as_mut(), cx))
     }
 
-    /// The client that has waited longest, if a task of the runtime around the simulation may be the reason.
+    /// The client that has waited longest for something that may be outside of the simulation, and since when.
+    pub(super) fn unserved_client(&self) -> Option<(Duration, Origin)> {
+        let longest = self.waiting.borrow().values().copied().min_by_key(|(since, _)| *since);
+        longest.filter(|(since, _)| self.is_long(*since))
+    }
+
+    /// That client, if a task of the runtime around the simulation may be the reason.
     pub(super) fn client_of_outer_task(&self) -> Option<Finding> {
-        let (since, origin) = self.waiting.borrow().values().copied().min_by_key(|(since, _)| *since)?;
-        let is_suspect = self.is_long(since) && self.trap.upgrade()?.outer_tasks() > 0;
+        let (since, origin) = self.unserved_client()?;
+        let is_suspect = self.trap.upgrade()?.outer_tasks() > 0;
         is_suspect.then(|| Finding::new(since, Cause::OuterTask, Some(origin), None))
     }
 
@@ -44,11 +55,15 @@ impl Detector {
 }
 
 /// Passes wakes on. Its references tell whether anything can wake the client.
-struct Relay(Waker);
+struct Relay {
+    task: Waker,
+    was_woken: AtomicBool,
+}
 
 impl Wake for Relay {
     fn wake(self: Arc<Self>) {
-        self.0.wake_by_ref();
+        self.was_woken.store(true, Ordering::Relaxed);
+        self.task.wake_by_ref();
     }
 }
 
@@ -58,38 +73,31 @@ struct Observer {
     number: u64,
     /// `None` before the first poll.
     process: Option<ProcessId>,
-    /// Only inside of a runtime. The waker of a task never changes.
+    /// The waker of a task never changes.
     relay: Option<(Arc<Relay>, Waker)>,
+    /// It has been woken from a wait for something else than the library.
+    is_served: bool,
 }
 
 impl Observer {
     fn poll<F: Future>(&mut self, client: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let detector = &self.detector;
-        if self.process.is_none() {
-            self.process = Some(detector.executor.current());
-            self.relay = (detector.trap.strong_count() > 0).then(|| {
-                let relay = Arc::new(Relay(cx.waker().clone()));
-                (relay.clone(), relay.into())
-            });
-        }
+        self.process.get_or_insert_with(|| detector.executor.current());
+        let (relay, waker) = self.relay.get_or_insert_with(|| {
+            let relay = Arc::new(Relay { task: cx.waker().clone(), was_woken: AtomicBool::new(false) });
+            (relay.clone(), relay.into())
+        });
         // What has happened before is not this client's.
         detector.inspect(None);
-        let polled = match &self.relay {
-            None => client.poll(cx),
-            Some((relay, waker)) => {
-                let own_waits = simulation::own_waits();
-                let polled = client.poll(&mut Context::from_waker(waker));
-                // `self.relay` has two of the references.
-                let can_be_woken = polled.is_pending() && Arc::strong_count(relay) > 2;
-                let mut waiting = detector.waiting.borrow_mut();
-                if can_be_woken && simulation::own_waits() == own_waits {
-                    waiting.insert(self.number, (detector.executor.elapsed(), self.origin));
-                } else {
-                    waiting.remove(&self.number);
-                }
-                polled
-            }
-        };
+        let has_waited = detector.waiting.borrow_mut().remove(&self.number).is_some();
+        self.is_served |= relay.was_woken.swap(false, Ordering::Relaxed) && has_waited;
+        let own_waits = simulation::own_waits();
+        let polled = simulation::poll_observed(client, waker, &relay.task);
+        // `self.relay` has two of the references.
+        let can_be_woken = polled.is_pending() && Arc::strong_count(relay) > 2;
+        if can_be_woken && !self.is_served && simulation::own_waits() == own_waits {
+            detector.waiting.borrow_mut().insert(self.number, (detector.executor.elapsed(), self.origin));
+        }
         detector.inspect(Some(self.origin));
         polled
     }

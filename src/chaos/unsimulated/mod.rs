@@ -6,7 +6,7 @@
 //! | a timer or socket of tokio | its panic (`panics.rs`) |
 //! | a task of tokio, or its `yield_now` | its panic, or `runtime/tokio_trap.rs` |
 //! | anything that another thread wakes | the executor's wakers |
-//! | a thread that still runs at the end | `thread_mark.rs` |
+//! | a thread that still runs at the end | `thread_mark.rs`, and a client that waits for it; without one, it may be an idle pool |
 //! | a task of the runtime around the simulation | a client that waits for it (`clients.rs`) |
 //!
 //! None of this adds a task, a timer or a random number, so it doesn't change a run.
@@ -180,7 +180,8 @@ impl Detector {
     /// The finding of the run. Call it before the tasks are dropped.
     pub(super) fn finish(&self) -> Option<Finding> {
         // First, because a thread that has ended by now has woken its task before.
-        let has_thread = self.thread_mark.take().is_some_and(|mark| mark.has_heir());
+        let has_thread =
+            self.thread_mark.take().is_some_and(|mark| mark.has_heir()) && self.unserved_client().is_some();
         self.inspect(None);
         let thread = || has_thread.then(|| Finding::new(self.executor.elapsed(), Cause::Thread, None, None));
         self.finding.take().or_else(thread).or_else(|| self.client_of_outer_task())

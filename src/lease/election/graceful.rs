@@ -104,7 +104,7 @@ async fn run<Fut: Future>(
         };
         runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
     });
-    let output = match runtime::select2(work.as_mut(), lease.lost()).await {
+    let output = match runtime::select2(work.as_mut(), runtime::interruption(lease.lost())).await {
         Either::First(output) => lease.check().is_ok().then_some(output),
         Either::Second(_) => match runtime::select2(work.as_mut(), grace.as_mut()).await {
             Either::First(_) => None,

@@ -67,7 +67,7 @@ impl WriteGuard {
     /// # Errors
     /// [`WriteLost`] if the guard was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, WriteLost> {
-        match runtime::select2(self.lost(), future).await {
+        match runtime::select2(runtime::interruption(self.lost()), future).await {
             Either::First(lost) => Err(lost),
             Either::Second(output) => self.check().map(|()| output),
         }

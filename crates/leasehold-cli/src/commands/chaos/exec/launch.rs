@@ -95,6 +95,8 @@ impl Fleet {
             .env("LEASEHOLD_DISCOVER", self.addresses(0))
             .env("LEASEHOLD_EXPECT", self.replicas.to_string());
         command.env("LEASEHOLD_DATA_DIR", self.data_dirs.join(replica_name(host)));
+        // Otherwise the replica would reach the user's own local cluster, through its Unix socket.
+        command.env("LEASEHOLD_LOCAL_DIR", self.data_dirs.join(format!("{}-local", replica_name(host))));
         if TTL_VARIABLES.iter().all(|name| variables::value(name).is_none()) {
             command.env("LEASEHOLD_TTL", DEFAULT_TTL);
         }

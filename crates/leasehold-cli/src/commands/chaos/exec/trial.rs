@@ -130,7 +130,14 @@ impl<'a> Trial<'a> {
         self.check().await?;
         let record = self.record.lock();
         if record.hits() > 0 {
-            return Ok(());
+            let ttl = record.tenures.ttl();
+            if ttl <= self.args.length || record.tenures.kept().iter().any(|tenure| tenure.has_expired()) {
+                return Ok(());
+            }
+            let message = format!(
+                "the run has shown nothing, because no fault has outlasted the ttl of {ttl:?}; raise --for"
+            );
+            return Err(Failure::new(SHOWN_NOTHING, message, None));
         }
         let advice = match &record.tenures.latest {
             Some(latest) if latest.host.is_none() => "put the name of the host into the names of the holders",
@@ -237,10 +244,10 @@ impl<'a> Trial<'a> {
                 record.tenures.open().next().is_some() || record.now >= end
             })
             .await?;
-            if number > 1 && self.record.lock().now >= end {
-                break;
+            // The last quiet phase asks for more than the others.
+            if number == 1 || self.record.lock().now < end {
+                self.inject_round(number, start).await?;
             }
-            self.inject_round(number, start).await?;
             if self.quiet_phase(end).await? {
                 break;
             }

@@ -119,7 +119,7 @@ impl AgentSettings {
 
     /// For the message of a wait: that mDNS has found no other agent, if that is so.
     pub(super) fn lan_failure(&self) -> Option<(String, String)> {
-        Some(("the LAN".to_owned(), self.lan.as_ref()?.trouble(false)?))
+        Some((crate::error::THE_LAN.to_owned(), self.lan.as_ref()?.trouble(false)?))
     }
 
     /// The entry of this agent in a membership, without a start number.

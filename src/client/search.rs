@@ -45,7 +45,7 @@ impl Connector {
     pub(super) fn described_addresses(&self) -> Vec<String> {
         let peers = self.peers.iter().flat_map(|list| list.read(self.address_kind()).0);
         let addresses: Vec<String> = self.addresses.iter().cloned().chain(peers.take(FIRST_WAVE)).collect();
-        let place = if self.lan.is_some() { "the LAN" } else { "its peers" };
+        let place = if self.lan.is_some() { crate::error::THE_LAN } else { "its peers" };
         if addresses.is_empty() { vec![place.to_owned()] } else { addresses }
     }
 

@@ -28,5 +28,5 @@ pub use self::{
 pub(crate) use self::{
     no_effect::stopped_before,
     readable::{readable_debug, write_message},
-    start::STILL_STARTING,
+    start::{STILL_STARTING, THE_LAN},
 };

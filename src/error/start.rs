@@ -9,6 +9,8 @@ use crate::{
     types::{ClusterId, NodeId},
 };
 
+/// Stands for the addresses of agents that mDNS hasn't found.
+pub(crate) const THE_LAN: &str = "the LAN";
 /// The start of the refusal of an agent that has no cluster yet. The rest says what it waits for.
 pub(crate) const STILL_STARTING: &str = "this agent is still starting: ";
 
@@ -193,6 +195,9 @@ fn describe_unreachable(addresses: &[String], detail: &str) -> String {
     }
     if let Some(wait) = waiting_for(detail) {
         return format!("no agent at {addresses:?} is ready: {wait}");
+    }
+    if addresses == [THE_LAN] {
+        return format!("no agent answered on {THE_LAN}: {detail}");
     }
     format!(
         "no agent answered at {addresses:?}: {detail}; check the addresses, and that an agent runs at one of them"

@@ -44,6 +44,8 @@ def test_only_a_complete_list_forms_a_cluster_by_itself() -> None:
         wait_until(lambda: "is not an address" in (agent.waiting_for() or ""))
         peers.set(f"peer-{number}" for number in itertools.count())
         wait_until(lambda: "more than 500" in (agent.waiting_for() or ""))
+        peers.set(f"{address},,{address}")
+        wait_until(lambda: "is not an address" in (agent.waiting_for() or ""))
         peers.set(address)
         agent.ready(PATIENCE)
 

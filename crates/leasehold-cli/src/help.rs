@@ -157,7 +157,7 @@ have two holders. So never put this command into a start script.
 Fields of --json: cluster.
 
 Exit codes: 0 if the cluster was formed; 1 if an agent knows a cluster already,
-if no cluster was formed within 20 s, and for other errors.
+if no cluster was formed within 30 s, and for other errors.
 
 Example:
   leasehold init --connect 127.0.0.1:7101";

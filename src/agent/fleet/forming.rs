@@ -231,7 +231,7 @@ impl Newcomer<'_> {
         let Some(expect) = own.expect else {
             let what = "waiting for a cluster to join, or for `leasehold init`";
             let remedy = if round.listing.has_only_hints {
-                "if no peer has a cluster, also none that is cut off, run that command once (in a program, Agent::init)"
+                "at the very first start, run that command once, or call the agent's `init`; don't if there is a cluster that this peer can't reach"
             } else {
                 "if there is no cluster yet, run that command once, or start the agents with --expect"
             };

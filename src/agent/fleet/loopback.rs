@@ -49,7 +49,9 @@ pub(crate) fn own_address<'a>(
     };
     let source_of = |address: &String| source(address.parse().ok()?);
     // A peer on this machine answers at all of its addresses, also at those of a bridge for containers.
-    let remote_peers = peers.filter(|peer| find_remote([*peer]).is_some());
+    // To bind its address proves nothing with `ip_nonlocal_bind`.
+    let is_remote = |peer: SocketAddr| source_for(peer).is_some_and(|source| source.ip() != peer.ip());
+    let remote_peers = peers.filter(|peer| peer.parse().is_ok_and(is_remote));
     let mut sources = remote_peers.filter_map(source_of).filter(|source| !is_loopback(source));
     if sources.clone().any(|source| source == present) {
         return None;

@@ -111,7 +111,7 @@ impl Lan {
         };
         let cause = match &findings.fault {
             _ if findings.has_other_agent => return None,
-            _ if findings.has_other_fleet && is_client => {
+            None if findings.has_other_fleet && is_client => {
                 return Some("mDNS has found only agents with another secret or cluster name".to_owned());
             }
             Some(fault) => format!("{fault}, so mDNS reaches no other machine"),

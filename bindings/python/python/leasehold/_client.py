@@ -222,10 +222,18 @@ async def aper_host(*, name: str | None = None) -> Client:
     return Client(await result(_connect_per_host(name)))
 
 
+_INIT_WITHIN = 5.0
+
+
+def _with_time_for_hints(settings: dict[str, Any], connect_within: Duration) -> dict[str, Any]:
+    """Without the caller's own limit, the library's applies, which is longer with hints."""
+    return settings | {"connect_within": None} if connect_within is _INIT_WITHIN else settings
+
+
 def init(
     agents: str | Iterable[str] = (),
     *,
-    connect_within: Duration = 5.0,
+    connect_within: Duration = _INIT_WITHIN,
     secret: str | Secret | None = None,
     secret_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
@@ -236,19 +244,20 @@ def init(
 ) -> str:
     """Makes agents that wait with `discover`, `peers` or `lan` form a cluster, as `Agent.init` does. Returns its id.
 
-    The arguments are those of `connect`. It needs the secret, or the certificate of a member.
+    The arguments are those of `connect`. It needs the secret, or the certificate of a member. With hints or `lan`, the
+    default of `connect_within` is 30 s.
     """
     secret = given_secret(secret, secret_file)
     settings = _client_settings(
         agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
     )
-    return wait(_native.init_cluster(settings))
+    return wait(_native.init_cluster(_with_time_for_hints(settings, connect_within)))
 
 
 async def ainit(
     agents: str | Iterable[str] = (),
     *,
-    connect_within: Duration = 5.0,
+    connect_within: Duration = _INIT_WITHIN,
     secret: str | Secret | None = None,
     secret_file: str | os.PathLike[str] | None = None,
     tls: Tls | None = None,
@@ -262,4 +271,4 @@ async def ainit(
     settings = _client_settings(
         agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
     )
-    return await result(_native.init_cluster(settings))
+    return await result(_native.init_cluster(_with_time_for_hints(settings, connect_within)))

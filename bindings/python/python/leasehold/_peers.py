@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from . import _native
-from ._arguments import address_list
+from ._arguments import address_list, refuse_secret
 
 _ADDRESSES_MAX = 500
 
@@ -57,12 +57,15 @@ class Peers:
         has such addresses, or none, counts as a DNS name that can't be resolved.
         """
         # With one more, the library notices that there are too many.
-        texts = address_list(addresses) if isinstance(addresses, str) else list(islice(addresses, _ADDRESSES_MAX + 1))
+        if isinstance(addresses, str):
+            addresses = [addresses] if addresses.strip() else []
+        texts = list(islice(addresses, _ADDRESSES_MAX + 1))
         for text in texts:
             if not isinstance(text, str):
                 raise TypeError(f"a peer must be a str such as '10.0.0.1:7100', not {type(text).__name__}")
         # An empty item stays, as a malformed address. Otherwise a complete list would hide that it lacks an agent.
-        self._list.set([address for text in texts for address in address_list(text) or [text]])
+        items = [item for text in texts for item in refuse_secret(text, "an address").split(",")]
+        self._list.set([address for item in items for address in address_list(item) or [item]])
 
     def __repr__(self) -> str:
         return "<Peers: a complete list>" if self._is_complete else "<Peers: hints>"

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Longer than that of a query, because the agents may have been started a moment ago, and all of them must answer.
-const INIT_TIMEOUT: Duration = Duration::from_secs(20);
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn init(args: QueryArgs) -> Result<(), CliError> {
     let Some(builder) = Connector::new(&args.connect, None)?.builder() else {

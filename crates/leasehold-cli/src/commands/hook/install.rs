@@ -120,7 +120,8 @@ fn flags(
     let connect = &args.connect;
     let switches = [
         ("--local", connect.local),
-        ("--lan", connect.lan),
+        // As flags, both would apply, though the ticket may be for another cluster.
+        ("--lan", connect.lan && connect.origins.of("lan") >= connect.origins.of("ticket_file")),
         ("--danger-plaintext", connect.tls.danger_plaintext),
     ];
     let mut flags: Vec<_> =

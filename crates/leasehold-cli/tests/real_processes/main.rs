@@ -4,7 +4,7 @@
 //! workers observed.
 //!
 //! All clocks except one agent's are wrong by up to 1 %, the largest error that is allowed. The recorded times are the
-//! machine's. With `LEASEHOLD_SOAK_PPM=300000` the errors are up to 30 %, and the test must fail: a worker with a slow
+//! machine's. With `LEASEHOLD_SOAK_PPM=600000` the errors are up to 60 %, and a long run must fail: a worker with a slow
 //! clock uses its lease beside the next holder.
 //!
 //! The hosts, the network and the faults are those of `leasehold chaos exec`. The test runs for about a minute; docs/testing.md says how

@@ -244,7 +244,7 @@ fn a_client_may_wait_for_a_channel_of_the_workload() {
 fn a_client_that_the_workload_has_served_may_be_idle_beside_a_task_of_tokio() {
     let script = |sim: Sim| async move {
         let (jobs, mut received) = mpsc::channel::<()>(1);
-        sim.ready(0).await;
+        drop(sim.ready(0).await);
         let sender = jobs.clone();
         drop(sim.spawn_on(0, async move {
             let _kept = sender;

@@ -80,9 +80,10 @@ fn only_a_few_refusals_are_logged_in_an_interval() {
 #[test]
 fn addresses_of_one_ipv6_network_are_one_host() {
     let [one, two, other] = ["2001:db8::1", "2001:db8::ffff:2", "2001:db8:0:1::1"]
-        .map(|address| network_of(address.parse().unwrap()));
+        .map(|address| network_of(Origin::Ip(address.parse().unwrap())));
     assert!(one == two && one != other);
-    let [ipv4, mapped] = ["10.0.0.1", "::ffff:10.0.0.1"].map(|address| network_of(address.parse().unwrap()));
+    let [ipv4, mapped] =
+        ["10.0.0.1", "::ffff:10.0.0.1"].map(|address| network_of(Origin::Ip(address.parse().unwrap())));
     assert_eq!(ipv4, mapped);
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     config::Timing,
-    runtime,
+    runtime::{self, Stopwatch},
     types::{Moment, NodeId},
 };
 
@@ -22,6 +22,7 @@ pub(super) struct SharedElections(Arc<Shared>);
 struct Shared {
     /// The zero of its moments, on the clock for timers.
     created: Instant,
+    since_created: Stopwatch,
     elections: Mutex<Elections>,
     answered: Notify,
 }
@@ -29,7 +30,8 @@ struct Shared {
 impl SharedElections {
     pub(super) fn new(node: NodeId, timing: Timing) -> Self {
         let elections = Mutex::new(Elections::new(node, timing));
-        Self(Arc::new(Shared { created: Types::now(), elections, answered: Notify::new() }))
+        let (since_created, created) = (Stopwatch::start(), Types::now());
+        Self(Arc::new(Shared { created, since_created, elections, answered: Notify::new() }))
     }
 
     pub(super) fn moment_of(&self, instant: Instant) -> Moment {
@@ -37,7 +39,7 @@ impl SharedElections {
     }
 
     pub(super) fn now(&self) -> Moment {
-        self.moment_of(Types::now())
+        Moment::ZERO + self.0.since_created.elapsed()
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Elections> {

@@ -47,7 +47,12 @@ pub(crate) trait Simulation {
     fn spawn(&self, process: ProcessId, task: SimulatedTask);
 
     /// The clock for timers of the present machine.
-    fn now(&self) -> Moment;
+    fn now(&self) -> Moment {
+        self.now_of(self.process().machine)
+    }
+
+    /// The clock for timers of a machine.
+    fn now_of(&self, machine: usize) -> Moment;
 
     /// The true time, which is the same on all machines.
     fn true_time(&self) -> Moment;

@@ -7,10 +7,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 #[cfg(feature = "chaos")]
-use super::Instant;
+use super::{Instant, simulation};
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stopwatch(Instant);
+pub(crate) struct Stopwatch {
+    started: Instant,
+    /// The simulated machine whose clock it has. The script of a run calls agents from another one.
+    #[cfg(feature = "chaos")]
+    machine: Option<usize>,
+}
 
 #[cfg_attr(
     not(feature = "chaos"),
@@ -18,10 +23,18 @@ pub(crate) struct Stopwatch(Instant);
 )]
 impl Stopwatch {
     pub(crate) fn start() -> Self {
-        Self(Instant::now())
+        Self {
+            started: Instant::now(),
+            #[cfg(feature = "chaos")]
+            machine: simulation::current().map(|simulation| simulation.process().machine),
+        }
     }
 
     pub(crate) fn elapsed(self) -> Duration {
-        Instant::now() - self.0
+        #[cfg(feature = "chaos")]
+        if let Some((simulation, machine)) = simulation::current().zip(self.machine) {
+            return Instant::Simulated(simulation.now_of(machine)) - self.started;
+        }
+        Instant::now() - self.started
     }
 }

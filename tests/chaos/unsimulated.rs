@@ -12,7 +12,7 @@ use std::{
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use leasehold::{
     Agent,
-    chaos::{Failure, Report, Sim, SimErrorKind, run_seeds},
+    chaos::{Failure, NemesisOp, Report, Sim, SimErrorKind, run_seeds},
 };
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -227,6 +227,21 @@ fn leases_elections_watches_and_shards_make_the_same_run_beside_a_task_of_tokio(
     for runtime in [current_thread(), multi_thread()] {
         runtime.spawn(pending::<()>());
         assert_eq!(runtime.block_on(async { hash() }), expected);
+    }
+}
+
+#[test]
+fn the_script_asks_an_agent_by_that_agents_clock() {
+    let script = |sim: Sim| async move {
+        let agent = sim.ready(0).await;
+        drop(agent.acquire("job").await.unwrap());
+        assert!(agent.has_quorum() && agent.status().has_quorum);
+        sim.nemesis(NemesisOp::Isolate(0));
+        sim.sleep(3 * S).await;
+        assert!(!agent.has_quorum() && !agent.status().has_quorum);
+    };
+    for seed in 0..4 {
+        Sim::builder().seed(seed).run(script).unwrap();
     }
 }
 

@@ -513,8 +513,8 @@ impl Simulation for Core {
         Core::spawn(self, process, Box::pin(unconstrained(task)));
     }
 
-    fn now(&self) -> Moment {
-        self.clocks.timers(self.process().machine)
+    fn now_of(&self, machine: usize) -> Moment {
+        self.clocks.timers(machine)
     }
 
     fn true_time(&self) -> Moment {

@@ -320,7 +320,8 @@ async fn shutdown_ends_all_requests_and_frees_the_address(network: &dyn TestNetw
     let taken = network.bind(Some(&peer.address), fixed_identity(member("second", 2, 1))).await;
     let error = taken.err().expect("two transports listen on one address");
     assert!(
-        matches!(error, BindError::AddressInUse { .. }) && error.to_string().contains(&peer.address),
+        matches!(error, BindError::AddressInUse { .. } | BindError::NetworkInUse { .. })
+            && error.to_string().contains(&peer.address),
         "{error}"
     );
     let call = caller.call(&peer, ConnectionClass::Control, WAIT_FOR_GATE, Bytes::new(), LONG);

@@ -89,14 +89,16 @@ impl Observer {
         });
         // What has happened before is not this client's.
         detector.inspect(None);
-        let has_waited = detector.waiting.borrow_mut().remove(&self.number).is_some();
-        self.is_served |= relay.was_woken.swap(false, Ordering::Relaxed) && has_waited;
+        let waited = detector.waiting.borrow_mut().remove(&self.number);
+        self.is_served |= relay.was_woken.swap(false, Ordering::Relaxed) && waited.is_some();
         let own_waits = simulation::own_waits();
         let polled = simulation::poll_observed(client, waker, &relay.task);
         // `self.relay` has two of the references.
         let can_be_woken = polled.is_pending() && Arc::strong_count(relay) > 2;
         if can_be_woken && !self.is_served && simulation::own_waits() == own_waits {
-            detector.waiting.borrow_mut().insert(self.number, (detector.executor.elapsed(), self.origin));
+            // A guard wakes its task now and then.
+            let wait = waited.unwrap_or((detector.executor.elapsed(), self.origin));
+            detector.waiting.borrow_mut().insert(self.number, wait);
         }
         detector.inspect(Some(self.origin));
         polled

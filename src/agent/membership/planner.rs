@@ -270,13 +270,21 @@ impl ClusterView<'_> {
         safe.then_some(MembershipChange { promote, demote, remove: BTreeSet::new(), reason })
     }
 
+    /// Whether a dead voter's vote is kept for its successor, which still catches up. Not for longer than any silent voter's.
+    fn awaits_successor(&self, voter: &NodeId) -> bool {
+        let Some(member) = self.members.get(voter) else { return false };
+        let successor = member.successor.and_then(|node| self.members.get(&node));
+        successor.is_some_and(|it| it.may_vote && !it.is_voter && !it.caught_up)
+            && self.now.since(member.last_heard) < self.policy.dead_after
+    }
+
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
         // A voter that has said goodbye needs no time to count as dead.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
             member.is_voter && !member.may_vote && !self.is_reachable(node)
         };
         let stopped = || self.members.iter().find(has_stopped).map(|(node, _)| *node);
-        let dead = self.dead_voters().into_iter().next().or_else(stopped)?;
+        let dead = self.dead_voters().into_iter().find(|it| !self.awaits_successor(it)).or_else(stopped)?;
         let successor = self.members.get(&dead).and_then(|member| member.successor);
         let candidate =
             self.candidates().find(|node| Some(*node) == successor).or_else(|| self.candidates().next())?;

@@ -95,6 +95,16 @@ fn a_restarted_agent_in_memory_takes_its_place_at_once() {
 }
 
 #[test]
+fn vote_is_kept_for_a_successor_that_catches_up_until_the_voter_is_dead() {
+    for (drawn, promoted) in [("vvvoo", None), ("vvVoo", Some(nodes(&[4])))] {
+        let mut members = members(drawn);
+        members.get_mut(&node(3)).unwrap().successor = Some(node(5));
+        members.get_mut(&node(5)).unwrap().caught_up = false;
+        assert_eq!(next_change_of(&members, &POLICY).map(|change| change.promote), promoted, "{drawn}");
+    }
+}
+
+#[test]
 fn voter_that_has_said_goodbye_is_replaced_at_once_and_never_just_removed() {
     for (drawn, expected) in [("vvqo", Some((nodes(&[4]), nodes(&[3])))), ("vvvo", None), ("vvq", None)] {
         let mut members = members(drawn);

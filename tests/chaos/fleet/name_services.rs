@@ -87,7 +87,7 @@ pub(super) async fn meet_strangers(fleet: &Fleet) {
         client.close().await;
     }
     fleet.start([6]);
-    assert_eq!(fleet.settled().await, own);
+    assert_eq!(fleet.settled().await, own, "the fleet has joined the strangers");
     fleet.assert_nothing_lost().await;
     held.check().unwrap();
     let status = fleet.ready(3).await.status();

@@ -72,7 +72,7 @@ fn ticket_has_its_settings_but_not_the_secret() {
     assert_eq!(ticket.addresses(), ["app:7100"]);
     assert_eq!(ticket.reveal(), text);
     let expected = format!(
-        "Ticket {{ name: {:?}, role: Client, addresses: [\"app:7100\"], cluster_name: None, expires: {:?}, .. }}",
+        "Ticket {{ name: {:?}, role: Client, addresses: [\"app:7100\"], uses_lan: false, cluster_name: None, expires: {:?}, .. }}",
         ticket.name(),
         ticket.expires()
     );

@@ -108,12 +108,13 @@ impl ReplicaHandler {
         let is_wait = request.wait_time().is_some_and(|wait| !wait.is_zero());
         let response = match runtime::select2(
             self.read(within, here, at_leader),
-            self.wait_until_cut_off(is_wait),
+            runtime::select2(self.wait_until_cut_off(is_wait), self.changes_while_behind(request, within)),
         )
         .await
         {
             Either::First(response) => Some(response?),
-            Either::Second(()) => None,
+            Either::Second(Either::First(())) => None,
+            Either::Second(Either::Second(changes)) => Some(changes),
         };
         let is_cut_off = is_wait && *self.state.borrow() == ReplicaState::CutOff;
         response.filter(|response| !is_cut_off || is_news(response)).ok_or_else(|| {
@@ -189,6 +190,22 @@ impl ReplicaHandler {
             }
             runtime::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Resolves when a replica that is behind has changes for a watch all the same. The leader may be out of its reach.
+    async fn changes_while_behind(&self, request: &Request, within: Duration) -> Response {
+        if matches!(request, Request::Watch { after: Some(_), .. }) {
+            let is_behind =
+                self.state.subscribe().wait_for(|state| *state == ReplicaState::Behind).await.is_ok();
+            // Boxed, because it is rare.
+            if is_behind
+                && let Ok(response) = Box::pin(self.handle_here(request, within)).await
+                && is_news(&response)
+            {
+                return response;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Resolves when a wait for an event should go on at another agent.

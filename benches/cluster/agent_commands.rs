@@ -61,6 +61,11 @@ impl AgentCommands {
             ["pairs", tasks, ms] => {
                 local_cluster::pairs_per_second(agent, number(tasks), millis(ms)).await.to_string()
             }
+            ["unconfirmed-pairs", tasks, ms] => {
+                local_cluster::unconfirmed_pairs_per_second(agent, number(tasks), millis(ms))
+                    .await
+                    .to_string()
+            }
             ["run-pairs", tasks, pairs] => {
                 local_cluster::run_pairs(agent, number(tasks), number(pairs)).await.to_string()
             }

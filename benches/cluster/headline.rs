@@ -65,12 +65,23 @@ fn idle_and_load(
     let cores = agents.iter().map(|agent| agent.cpu_percent / 100.0).sum::<f64>();
     let name = format!("{kind}: CPU time of all three agents for each pair");
     report.add(&name, format!("{:.1} µs", cores / rate * 1e6));
+
+    for (command, tasks, how) in [
+        ("pairs", 64, ""),
+        ("unconfirmed-pairs", 64, ", without waiting for the release"),
+        ("unconfirmed-pairs", TASKS, ", without waiting for the release"),
+    ] {
+        let rate: f64 = cluster.call(leader, &format!("{command} {tasks} 1000"));
+        report.add(&format!("{kind}: pairs, {tasks} tasks at the leader{how}"), format!("{rate:.0} /s"));
+    }
+    let rate = cluster.handovers_per_second(8, Duration::from_secs(1));
+    report.add(&format!("{kind}: a handover among 8 tasks at all agents"), format!("{:.3} ms", 1e3 / rate));
 }
 
 fn clients(options: &Options, cluster: &ProcessCluster, report: &mut Report) {
     let rate = block_on(async {
         let clients = overload::connect(cluster.addresses(), "client", 3).await;
-        overload::pairs_per_second(&clients, 64, REST, Duration::from_secs(options.pick(1, 2))).await
+        overload::pairs_per_second(&clients, 64, REST, Duration::from_secs(options.pick(2, 4))).await
     });
     report.add("durable: pairs, three clients with 64 tasks each", format!("{rate:.0} /s"));
 }

@@ -140,9 +140,13 @@ pub(crate) const PAIRS_PREFIX: &str = "bench/pairs/";
 
 /// Acquires a name that this process has never used, and releases it.
 async fn pair(agent: &Agent) {
+    acquire_new_name(agent).await.release().await.expect("a release");
+}
+
+async fn acquire_new_name(agent: &Agent) -> Lease {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let name = format!("{PAIRS_PREFIX}{}/{}", agent.name(), NEXT.fetch_add(1, Ordering::Relaxed));
-    agent.acquire(&name).await.expect("a free name").release().await.expect("a release");
+    agent.acquire(&name).await.expect("a free name")
 }
 
 /// Acquires and releases leases with this number of tasks. `pairs` is rounded down to a multiple of `tasks`, and
@@ -208,6 +212,19 @@ pub(crate) async fn pairs_per_second(agent: &Agent, tasks: usize, duration: Dura
         let agent = agent.clone();
         async move {
             pair(&agent).await;
+            Ok(true)
+        }
+    };
+    calls_per_second(tasks, duration, call).await
+}
+
+/// The same, but no task waits for its release.
+pub(crate) async fn unconfirmed_pairs_per_second(agent: &Agent, tasks: usize, duration: Duration) -> f64 {
+    let agent = agent.clone();
+    let call = move |_, _| {
+        let agent = agent.clone();
+        async move {
+            drop(acquire_new_name(&agent).await);
             Ok(true)
         }
     };

@@ -37,7 +37,7 @@ pub(crate) fn run(node: &str) -> Result<()> {
     match node.system {
         System::Etcd => serve::<etcd::Etcd>(&node),
         System::Hiqlite => serve::<hiqlite::Hiqlite>(&node),
-        System::Leasehold => serve::<leasehold::Leasehold>(&node),
+        System::Leasehold | System::LeaseholdUnconfirmed => serve::<leasehold::Leasehold>(&node),
         System::Redis => serve::<redis::Redis>(&node),
         System::ZooKeeper => serve::<zookeeper::ZooKeeper>(&node),
     }

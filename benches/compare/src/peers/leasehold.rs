@@ -5,12 +5,13 @@ use std::time::Duration;
 use harness::{Result, load::Locks};
 use leasehold::{Agent, Lease, MemberRole};
 
-use super::{Client, Node, Role, Storage, locked_version};
+use super::{Client, Node, Role, Storage, System, locked_version};
 
 /// An embedded agent.
 pub(crate) struct Leasehold {
     agent: Agent,
     nodes: usize,
+    confirms_release: bool,
 }
 
 impl Client for Leasehold {
@@ -23,7 +24,11 @@ impl Client for Leasehold {
         if node.storage == Storage::Synced {
             builder = builder.data_dir(node.data_dir());
         }
-        Ok(Self { agent: builder.start().await?, nodes: founders.len() })
+        Ok(Self {
+            agent: builder.start().await?,
+            nodes: founders.len(),
+            confirms_release: node.system == System::Leasehold,
+        })
     }
 
     async fn role(&self) -> Result<Role> {
@@ -49,7 +54,9 @@ impl Locks for Leasehold {
     }
 
     async fn release(&self, lease: Lease) -> Result<()> {
-        lease.release().await?;
+        if self.confirms_release {
+            lease.release().await?;
+        }
         Ok(())
     }
 }

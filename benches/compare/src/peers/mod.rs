@@ -24,7 +24,7 @@ pub(crate) struct Peer {
 }
 
 /// In the order of the tables.
-pub(crate) static PEERS: [Peer; 9] = [
+pub(crate) static PEERS: [Peer; 10] = [
     Peer {
         name: "leasehold",
         system: System::Leasehold,
@@ -75,6 +75,13 @@ pub(crate) static PEERS: [Peer; 9] = [
         guarantee: "survives the loss of a node; a new cluster waits until old leases have expired; fencing token",
     },
     Peer {
+        name: "leasehold-unconfirmed",
+        system: System::LeaseholdUnconfirmed,
+        storage: Storage::Memory,
+        setting: "as leasehold-memory, but tasks drop their leases, and don't wait for the release",
+        guarantee: "as leasehold-memory; a release is not confirmed",
+    },
+    Peer {
         name: "hiqlite-memory",
         system: System::Hiqlite,
         storage: Storage::Memory,
@@ -107,6 +114,8 @@ pub(crate) enum System {
     Etcd,
     Hiqlite,
     Leasehold,
+    /// As with hiqlite, no task waits for its release.
+    LeaseholdUnconfirmed,
     Redis,
     ZooKeeper,
 }
@@ -119,7 +128,7 @@ impl System {
 
     /// Whether a node is a program of its own, and not a library in the worker.
     pub(crate) fn has_server(self) -> bool {
-        !matches!(self, Self::Hiqlite | Self::Leasehold)
+        !matches!(self, Self::Hiqlite | Self::Leasehold | Self::LeaseholdUnconfirmed)
     }
 
     /// Says what to install if the server is missing.
@@ -128,7 +137,7 @@ impl System {
             Self::Etcd => check_program(etcd::PROGRAM, "etcd-server"),
             Self::Redis => check_program(redis::PROGRAM, "redis-server"),
             Self::ZooKeeper => zookeeper::check_installed(),
-            Self::Hiqlite | Self::Leasehold => Ok(()),
+            Self::Hiqlite | Self::Leasehold | Self::LeaseholdUnconfirmed => Ok(()),
         }
     }
 
@@ -138,7 +147,7 @@ impl System {
             Self::Etcd => etcd::server(node).map(Some),
             Self::Redis => redis::server(node).map(Some),
             Self::ZooKeeper => zookeeper::server(node).map(Some),
-            Self::Hiqlite | Self::Leasehold => Ok(None),
+            Self::Hiqlite | Self::Leasehold | Self::LeaseholdUnconfirmed => Ok(None),
         }
     }
 }

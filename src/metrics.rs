@@ -83,7 +83,7 @@ pub(crate) fn register_counters() {
 }
 
 /// Records the result and the duration of an acquisition.
-pub(crate) fn record_acquire(result: Result<(), &AcquireError>, duration: Duration) {
+pub(crate) fn record_acquire(result: Result<(), &AcquireError>, duration: impl FnOnce() -> Duration) {
     let outcome = match result {
         Ok(()) => "granted",
         Err(AcquireError::Held { .. } | AcquireError::InLockDelay { .. }) => "held",
@@ -94,7 +94,7 @@ pub(crate) fn record_acquire(result: Result<(), &AcquireError>, duration: Durati
         Err(AcquireError::Stopped { .. }) => "stopped",
         Err(_) => "refused",
     };
-    ::metrics::histogram!("leasehold_acquire_seconds", "outcome" => outcome).record(duration.as_secs_f64());
+    ::metrics::histogram!("leasehold_acquire_seconds", "outcome" => outcome).record(duration().as_secs_f64());
 }
 
 /// Counts a request that was not admitted.

@@ -6,29 +6,31 @@
 //! 1. Each request has a [`Class`]. The work in progress of each class is limited, and its callers take turns (`fair_queue.rs`).
 //! 2. An acquire that gets no turn within [`ACQUIRE_QUEUE_TIME_MAX`] is refused as busy. So is any request beyond the quotas
 //!    `requests` and `requests_per_peer`, which bound the memory. Renewals and releases each have their own count there.
-//! 3. A refused client stays with its agent, and sends fewer acquires at a time (`pace.rs`). The others wait in its own process, before
-//!    their ttl begins (`src/lease/acquire_slots.rs`).
+//! 3. A refused client stays with its agent, and sends fewer acquires at a time (`concurrency_limit.rs`). The others wait in its own process, before
+//!    their ttl begins (`src/lease/command_queue.rs`).
 //!
 //! A request is admitted once, by the agent at which it enters the cluster, so nothing waits twice. The leader takes what members
-//! forward. On the way, `room.rs` keeps the last places of a connection for the urgent classes.
+//! forward. On the way, `reserved_capacity.rs` keeps the last places of a connection for the urgent classes.
 //!
 //! The amount of admitted work is fixed. Rejected: a limit that follows the latency, which can't tell a slow disk from a busy
 //! processor; longer leases under load, which would break rule L6.
 
 mod class;
+mod concurrency_limit;
 mod fair_queue;
-mod pace;
-mod room;
+mod reserved_capacity;
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use tokio::sync::oneshot;
 
 use self::fair_queue::{FairQueue, Limits};
-pub(crate) use self::{class::Class, pace::Pace, room::Room};
+pub(crate) use self::{
+    class::Class, concurrency_limit::ConcurrencyLimit, reserved_capacity::ReservedCapacity,
+};
 use crate::{
     config::Quotas,
-    rpc::{Request, RequestError},
+    rpc::{Cause, Request, RequestError},
     runtime::{self, injected_bug::injected, lock},
     transport::NotSentReason,
     types::{
@@ -45,9 +47,9 @@ const REQUESTS_PER_ACQUIRE: usize = 128;
 /// The lists that all callers together may have in progress.
 const LISTS_MAX: u32 = 64;
 
-/// Who shares an agent with whom.
+/// The tenant, for fair queueing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Party {
+pub(crate) enum Tenant {
     /// The program that embeds the agent.
     Own,
     /// All clients with this role and name.
@@ -63,7 +65,7 @@ pub(crate) struct Overloaded;
 
 impl From<Overloaded> for RequestError {
     fn from(Overloaded: Overloaded) -> Self {
-        Self::Unavailable(NotSentReason::Busy.to_string())
+        Self::Unavailable(Cause::Overloaded.with(NotSentReason::Busy))
     }
 }
 
@@ -75,7 +77,7 @@ pub(crate) struct Admission {
 
 struct State {
     /// In the order of [`Class::ALL`].
-    queues: [FairQueue<Party, oneshot::Sender<()>>; Class::ALL.len()],
+    queues: [FairQueue<Tenant, oneshot::Sender<()>>; Class::ALL.len()],
     /// By [`Class::quota`].
     requests: [RequestCount; 3],
 }
@@ -84,13 +86,13 @@ struct State {
 #[derive(Default)]
 struct RequestCount {
     of_all: usize,
-    of_each: BTreeMap<Party, usize>,
+    of_each: BTreeMap<Tenant, usize>,
 }
 
 /// A request counts until this is dropped.
 pub(crate) struct Ticket<'a> {
     admission: &'a Admission,
-    party: Party,
+    tenant: Tenant,
     class: Class,
     cost: u32,
     /// Its number in the queue, if it had to wait.
@@ -114,25 +116,25 @@ impl Admission {
     /// Waits for the turn of a request, at most for this time. Cancel-safe.
     pub(crate) async fn admit(
         &self,
-        party: Party,
+        tenant: Tenant,
         request: &Request,
         within: Duration,
     ) -> Result<Ticket<'_>, Overloaded> {
-        self.admit_work(party, Class::of(request), class::cost(request), within).await
+        self.admit_work(tenant, Class::of(request), class::cost(request), within).await
     }
 
     /// The same for work that is not one request.
     pub(crate) async fn admit_work(
         &self,
-        party: Party,
+        tenant: Tenant,
         class: Class,
         cost: u32,
         within: Duration,
     ) -> Result<Ticket<'_>, Overloaded> {
         injected!(EverythingAdmitted => let cost = 0);
-        let is_refused_early = class == Class::Acquire && party != Party::Own;
+        let is_refused_early = class == Class::Acquire && tenant != Tenant::Own;
         let within = if is_refused_early { within.min(ACQUIRE_QUEUE_TIME_MAX) } else { within };
-        let admitted = match self.enter(party, class, cost) {
+        let admitted = match self.enter(tenant, class, cost) {
             Ok((ticket, None)) => Ok(ticket),
             // Boxed, because it would make the futures of all requests larger.
             Ok((ticket, Some(turn))) => match Box::pin(runtime::timeout(within, turn)).await {
@@ -147,31 +149,31 @@ impl Admission {
     /// Counts a request. If it has to wait, the receiver resolves at its turn.
     fn enter(
         &self,
-        party: Party,
+        tenant: Tenant,
         class: Class,
         cost: u32,
     ) -> Result<(Ticket<'_>, Option<oneshot::Receiver<()>>), Overloaded> {
         let mut state = lock(&self.state);
         let count = &mut state.requests[class.quota()];
-        let is_client_full = matches!(party, Party::Client(..))
-            && count.of_each.get(&party).is_some_and(|count| *count >= self.quotas.requests_per_peer);
-        if is_client_full || (party != Party::Own && count.of_all >= self.quotas.requests) {
+        let is_client_full = matches!(tenant, Tenant::Client(..))
+            && count.of_each.get(&tenant).is_some_and(|count| *count >= self.quotas.requests_per_peer);
+        if is_client_full || (tenant != Tenant::Own && count.of_all >= self.quotas.requests) {
             return Err(Overloaded);
         }
         count.of_all += 1;
-        *count.of_each.entry(party.clone()).or_default() += 1;
+        *count.of_each.entry(tenant.clone()).or_default() += 1;
         let queue = &mut state.queues[class as usize];
         let (cost, mut number, mut turn) = (cost.min(queue.cost_max()), None, None);
-        if cost > 0 && !queue.try_start(&party, cost) {
+        if cost > 0 && !queue.try_start(&tenant, cost) {
             let (sender, receiver) = oneshot::channel();
-            (number, turn) = (Some(queue.push(&party, cost, sender)), Some(receiver));
+            (number, turn) = (Some(queue.push(&tenant, cost, sender)), Some(receiver));
             start_waiting(queue);
         }
-        Ok((Ticket { admission: self, party, class, cost, number }, turn))
+        Ok((Ticket { admission: self, tenant, class, cost, number }, turn))
     }
 }
 
-fn start_waiting(queue: &mut FairQueue<Party, oneshot::Sender<()>>) {
+fn start_waiting(queue: &mut FairQueue<Tenant, oneshot::Sender<()>>) {
     while let Some(turn) = queue.start_next() {
         // If its caller has just given up, the ticket is dropped next.
         let _ = turn.send(());
@@ -183,13 +185,13 @@ impl Drop for Ticket<'_> {
         let mut state = lock(&self.admission.state);
         let count = &mut state.requests[self.class.quota()];
         count.of_all -= 1;
-        match count.of_each.get_mut(&self.party) {
+        match count.of_each.get_mut(&self.tenant) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(count.of_each.remove(&self.party)),
+            _ => drop(count.of_each.remove(&self.tenant)),
         }
         if self.cost > 0 {
             let queue = &mut state.queues[self.class as usize];
-            queue.end(&self.party, self.cost, self.number);
+            queue.end(&self.tenant, self.cost, self.number);
             start_waiting(queue);
         }
     }
@@ -205,18 +207,18 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
-    fn client(name: &str) -> Party {
-        Party::Client(Role::Client, AgentName::new(name).unwrap())
+    fn client(name: &str) -> Tenant {
+        Tenant::Client(Role::Client, AgentName::new(name).unwrap())
     }
 
     /// `None` if it has to wait.
     fn at_once(
         admission: &Admission,
-        party: Party,
+        tenant: Tenant,
         class: Class,
         cost: u32,
     ) -> Option<Result<Ticket<'_>, Overloaded>> {
-        admission.admit_work(party, class, cost, LONG).now_or_never()
+        admission.admit_work(tenant, class, cost, LONG).now_or_never()
     }
 
     #[tokio::test]
@@ -231,17 +233,17 @@ mod tests {
     #[tokio::test]
     async fn lists_of_one_client_delay_only_that_client() {
         let admission = Admission::new(Quotas::default());
-        let list = |party| at_once(&admission, party, Class::Query, u32::MAX);
+        let list = |tenant| at_once(&admission, tenant, Class::Query, u32::MAX);
         let _first = list(client("one")).unwrap();
         assert!(list(client("one")).is_none());
         assert!(list(client("other")).is_some());
-        assert!(list(Party::Client(Role::Reader, AgentName::new("one").unwrap())).is_some());
+        assert!(list(Tenant::Client(Role::Reader, AgentName::new("one").unwrap())).is_some());
     }
 
     #[tokio::test]
     async fn waits_fill_the_quotas_and_leave_room_for_renewals_and_releases() {
         let admission = Admission::new(Quotas { requests: 3, requests_per_peer: 2, ..Quotas::default() });
-        let enter = |party, class| at_once(&admission, party, class, 0).unwrap();
+        let enter = |tenant, class| at_once(&admission, tenant, class, 0).unwrap();
         let mut waits: Vec<_> = std::iter::from_fn(|| enter(client("one"), Class::Wait).ok()).collect();
         assert_eq!(waits.len(), 2);
         waits.extend(std::iter::from_fn(|| enter(client("other"), Class::Wait).ok()));
@@ -250,7 +252,9 @@ mod tests {
         waits.extend(std::iter::from_fn(|| enter(client("one"), Class::Ending).ok()));
         assert_eq!(waits.len(), 5);
         assert!(enter(client("one"), Class::Renewal).is_ok());
-        assert!(enter(client("third"), Class::Acquire).is_err() && enter(Party::Own, Class::Acquire).is_ok());
+        assert!(
+            enter(client("third"), Class::Acquire).is_err() && enter(Tenant::Own, Class::Acquire).is_ok()
+        );
         waits.clear();
         assert!(
             lock(&admission.state).requests.iter().all(|count| count.of_all == 0 && count.of_each.is_empty())
@@ -261,7 +265,7 @@ mod tests {
     async fn acquire_of_a_client_is_refused_after_its_time_in_the_queue_and_an_own_one_waits() {
         let admission = Admission::new(Quotas::default());
         let all = at_once(&admission, client("flooder"), Class::Acquire, u32::MAX).unwrap();
-        let mut own = pin!(admission.admit_work(Party::Own, Class::Acquire, 1, LONG));
+        let mut own = pin!(admission.admit_work(Tenant::Own, Class::Acquire, 1, LONG));
         assert!(own.as_mut().now_or_never().is_none());
         let refused = admission.admit_work(client("late"), Class::Acquire, 1, LONG);
         assert_eq!(

@@ -15,7 +15,7 @@ use super::{
     fleet::belonging::Loss, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
 };
 use crate::{
-    admission::{Class, Party},
+    admission::{Class, Tenant},
     config::Timing,
     error::StartError,
     lease::{FinalResponse, Requester, UsualAnswers},
@@ -103,7 +103,7 @@ impl CurrentNode {
     /// The error for a request to a cluster that was lost.
     fn lost(&self, detail: &str) -> RequestError {
         let cause = lock(&self.loss).map_or_else(String::new, |loss| format!(": {loss}"));
-        RequestError::Unavailable(format!("the cluster was lost{cause}; {detail}"))
+        RequestError::Unavailable(format!("the cluster was lost{cause}; {detail}").into())
     }
 
     /// Stops the agent, because its first start has failed.
@@ -159,9 +159,9 @@ impl CurrentNode {
             }
             Err(runtime::TimedOut) if self.settings.discovery().is_some() => {
                 let wait = self.start().progress.description();
-                Err(RequestError::Unavailable(format!("this agent is still starting: {wait}")))
+                Err(RequestError::Unavailable(format!("this agent is still starting: {wait}").into()))
             }
-            Err(runtime::TimedOut) => Err(RequestError::Unavailable(STARTING.to_owned())),
+            Err(runtime::TimedOut) => Err(RequestError::Unavailable(STARTING.to_owned().into())),
         }
     }
 
@@ -230,10 +230,6 @@ impl Requester for CurrentNode {
         self.tasks.dropped_runtime().map(str::to_owned).or(reason)
     }
 
-    fn batch_timeout(&self) -> Option<Duration> {
-        Some(self.settings.batch_timeout())
-    }
-
     fn usual_answers(&self) -> UsualAnswers {
         self.get().map(|node| node.router().usual_answers()).unwrap_or_default()
     }
@@ -259,9 +255,9 @@ impl Requester for CurrentNode {
                 Err(error) => return FinalResponse::new(Response::Failed(error), false),
             };
             let left = || within.saturating_sub(self.settings.clock.now().since(start));
-            // Other requests may be in futures of the program, which could keep a turn without being polled.
-            let _ticket = if matches!(request, Request::Batch(_)) && Class::of(request) == Class::Acquire {
-                match self.settings.admission.admit(Party::Own, request, left()).await {
+            // Only tasks send acquires. Other requests may be in futures of the program, which could keep a turn without being polled.
+            let _ticket = if Class::of(request) == Class::Acquire {
+                match self.settings.admission.admit(Tenant::Own, request, left()).await {
                     Ok(ticket) => Some(ticket),
                     Err(overloaded) => return FinalResponse::new(Response::Failed(overloaded.into()), false),
                 }

@@ -39,7 +39,7 @@ pub(super) async fn run(context: NodeContext) {
     while leadership.wait_for(|now| now.is_leader).await {
         runtime::sleep(LOOK_PAUSE).await;
         let applied = context.replica.read().index();
-        if applied != last_progress.0 || consensus.unapplied_entries() == 0 {
+        if applied != last_progress.0 || consensus.unapplied_commands() == 0 {
             last_progress = (applied, Stopwatch::start());
         } else if last_progress.1.elapsed() >= APPLY_HANGS_AFTER + VERSION_SYNCS * consensus.commit_delay() {
             hand_over_if_still_at(applied, &context).await;

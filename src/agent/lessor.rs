@@ -171,13 +171,13 @@ impl Lessor {
             None => self.confirm_leadership().await?,
         };
         // Entries that were committed before the confirmation count, for example a revocation that is not applied yet.
-        let index = proof.read_index;
+        let index = self.consensus.index_of(proof.last_entry);
         if self.replica.read().index() < index {
             let within = self.commit_timeout + self.consensus.commit_delay();
             if runtime::timeout(within, self.replica.wait_for_applied(index)).await.is_err() {
                 let detail =
                     format!("the leader did not apply log index {index} within {:?}", round_to_ms(within));
-                return Err(RequestError::Unavailable(detail));
+                return Err(RequestError::Unavailable(detail.into()));
             }
         }
         let reading = self.replica.read();

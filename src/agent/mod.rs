@@ -352,11 +352,14 @@ impl Agent {
         self.shared.current.clock()
     }
 
-    /// The present node, for requests in the name of other processes. It never changes to another cluster, so a lease id and
+    /// The queue of the present node, for requests in the name of other processes. It never changes to another cluster, so a lease id and
     /// a log index of its requests belong to the same one.
     #[cfg(feature = "http")]
-    pub(crate) async fn present_node(&self, within: Duration) -> Result<Arc<dyn Requester>, RequestError> {
-        Ok(self.shared.current.node_within(within).await?.router().clone())
+    pub(crate) async fn present_node(
+        &self,
+        within: Duration,
+    ) -> Result<Arc<crate::lease::CommandQueue>, RequestError> {
+        Ok(self.shared.current.node_within(within).await?.queue().clone())
     }
 
     #[cfg(feature = "http")]

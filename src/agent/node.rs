@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     expiry::holder::LossReason,
+    lease::CommandQueue,
     raft::{Consensus, Replica},
     rpc::{Call, RequestError, Slowdown},
     runtime::{self, Either},
@@ -38,6 +39,8 @@ const HEALTH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Node {
     context: NodeContext,
     router: Arc<Router>,
+    /// For the requests of clients and over HTTP.
+    queue: Arc<CommandQueue>,
     lessor: Arc<Lessor>,
     history: Arc<HistoryLog>,
     manager: Arc<MembershipManager>,
@@ -69,6 +72,7 @@ impl Node {
         let other_clusters = Arc::new(OtherClusters::new(&context));
         Arc::new(Self {
             context,
+            queue: CommandQueue::new(router.clone()),
             router,
             lessor,
             history,
@@ -81,6 +85,10 @@ impl Node {
 
     pub(super) fn id(&self) -> NodeId {
         self.context.node_id
+    }
+
+    pub(super) fn queue(&self) -> &Arc<CommandQueue> {
+        &self.queue
     }
 
     pub(super) fn lifecycle(&self) -> &Lifecycle {

@@ -66,11 +66,6 @@ impl AgentSettings {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }
 
-    /// The shortest time for which a batch of acquires is sent: for two attempts, because the second one gets twice the time.
-    pub(super) fn batch_timeout(&self) -> Duration {
-        3 * self.attempt_timeout()
-    }
-
     /// The longest ttl of a lease while a majority of the voters has no data directory. There is no limit inside one
     /// process, because its clusters end with it.
     pub(super) fn memory_ttl_max(&self) -> Duration {

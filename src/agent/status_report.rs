@@ -93,7 +93,7 @@ impl StatusReporter {
             stopped: self.lifecycle.stop_reason(),
             format_version,
             has_quorum: self.consensus.has_quorum(),
-            behind: self.consensus.unapplied_entries(),
+            behind: self.consensus.unapplied_commands(),
         }
     }
 }

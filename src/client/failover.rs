@@ -11,7 +11,7 @@
 //! Its other requests then follow, without waiting for their own time.
 //!
 //! An agent that refuses acquires because it is overloaded is not left at once: the others have the same leader. The client sends
-//! fewer instead (`src/admission/pace.rs`).
+//! fewer instead (`src/admission/concurrency_limit.rs`).
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
@@ -44,12 +44,12 @@ use super::{
     hosts::Hosts,
 };
 use crate::{
-    admission::{Class, Pace, Room},
+    admission::{Class, ConcurrencyLimit, ReservedCapacity},
     config::{Timing, timers::ANSWER_TIME_MAX},
     expiry::holder::LossReason,
     lease::{
         AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
-        classify_call_error, try_ask_once,
+        try_ask_once,
     },
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
@@ -63,12 +63,10 @@ const CLOSED: &str = "the client was closed";
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for one agent, if there are others and answers are usually quick. That agent has to find the leader itself.
 /// If an election takes longer, the next agent wouldn't find a leader either.
-const SUSPICION_MAX: Duration = Duration::from_secs(2);
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The same if there is only one address.
-const ONLY_SUSPICION_MAX: Duration = Duration::from_secs(5);
-const SUSPICION_MIN: Duration = Duration::from_millis(50);
-/// See [`Requester::batch_timeout`]. It leaves time for a second agent.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(4);
+const ONLY_HEDGE_DELAY_MAX: Duration = Duration::from_secs(5);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 /// After an agent has refused a batch, as one of release 0.1.1 does, requests are sent alone for this time.
 const WITHOUT_BATCHES: Duration = Duration::from_secs(10);
 
@@ -85,8 +83,8 @@ pub(super) struct FailoverClient {
     /// Notified when an agent has failed.
     agent_failed: Notify,
     answer_times: AnswerTimes,
-    room: Room,
-    pace: Pace,
+    capacity: ReservedCapacity,
+    limit: ConcurrencyLimit,
     /// Since an agent has last refused a batch.
     batch_refused: Mutex<Option<Stopwatch>>,
     clock: Arc<dyn Clock>,
@@ -117,8 +115,8 @@ impl FailoverClient {
             hosts: watch::Sender::new(hosts),
             agent_failed: Notify::new(),
             answer_times: AnswerTimes::default(),
-            room: Room::default(),
-            pace: Pace::default(),
+            capacity: ReservedCapacity::default(),
+            limit: ConcurrencyLimit::default(),
             batch_refused: Mutex::default(),
             clock,
             tasks,
@@ -166,18 +164,18 @@ impl FailoverClient {
             if is_from_other_cluster(&error) {
                 self.found_other_cluster.notify_one();
             }
-            Response::Failed(classify_call_error(&error))
+            Response::Failed(RequestError::from(&error))
         })
     }
 
     /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
-    fn suspicion(&self, request: &Request, patience: Duration, remaining: Duration) -> Duration {
+    fn hedge_delay(&self, request: &Request, patience: Duration, remaining: Duration) -> Duration {
         let least = match self.hosts.borrow().count() {
-            1 => ONLY_SUSPICION_MAX,
-            _ => patience.clamp(SUSPICION_MIN, SUSPICION_MAX),
+            1 => ONLY_HEDGE_DELAY_MAX,
+            _ => patience.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX),
         };
         // Whatever answers have taken, another agent must get its chance.
-        self.answer_times.suspicion(request, least, 0).min(least.max(remaining / 2)).min(remaining)
+        self.answer_times.hedge_delay(request, least, 0).min(least.max(remaining / 2)).min(remaining)
     }
 
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
@@ -199,28 +197,23 @@ impl FailoverClient {
         connection: &ClusterConnection,
         request: &Request,
         (at, current, seen): (&str, &str, Option<AgentChanges>),
-        (left, suspicion): (Duration, Duration),
+        (left, hedge_delay): (Duration, Duration),
     ) -> Result<Response, RequestError> {
-        let (_place, left) = self.room.enter(request, left).await?;
+        let (_place, left) = self.capacity.enter(request, left).await?;
         let timeout = match request.wait_time() {
-            Some(wait_time) => left.min(wait_time + SUSPICION_MAX.max(2 * self.usual_answers().other)),
+            Some(wait_time) => left.min(wait_time + HEDGE_DELAY_MAX.max(2 * self.usual_answers().other)),
             None => left.min(ANSWER_TIME_MAX),
         };
-        let response = async {
-            match self.ask_over(connection, at, request, timeout).await {
-                Response::Failed(failure) => Err(failure),
-                response => Ok(response),
-            }
-        };
+        let response = async { self.ask_over(connection, at, request, timeout).await.into_result() };
         let began = Stopwatch::start();
         let result = self.answer_times.measure(request, response).await;
         let is_acquire = Class::of(request) == Class::Acquire;
         if is_acquire && result.is_ok() {
-            self.pace.note_answer();
+            self.limit.note_answer();
         }
         match &result {
             Err(failure) if is_acquire && failure.is_overload() => {
-                if self.pace.note_refusal() {
+                if self.limit.note_refusal() {
                     self.move_on(at, failure);
                 }
             }
@@ -230,7 +223,7 @@ impl FailoverClient {
             Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
             Ok(_) | Err(RequestError::Refused(_)) => {}
             // Others were asked long ago, and the agent may have recovered since.
-            Err(_) if request.wait_time().is_none() && began.elapsed() > suspicion => {}
+            Err(_) if request.wait_time().is_none() && began.elapsed() > hedge_delay => {}
             Err(failure) => {
                 if let Some(seen) = seen.filter(|_| !failure.is_overload()) {
                     self.reconnections.start(&self.tasks, &connection.transport, at, seen);
@@ -242,13 +235,13 @@ impl FailoverClient {
     }
 
     /// Waits until the request should go to another agent than this one.
-    async fn wait_until_missed(&self, request: &Request, (at, current): (&str, &str), suspicion: Duration) {
+    async fn wait_until_missed(&self, request: &Request, (at, current): (&str, &str), hedge_delay: Duration) {
         if request.wait_time().is_none() {
             // Most requests end in this time, and needn't watch the hosts.
-            runtime::sleep(suspicion / 4).await;
+            runtime::sleep(hedge_delay / 4).await;
             let mut hosts = self.hosts.subscribe();
             let is_overtaken = hosts.wait_for(|hosts| at == current && hosts.is_overtaken(at));
-            let _ = runtime::timeout(suspicion - suspicion / 4, is_overtaken).await;
+            let _ = runtime::timeout(hedge_delay - hedge_delay / 4, is_overtaken).await;
             return self.agent_failed.notify_one();
         }
         // This request waits for an event, so it could take long to notice a silent agent by itself.
@@ -269,8 +262,8 @@ impl FailoverClient {
         let Some(seen) = seen else { return std::future::pending().await };
         let reconnect = async {
             while request.wait_time().is_none() {
-                let least = patience.clamp(SUSPICION_MIN, SUSPICION_MAX);
-                runtime::sleep(self.answer_times.suspicion(request, least, 0)).await;
+                let least = patience.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX);
+                runtime::sleep(self.answer_times.hedge_delay(request, least, 0)).await;
                 self.reconnections.start(&self.tasks, &self.connection().transport, at, seen);
             }
             std::future::pending::<()>().await;
@@ -320,7 +313,7 @@ impl FailoverClient {
                 (at.to_owned(), hosts.current().to_owned(), seen)
             };
             let patience = patience.unwrap_or((left / 2).max(timeout / 4));
-            let suspicion = self.suspicion(request, patience, left);
+            let hedge_delay = self.hedge_delay(request, patience, left);
             // A change may wait for disks, and two copies of it at one agent would only wait together. But an answer can be lost.
             sent_to.retain(|(address, _, sent)| {
                 address.strong_count() > 0 && sent.elapsed() < ANSWER_TIME_MAX / 2
@@ -337,14 +330,14 @@ impl FailoverClient {
                         &over,
                         updated.as_deref().unwrap_or(request),
                         (&address, &current, seen),
-                        (left, suspicion),
+                        (left, hedge_delay),
                     )
                     .await
                 });
             }
             // A request with a short timeout must find the other agent before its end.
             let other_agent = self.wait_for_other_agent(request, &at, seen, patience.min(left / 4));
-            let missed = self.wait_until_missed(request, (&at, &current), suspicion);
+            let missed = self.wait_until_missed(request, (&at, &current), hedge_delay);
             let missed = runtime::select2(missed, other_agent);
             let mut waited = attempts.wait(&mut retries, missed).await;
             let is_overtaken = at == current && self.hosts.borrow().is_overtaken(&at);
@@ -355,7 +348,7 @@ impl FailoverClient {
                 && retries.is_overloaded()
                 && Class::of(request) == Class::Acquire
             {
-                let pause = self.pace.pause().min(retries.remaining(self.clock.now()).unwrap_or_default());
+                let pause = self.limit.pause().min(retries.remaining(self.clock.now()).unwrap_or_default());
                 waited = attempts.wait(&mut retries, runtime::sleep(pause)).await;
                 if let Some(refusal) =
                     retries.refusal().filter(|_| matches!(waited, Waited::Due) && !attempts.has_open())
@@ -490,14 +483,12 @@ impl Requester for FailoverClient {
         self.tasks.is_stopping().then(|| self.tasks.dropped_runtime().unwrap_or(CLOSED).to_owned())
     }
 
-    fn batch_timeout(&self) -> Option<Duration> {
-        lock(&self.batch_refused)
-            .is_none_or(|since| since.elapsed() > WITHOUT_BATCHES)
-            .then_some(BATCH_TIMEOUT)
+    fn takes_batches(&self) -> bool {
+        lock(&self.batch_refused).is_none_or(|since| since.elapsed() > WITHOUT_BATCHES)
     }
 
     fn acquires_max(&self) -> usize {
-        self.pace.acquires_max()
+        self.limit.acquires_max()
     }
 
     fn is_remote(&self) -> bool {

@@ -20,7 +20,7 @@ use std::{cell::Cell, ops::RangeInclusive};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest format version that this release knows.
-pub(crate) const FORMAT_VERSION: u8 = 4;
+pub(crate) const FORMAT_VERSION: u8 = 5;
 /// The version of release 0.1.0. Every later release supports it.
 pub(crate) const OLDEST_FORMAT_VERSION: u8 = 1;
 /// The versions of programs before release 0.1.0. They have another encoding, and no later release speaks them.
@@ -75,8 +75,7 @@ thread_local! {
 }
 
 /// The version in which a value is being encoded or decoded on this thread.
-#[cfg(feature = "test-support")]
-pub(super) fn present() -> u8 {
+pub(crate) fn present_version() -> u8 {
     CODING.get().version
 }
 

@@ -21,7 +21,7 @@
 //! | log entries are sent again | 400 ms + 2 (R + S) | `raft/elections/peers.rs` |
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/attempts.rs` |
 //! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer.rs` |
-//! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/pace.rs` |
+//! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a relay is looked for | when one of the above suspects a peer | `agent/relay/mod.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
 //! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover.rs` |

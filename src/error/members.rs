@@ -1,9 +1,6 @@
 //! Errors of changing the cluster.
 
-use crate::rpc::RequestError;
-
-/// Only a text reaches a client, so this marks the failure.
-const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";
+use crate::rpc::{Cause, LEASES_ARE_RELEASED, RequestError};
 
 /// Why the members or the memory budget of the cluster were not changed. A retry is always harmless.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,11 +44,7 @@ pub enum MemberError {
 impl MemberError {
     /// The failure of a leave that has ended leases. It becomes [`Partial`](Self::Partial).
     pub(crate) fn after_releases(failure: RequestError) -> RequestError {
-        RequestError::Unknown(format!("{failure}; {LEASES_ARE_RELEASED}"))
-    }
-
-    pub(crate) fn says_leases_are_released(failure: &RequestError) -> bool {
-        matches!(failure, RequestError::Unknown(text) if text.ends_with(LEASES_ARE_RELEASED))
+        RequestError::Unknown(Cause::LeasesReleased.with(format_args!("{failure}; {LEASES_ARE_RELEASED}")))
     }
 
     /// Whether trying again can help, because the cause may pass by itself.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::{
     config::ConfigError,
+    rpc::Cause,
     storage::StorageError,
-    transport::{BindError, error::says_agent_is_full},
+    transport::BindError,
     types::{ClusterId, NodeId},
 };
 
@@ -190,7 +191,7 @@ pub enum ConnectError {
 }
 
 fn describe_unreachable(addresses: &[String], detail: &str) -> String {
-    if says_agent_is_full(detail) {
+    if matches!(Cause::in_text(detail), Cause::Overloaded | Cause::TooManyConnections) {
         return format!("no agent at {addresses:?} admitted this client: {detail}");
     }
     if let Some(wait) = waiting_for(detail) {

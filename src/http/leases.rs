@@ -62,9 +62,9 @@ use super::{
     whole_number::{self, WholeNumber},
 };
 use crate::{
-    admission::{Class, Party},
+    admission::{Class, Tenant},
     expiry::holder::RENEWALS_PER_TTL,
-    lease::Requester,
+    lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     runtime,
     state_machine::{Acquire, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
@@ -204,7 +204,8 @@ pub(super) async fn acquire(
 ) -> Result<Response, Problem> {
     let arrived = shared.agent.clock().now();
     let body: AcquireBody = read_json(body).await?;
-    let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
+    let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
+    let node = queue.requester();
     let timing = node.timing();
     let ttl = body.ttl_ms.map_or(timing.ttl, |ttl| Duration::from_millis(ttl.0));
     timing.check_ttl(ttl).map_err(Problem::invalid)?;
@@ -247,20 +248,20 @@ pub(super) async fn acquire(
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
     }
     caller.check(call.request())?;
-    shared.request_lease(&*node, &name, &call).await?;
+    shared.request_lease(&queue, &name, &call).await?;
     // Without a slot, the answer has the position in the queue, and the caller asks again later. So connections remain for
     // renewals.
     let slot = (!wait.is_zero()).then(|| shared.admit_long_request(spare.is_some()).ok()).flatten();
     let wait = if slot.is_some() { wait } else { Duration::ZERO };
     loop {
-        let renewed = shared.renew_lease(&*node, id).await.map_err(Problem::after_an_effect)?;
+        let renewed = shared.renew_lease(node, id).await.map_err(Problem::after_an_effect)?;
         let remaining = wait.saturating_sub(node.clock().now().since(arrived));
         if remaining.is_zero() || matches!(renewed, RenewedLease::Held { .. }) {
-            return Ok(renewed.into_response(&*node, arrived));
+            return Ok(renewed.into_response(node, arrived));
         }
         let timeout = remaining.min(ttl / RENEWALS_PER_TTL);
         let call = Call::await_grant(id, json::milliseconds(timeout).max(1));
-        call.send(&*node, timeout + LEADER_TIMEOUT).await;
+        call.send(node, timeout + LEADER_TIMEOUT).await;
     }
 }
 
@@ -269,18 +270,20 @@ pub(super) async fn renew(State(shared): State<Arc<Shared>>, body: Body) -> Resu
     let arrived = shared.agent.clock().now();
     let body: RenewBody = read_json(body).await?;
     let id = parse_lease_id(&body.lease_id)?;
-    let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
-    let renewed = shared.renew_lease(&*node, id).await?;
-    Ok(renewed.into_response(&*node, arrived))
+    let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
+    let node = queue.requester();
+    let renewed = shared.renew_lease(node, id).await?;
+    Ok(renewed.into_response(node, arrived))
 }
 
 /// Releases a lease, or leaves a queue. Succeeds also if the lease id has ended before.
 pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Result<StatusCode, Problem> {
     let body: ReleaseBody = read_json(body).await?;
     let lease_id = parse_lease_id(&body.lease_id)?;
-    let node = shared.agent.present_node(LEADER_TIMEOUT).await?;
+    let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let _work = shared.admit_work(Class::Ending, 1).await?;
-    Call::release(lease_id, Some(body.exit_code)).send(&*node, LEADER_TIMEOUT).await.result?;
+    let call = Call::release(lease_id, Some(body.exit_code));
+    call.answer(queue.ask(call.request(), LEADER_TIMEOUT).await).result?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -288,17 +291,17 @@ impl Shared {
     /// Sends an acquire. Succeeds if the lease id holds its names or waits for them.
     async fn request_lease(
         &self,
-        node: &dyn Requester,
+        queue: &Arc<CommandQueue>,
         name: &Name,
         call: &Call<Outcome>,
     ) -> Result<(), Problem> {
-        let party = call
+        let tenant = call
             .request()
             .claimed_name()
-            .map_or(Party::Http, |name| Party::Client(Role::Client, name.clone()));
-        let admitted = self.agent.admission().admit(party, call.request(), LEADER_TIMEOUT).await;
+            .map_or(Tenant::Http, |name| Tenant::Client(Role::Client, name.clone()));
+        let admitted = self.agent.admission().admit(tenant, call.request(), LEADER_TIMEOUT).await;
         let _work = admitted.map_err(RequestError::from)?;
-        let answer = call.send(node, LEADER_TIMEOUT).await;
+        let answer = call.answer(queue.ask(call.request(), LEADER_TIMEOUT).await);
         let problem = match answer.result {
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
                 return Ok(());

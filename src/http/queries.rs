@@ -15,7 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Problem, Shared, access::HttpCaller, json, whole_number};
 use crate::{
-    admission::{Class, Party, Ticket},
+    admission::{Class, Tenant, Ticket},
     rpc::{Call, ClusterHistory, Filter, Request, RequestError},
     runtime::clock,
     state_machine::HolderInfo,
@@ -33,7 +33,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 impl Shared {
     /// Waits until the agent may work on a request with this cost. Cancel-safe.
     pub(super) async fn admit_work(&self, class: Class, cost: u32) -> Result<Ticket<'_>, Problem> {
-        let admitted = self.agent.admission().admit_work(Party::Http, class, cost, ADMISSION_TIMEOUT).await;
+        let admitted = self.agent.admission().admit_work(Tenant::Http, class, cost, ADMISSION_TIMEOUT).await;
         Ok(admitted.map_err(RequestError::from)?)
     }
 

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `acquire.rs` | checks the options |
 //! | `acquisition.rs` | requests the lease with a new id, waits in the queue if necessary, returns a [`Lease`] |
-//! | `request_batches.rs` | lets concurrent acquires share a request |
+//! | `command_queue.rs` | limits the acquires in flight, and lets them share a request |
 //! | `requester.rs` | the interface for sending the request |
 //! | `retry.rs` | what happens if there is no response |
 //! | `src/agent/current_node.rs`, `requests/` | an agent sends the request to the leader |
@@ -21,26 +21,23 @@ use bytes::Bytes;
 
 use super::{
     Lease,
-    acquire_slots::AcquireSlots,
     acquisition::{Acquisition, OnWait},
-    call_batcher::CallBatcher,
     cancel_on_drop::OpenCancels,
+    command_queue::CommandQueue,
     grant_polls::GrantPolls,
     pending_releases::PendingReleases,
-    recent_index::RecentIndex,
     renewer::{RenewalPolicy, Renewer},
-    request_batches::RequestBatches,
     requested_names::RequestedNames,
     requester::Requester,
+    single_renewals::SingleRenewals,
     time_limit::TimeLimit,
 };
 use crate::{
     config::TtlError,
     error::AcquireError,
-    rpc::RenewResult,
     types::{
-        AgentName, LeaseId, Mode, NameError, NameSet, ceil_ms, floor_ms,
-        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, RENEW_MAX, TTL_MAX},
+        AgentName, Mode, NameError, NameSet, ceil_ms, floor_ms,
+        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
         look_alike,
     },
 };
@@ -366,6 +363,8 @@ impl LeaseRequest {
             open_cancels: OpenCancels::default(),
             overload: Default::default(),
             has_requested: Default::default(),
+            was_too_old: Default::default(),
+            progress: Default::default(),
         })
     }
 }
@@ -375,26 +374,16 @@ pub(crate) struct LeaseContext {
     pub(crate) requester: Arc<dyn Requester>,
     pub(crate) renewer: Arc<Renewer>,
     pub(super) pending_releases: PendingReleases,
-    pub(super) slots: AcquireSlots,
-    pub(super) batches: RequestBatches,
-    pub(super) index: RecentIndex,
+    pub(super) queue: Arc<CommandQueue>,
     pub(super) grant_polls: GrantPolls,
-    pub(super) renewals: CallBatcher<LeaseId, RenewResult>,
+    pub(super) renewals: SingleRenewals,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let (pending_releases, slots, batches, index, grant_polls) = Default::default();
-        Arc::new(Self {
-            requester,
-            renewer,
-            pending_releases,
-            slots,
-            batches,
-            index,
-            grant_polls,
-            renewals: CallBatcher::new(RENEW_MAX),
-        })
+        let (pending_releases, grant_polls, renewals) = Default::default();
+        let queue = CommandQueue::new(requester.clone());
+        Arc::new(Self { requester, renewer, pending_releases, queue, grant_polls, renewals })
     }
 }
 

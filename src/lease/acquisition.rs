@@ -8,7 +8,7 @@
 //!    the place in the queue alive meanwhile.
 //! 3. [`confirm`](Acquisition::confirm) renews the granted lease once, unless it came quickly.
 //!
-//! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `request_batches.rs`, which
+//! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `command_queue.rs`, which
 //! sends the requests.
 //!
 //! # Why a returned lease is valid (rule L1)
@@ -39,6 +39,7 @@
 //! Dropping the future at any await leaves nothing behind: [`CancelOnDrop`] cancels the lease id in the background.
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
+mod request;
 mod waiting;
 
 use std::{
@@ -51,11 +52,10 @@ use std::{
 
 use bytes::Bytes;
 
-use self::waiting::QueuePosition;
+use self::{request::Progress, waiting::QueuePosition};
 use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
-    acquire_slots::SlotError,
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
     renewer::RenewalPolicy,
     state::LeaseState,
@@ -64,12 +64,10 @@ use super::{
 use crate::{
     error::{AcquireError, stopped_before},
     expiry::holder::HolderExpiry,
-    rpc::{BatchedRequest, Call, RenewResult, RequestError},
+    rpc::{Call, RenewResult, RequestError},
     runtime::{self, BoxFuture, Either, injected_bug::injected, lock},
-    state_machine::{Acquire, CommandError, LockDelayInfo, Outcome, Owner},
-    types::{
-        AgentName, LeaseId, Mode, Moment, Name, NameSet, Token, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX,
-    },
+    state_machine::{CommandError, LockDelayInfo, Outcome},
+    types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token},
 };
 
 /// A lease that comes after a shorter wait is treated as granted at once. After a longer one, a renewal adds little.
@@ -82,10 +80,6 @@ const LATE_ANSWERS_MAX: u32 = 10;
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The pause before another attempt, when the cluster could not accept the request yet.
 const NOT_YET_PAUSE: Duration = Duration::from_millis(50);
-
-/// Why an acquire was not sent in time, after agents have refused others.
-const NO_SLOT: &str = "the cluster is overloaded, and this process's earlier acquires took all the time; send fewer at a time, or allow \
-                       more time";
 
 /// A callback for the position in the queue.
 pub(super) type OnWait = Box<dyn FnMut(u64) + Send>;
@@ -118,6 +112,9 @@ pub(super) struct Acquisition {
     pub(super) overload: Mutex<Option<RequestError>>,
     /// Whether a lease id was drawn. Until then the call has had no effect.
     pub(super) has_requested: AtomicBool,
+    /// Whether the cluster has found an attempt too old. The next lease ids [say so](LeaseId::is_retry).
+    pub(super) was_too_old: AtomicBool,
+    pub(super) progress: Mutex<Progress>,
 }
 
 /// The cluster's answer for a lease id.
@@ -188,7 +185,7 @@ impl Acquisition {
                 Err(error) => break Err(error),
             }
         };
-        crate::metrics::record_acquire(result.as_ref().map(drop), self.now().since(self.started_at));
+        crate::metrics::record_acquire(result.as_ref().map(drop), || self.now().since(self.started_at));
         result
     }
 
@@ -207,7 +204,7 @@ impl Acquisition {
             Err(_) => {
                 let detail =
                     format!("an earlier attempt of this call may still be in the queue; then: {error}");
-                self.error_of(RequestError::Unknown(detail))
+                self.error_of(RequestError::Unknown(detail.into()))
             }
         }
     }
@@ -239,7 +236,7 @@ impl Acquisition {
         };
         runtime::timeout(timeout, releases).await.unwrap_or_else(|runtime::TimedOut| {
             let detail = "the release of this process's last lease was not confirmed in time".to_owned();
-            Err(RequestError::Unavailable(detail))
+            Err(RequestError::Unavailable(detail.into()))
         })
     }
 
@@ -249,7 +246,7 @@ impl Acquisition {
         on_wait: &mut Option<OnWait>,
         tick_error_max: &mut Duration,
     ) -> Result<Attempt, AcquireError> {
-        let Some(AcquireReply { id, outcome, sent, repeated, mut cancel }) = self.request_in_slot().await?
+        let Some(AcquireReply { id, outcome, sent, repeated, mut cancel }) = self.request_lease().await?
         else {
             runtime::sleep(NOT_YET_PAUSE).await;
             return Ok(Attempt::Retry);
@@ -292,18 +289,20 @@ impl Acquisition {
                 cancel.disarm();
                 Ok(Attempt::Retry)
             }
-            Outcome::TooOld { .. } => {
+            Outcome::TooOld { horizon } => {
                 cancel.disarm();
-                // The index is old, or the asked agent is far behind. It may have caught up after the pause.
-                self.context.index.forget();
-                runtime::sleep(NOT_YET_PAUSE).await;
+                self.context.queue.index.forget_below(horizon);
+                if self.was_too_old.swap(true, Ordering::AcqRel) {
+                    // The asked agent is far behind. It may have caught up after the pause.
+                    runtime::sleep(NOT_YET_PAUSE).await;
+                }
                 Ok(Attempt::Repeat)
             }
             Outcome::Refused(refusal @ CommandError::NotBootstrapped) => {
                 cancel.disarm();
                 runtime::sleep(NOT_YET_PAUSE).await;
                 if self.is_wait_over() {
-                    return Err(self.error_of(RequestError::Unavailable(refusal.to_string())));
+                    return Err(self.error_of(RequestError::Unavailable(refusal.to_string().into())));
                 }
                 Ok(Attempt::Retry)
             }
@@ -337,95 +336,6 @@ impl Acquisition {
             (chosen, _) => GrantedNames::One(chosen.unwrap_or_else(|| self.name.clone())),
         };
         Grant { names, id, token }
-    }
-
-    /// Requests the lease when this process has a free [slot](super::acquire_slots).
-    async fn request_in_slot(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
-        let request = || self.clone().request_lease();
-        let spawn = |task| self.context.requester.spawn_abortable(task);
-        let timeout = self.left_of(self.limit.wait);
-        let fits_batch =
-            self.fits_batch() && self.context.batch_timeout(timeout.unwrap_or(NO_TIMEOUT)).is_some();
-        match self.context.slots.run(spawn, timeout, fits_batch, request).await {
-            Ok(reply) => reply,
-            Err(SlotError::TimedOut) if self.context.requester.acquires_max() < ACQUIRES_IN_FLIGHT_MAX => {
-                Err(self.error_of(RequestError::Unavailable(NO_SLOT.to_owned())))
-            }
-            Err(SlotError::TimedOut) => Err(self.timeout_error()),
-            Err(SlotError::Stopped) => {
-                let reason = self.context.requester.stop_reason();
-                Err(AcquireError::Stopped {
-                    detail: reason.unwrap_or_else(|| "it accepts no new requests".to_owned()),
-                })
-            }
-        }
-    }
-
-    /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
-    fn fits_batch(&self) -> bool {
-        BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0
-    }
-
-    /// Draws a lease id, and requests the lease until there is an answer. `None` if the agent is overloaded, or if another
-    /// cluster has replaced the one to which the lease id and its index belong.
-    async fn request_lease(self: Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
-        let requester = &self.context.requester;
-        let timeout = || self.left_up_to(self.limit.answer, NO_TIMEOUT);
-        // Read before the index. So an index of one cluster never comes with a node id of the next one.
-        let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
-        // Read before the id is drawn. So the id can't have ended at this index or before.
-        let seen =
-            self.context.seen_index(owner.node, timeout()?).await.map_err(|failure| match failure {
-                // Reading the index has no effect.
-                RequestError::Unknown(detail) => self.error_of(RequestError::Unavailable(detail)),
-                failure => self.error_of(failure),
-            })?;
-        let timeout = timeout()?;
-        let id = LeaseId::from_bits(runtime::random_u128());
-        self.has_requested.store(true, Ordering::Release);
-        let mut cancel = CancelOnDrop::new(&self, id, owner.node);
-        let sent = self.now();
-        let late = self.late_by.saturating_add(sent.since(self.started_at));
-        let acquire = Acquire {
-            name: self.name.clone(),
-            lease_id: id,
-            owner,
-            ttl_ms: self.ttl_ms,
-            wait: self.wait,
-            metadata: self.metadata.clone(),
-            seen,
-            mode: self.mode,
-            lock_delay_ms: self.lock_delay_ms,
-            period_ms: self.period_ms,
-            retry_failed: self.retry_failed,
-            late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
-            set: self.set.clone(),
-            program: self.program.clone(),
-        };
-        let answer = self.context.send_acquire(acquire, sent, timeout, self.fits_batch()).await;
-        let repeated = answer.repeated;
-        self.context.slots.set_limit(requester.acquires_max());
-        let overload = answer.result.as_ref().err().filter(|failure| failure.is_overload());
-        *lock(&self.overload) = overload.cloned();
-        match answer.result {
-            Ok(outcome) => Ok(Some(AcquireReply { id, outcome, sent, repeated, cancel })),
-            // The next attempt waits for a slot again, and its ttl counts from then.
-            Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
-                cancel.disarm();
-                Ok(None)
-            }
-            // An earlier copy may have been granted.
-            Err(RequestError::Refused(detail)) if repeated => {
-                Err(self.error_of(RequestError::Unknown(detail)))
-            }
-            Err(failure) => {
-                if matches!(failure, RequestError::Refused(_) | RequestError::Unavailable(_)) {
-                    // The request had no effect.
-                    cancel.disarm();
-                }
-                Err(self.error_of(failure))
-            }
-        }
     }
 
     /// Whether the deadline of a lease may count from `sent`, the clock before the request was sent. If `sent` is in the
@@ -477,7 +387,7 @@ impl Acquisition {
             None => reason,
             Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
             // It may still have the lease or its place in the queue. The reason promises that it has neither.
-            Some(failure) => self.error_of(RequestError::Unknown(failure.to_string())),
+            Some(failure) => self.error_of(RequestError::Unknown(failure.to_string().into())),
         }
     }
 
@@ -517,13 +427,13 @@ impl Acquisition {
                         let detail = format!(
                             "each renewal took longer than {age_max:.1?} of the ttl of {ttl:?}; choose a longer ttl"
                         );
-                        let reason = self.error_of(RequestError::Unavailable(detail));
+                        let reason = self.error_of(RequestError::Unavailable(detail.into()));
                         return Err(self.give_up(cancel, reason).await);
                     }
                 }
                 Ok(RenewResult::Rejected(_)) => return Ok(Attempt::Retry),
                 Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail)) if !is_unexpected => {
-                    tracing::debug!(name = %self.name, detail, "could not confirm a granted lease; trying again");
+                    tracing::debug!(name = %self.name, %detail, "could not confirm a granted lease; trying again");
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
             }
@@ -582,8 +492,10 @@ impl Acquisition {
             }
             RequestError::Stopped(reason) => AcquireError::Stopped { detail: stopped_before(&reason) },
             RequestError::Refused(detail) => AcquireError::Refused { name, detail },
-            RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail },
-            RequestError::Unknown(detail) => AcquireError::Unknown { name, detail, ttl: self.ttl },
+            RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail: detail.text },
+            RequestError::Unknown(detail) => {
+                AcquireError::Unknown { name, detail: detail.text, ttl: self.ttl }
+            }
             other @ RequestError::NotLeader { .. } => {
                 AcquireError::Unknown { name, detail: other.to_string(), ttl: self.ttl }
             }

@@ -10,7 +10,7 @@
 use super::cluster::{ClusterHandle, READ_TIMEOUT};
 use crate::{
     error::{MemberError, ReadError, RevokeError},
-    rpc::{Call, MemberReport, RequestError},
+    rpc::{Call, Cause, MemberReport, RequestError},
     runtime::BoxFuture,
     state_machine::{HolderInfo, NameReport, Outcome, Revocation},
     types::{
@@ -157,7 +157,9 @@ impl ClusterHandle {
             (Ok(Outcome::Revoked | Outcome::AlreadyRevoked), _) => Ok(true),
             (Ok(Outcome::NotHeld), _) => Ok(false),
             (Err(RequestError::Stopped(detail)), _) => Err(RevokeError::Stopped { detail }),
-            (Err(RequestError::Unavailable(detail)), _) => Err(RevokeError::Unavailable { name, detail }),
+            (Err(RequestError::Unavailable(detail)), _) => {
+                Err(RevokeError::Unavailable { name, detail: detail.text })
+            }
             (Err(RequestError::Refused(detail)), _) if !answer.repeated => {
                 Err(RevokeError::Refused { name, detail })
             }
@@ -238,12 +240,12 @@ impl ClusterHandle {
 impl From<RequestError> for MemberError {
     fn from(failure: RequestError) -> Self {
         match failure {
-            failure if Self::says_leases_are_released(&failure) => {
+            failure if failure.cause() == Cause::LeasesReleased => {
                 Self::Partial { detail: failure.to_string() }
             }
             RequestError::Refused(detail) => Self::Refused { detail },
             RequestError::Stopped(detail) => Self::Stopped { detail },
-            RequestError::Unknown(detail) => Self::Unknown { detail },
+            RequestError::Unknown(detail) => Self::Unknown { detail: detail.text },
             other => Self::Unavailable { detail: other.to_string() },
         }
     }

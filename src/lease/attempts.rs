@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The longest time between two copies.
-const SUSPICION_MAX: Duration = Duration::from_secs(5);
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// At the end of a request's time, its attempts end, too. They get this long to say whether they were sent.
 const LAST_RESULTS_TIME: Duration = Duration::from_millis(50);
 
@@ -34,14 +34,14 @@ impl AnswerTimes {
 
     /// The usual time for a change of a lease, and for a renewal or a read.
     pub(crate) fn usual(&self) -> UsualAnswers {
-        let others = self.others.get().min(SUSPICION_MAX);
-        UsualAnswers { change: self.changes.get().clamp(others, SUSPICION_MAX), other: others }
+        let others = self.others.get().min(HEDGE_DELAY_MAX);
+        UsualAnswers { change: self.changes.get().clamp(others, HEDGE_DELAY_MAX), other: others }
     }
 
     /// The time after which an answer to this request is missed: twice the usual one, but at least `least`. It doubles with each
     /// copy that was missed before.
-    pub(crate) fn suspicion(&self, request: &Request, least: Duration, missed: u32) -> Duration {
-        backoff(least.max(2 * self.of(request).get()), missed, SUSPICION_MAX.max(least))
+    pub(crate) fn hedge_delay(&self, request: &Request, least: Duration, missed: u32) -> Duration {
+        backoff(least.max(2 * self.of(request).get()), missed, HEDGE_DELAY_MAX.max(least))
     }
 
     /// Makes an attempt, and measures its answer.
@@ -137,7 +137,7 @@ impl<'a> Attempts<'a> {
                 Waited::Answered(response) => return retries.finish(response),
                 Waited::Failed => {}
                 Waited::Due => {
-                    retries.note_failure(&RequestError::Unknown("no answer has arrived".to_owned()));
+                    retries.note_failure(&RequestError::Unknown("no answer has arrived".into()));
                     break;
                 }
             }
@@ -180,7 +180,7 @@ mod tests {
     async fn refusal_beside_an_open_copy_leaves_the_effect_unknown() {
         let (mut attempts, mut retries) = (Attempts::default(), retries());
         attempts.start(pending());
-        attempts.start(ready(Err(RequestError::Unavailable("not sent".to_owned()))));
+        attempts.start(ready(Err(RequestError::Unavailable("not sent".into()))));
         assert!(matches!(attempts.wait(&mut retries, pending::<()>()).await, Waited::Failed));
         let end = attempts.time_out(retries, "no leader").await;
         assert!(matches!(end.response, Response::Failed(RequestError::Unknown(_))), "{end:?}");

@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use super::{acquisition::Acquisition, pending_releases::PendingRelease, requester::Requester};
+use super::{
+    acquisition::Acquisition, command_queue::BATCH_TIME_MAX, pending_releases::PendingRelease,
+    requester::Requester,
+};
 use crate::{
     rpc::{Call, RequestError},
     types::{LeaseId, NodeId},
@@ -64,7 +67,7 @@ impl OpenCancels {
 pub(super) struct CancelOnDrop {
     /// `None` if there is nothing to cancel any more.
     acquisition: Option<Arc<Acquisition>>,
-    id: LeaseId,
+    pub(super) id: LeaseId,
     /// The node id that requested the lease.
     pub(super) node: NodeId,
 }
@@ -102,7 +105,7 @@ impl Drop for CancelOnDrop {
         context.requester.spawn(Box::pin(async move {
             let requester = &*acquisition.context.requester;
             // A batch with the acquire is still sent for the others in it.
-            let timeout = acquisition.ttl + acquisition.context.batch_time_max();
+            let timeout = acquisition.ttl + BATCH_TIME_MAX;
             // After a failure the id stays open, and an acquisition that still runs tries again.
             let _ = acquisition.open_cancels.send(requester, id, timeout).await;
             drop(release);

@@ -4,21 +4,20 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
-//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `request_batches.rs` |
+//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `single_renewals.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
-//! | How does a request reach the cluster? | `request_batches.rs`, `requester.rs`, `retry.rs` |
+//! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `retry.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
 //! | How does a resource reject old holders? | `fence.rs` |
 
 mod acquire;
-mod acquire_slots;
 mod acquisition;
 mod admin;
 mod attempts;
-mod call_batcher;
 mod cancel_on_drop;
 mod cluster;
+mod command_queue;
 mod election;
 mod error;
 mod fence;
@@ -28,11 +27,11 @@ mod recall;
 mod recent_index;
 mod renewal_schedule;
 mod renewer;
-mod request_batches;
 mod requested_names;
 mod requester;
 mod retry;
 mod shards;
+mod single_renewals;
 mod state;
 pub(crate) mod time_limit;
 mod transfer;
@@ -53,12 +52,11 @@ use chrono::{DateTime, Utc};
 pub(crate) use self::{
     acquire::LeaseContext,
     attempts::{AnswerTimes, Attempts, UsualAnswers, Waited},
-    call_batcher::CallBatcher,
+    command_queue::CommandQueue,
     renewer::Renewer,
     requester::{FinalResponse, Requester},
     retry::{
-        RetryState, SHORT_ATTEMPT, call_once, classify_call_error, repeat_init, slow_link_allowance,
-        try_ask_once, try_call_once,
+        RetryState, SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once,
     },
     state::LeaseState,
 };
@@ -72,7 +70,11 @@ pub use self::{
     transfer::Transferred,
     watch::Watch,
 };
-use self::{pending_releases::PendingRelease, renewer::RenewalPolicy, request_batches::ReleaseReceiver};
+use self::{
+    command_queue::{Command, Reply},
+    pending_releases::PendingRelease,
+    renewer::RenewalPolicy,
+};
 use crate::{
     error::{ReleaseError, RenewError},
     expiry::holder::{LeaseLost, LossReason},
@@ -80,6 +82,9 @@ use crate::{
     runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
     types::{LeaseId, Name, NameSet, NodeId, Token},
 };
+
+/// How long a release is sent again. After that, the lease expires.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The right to a name, until its deadline. Returned by [`ClusterHandle::acquire`].
 ///
@@ -376,11 +381,11 @@ impl Lease {
     }
 
     /// After dropping this future, the release continues.
-    async fn wait_for_release(&self, receiver: ReleaseReceiver) -> Result<(), ReleaseError> {
+    async fn wait_for_release(&self, receiver: Reply) -> Result<(), ReleaseError> {
         let (name, ttl) = (|| self.name().clone(), || self.ttl());
         injected!(ReleaseAnsweredBeforeCommit => return Ok(()));
-        match receiver.await {
-            Ok(Ok(())) => Ok(()),
+        match receiver.await.map(|answer| answer.result) {
+            Ok(Ok(_)) => Ok(()),
             Ok(Err(RequestError::Refused(detail))) => Err(ReleaseError::Refused { name: name(), detail }),
             Ok(Err(failure)) => {
                 Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.to_string() })
@@ -393,7 +398,7 @@ impl Lease {
     }
 
     /// Ends the lease in this process, and sends its release. `None` if there is nothing to release.
-    fn begin_release(&self, exit_code: Option<i32>) -> Option<ReleaseReceiver> {
+    fn begin_release(&self, exit_code: Option<i32>) -> Option<Reply> {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return None;
         }
@@ -414,14 +419,16 @@ impl Lease {
         matches!(reason, Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }))
     }
 
-    fn request_release(&self, exit_code: Option<i32>) -> ReleaseReceiver {
+    fn request_release(&self, exit_code: Option<i32>) -> Reply {
         if let Err(stopped) = self.context.requester.check_running() {
             let (sender, receiver) = tokio::sync::oneshot::channel();
-            let _ = sender.send(Err(RequestError::Refused(stopped.to_string())));
+            let _ =
+                sender.send(requester::Answer::new(Err(RequestError::Refused(stopped.to_string())), false));
             return receiver;
         }
         let name = self.grant.set().is_none().then_some(self.name());
-        self.context.send_release(PendingRelease::begin(&self.context, name, self.grant.id), exit_code)
+        let release = PendingRelease::begin(&self.context, name, self.grant.id);
+        self.context.queue.push(Command::Release(release, exit_code), RELEASE_TIMEOUT).0
     }
 
     /// Releases the lease without waiting for the result.

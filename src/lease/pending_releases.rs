@@ -20,14 +20,18 @@ pub(crate) struct PendingReleases {
 }
 
 /// A release gets a token when someone waits for it, and cancels it at its end. A set has no name here, and counts as overlapping
-/// everything.
-type Releases = BTreeMap<(Option<Name>, LeaseId), Option<CancellationToken>>;
+/// everything. Names are known by their hashes, which are quicker to compare. A collision only makes a caller wait for one more release.
+type Releases = BTreeMap<(Option<u32>, LeaseId), Option<CancellationToken>>;
+
+fn key(name: Option<&Name>, id: LeaseId) -> (Option<u32>, LeaseId) {
+    (name.map(|name| crc32fast::hash(name.as_str().as_bytes())), id)
+}
 
 /// A release that has begun. Dropping it ends the release, whether it succeeded or not.
 pub(super) struct PendingRelease {
     context: Arc<LeaseContext>,
-    key: (Option<Name>, LeaseId),
-    is_alone: bool,
+    name: Option<Name>,
+    key: (Option<u32>, LeaseId),
 }
 
 impl PendingReleases {
@@ -41,7 +45,7 @@ impl PendingReleases {
             let mut releases = self.lock();
             let token = |end: &mut Option<CancellationToken>| end.get_or_insert_default().clone();
             let mut of = |name: Option<&Name>| -> Vec<_> {
-                let id = |bits| (name.cloned(), LeaseId::from_bits(bits));
+                let id = |bits| key(name, LeaseId::from_bits(bits));
                 releases.range_mut(id(0)..=id(u128::MAX)).map(|(_, end)| token(end)).collect()
             };
             if name.is_some() {
@@ -58,25 +62,18 @@ impl PendingReleases {
 
 impl PendingRelease {
     pub(super) fn begin(context: &Arc<LeaseContext>, name: Option<&Name>, id: LeaseId) -> Self {
-        let key = (name.cloned(), id);
-        let mut releases = context.pending_releases.lock();
-        let is_alone = releases.is_empty();
-        releases.entry(key.clone()).or_default();
-        Self { context: context.clone(), key, is_alone }
+        let key = key(name, id);
+        context.pending_releases.lock().entry(key).or_default();
+        Self { context: context.clone(), name: name.cloned(), key }
     }
 
     /// `None` for a set.
     pub(super) fn name(&self) -> Option<&Name> {
-        self.key.0.as_ref()
+        self.name.as_ref()
     }
 
     pub(super) fn lease_id(&self) -> LeaseId {
         self.key.1
-    }
-
-    /// Whether no other release was pending when it began.
-    pub(super) fn is_alone(&self) -> bool {
-        self.is_alone
     }
 }
 

@@ -5,66 +5,44 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use super::{acquire::LeaseContext, call_batcher::CallBatcher};
+use super::requester::Requester;
 use crate::{
     rpc::RequestError,
     runtime::{Stopwatch, lock},
     types::NodeId,
 };
 
-/// The cluster remembers ended lease ids for about a second at its highest speed.
+/// About the time for which the cluster remembers ended lease ids at its highest speed.
 const AGE_MAX: Duration = Duration::from_millis(500);
 
 /// See the module's documentation.
+#[derive(Default)]
 pub(super) struct RecentIndex {
     /// The node id that has asked for it, which tells the cluster, and the time since the answer.
     known: Mutex<Option<(NodeId, u64, Stopwatch)>>,
-    requests: CallBatcher<(), u64>,
-}
-
-impl Default for RecentIndex {
-    fn default() -> Self {
-        Self { known: Mutex::default(), requests: CallBatcher::new(usize::MAX) }
-    }
 }
 
 impl RecentIndex {
-    /// The cluster has found it too old.
-    pub(super) fn forget(&self) {
-        *lock(&self.known) = None;
+    /// The cluster has found the indexes below this one too old.
+    pub(super) fn forget_below(&self, horizon: u64) {
+        lock(&self.known).take_if(|(_, index, _)| *index < horizon);
     }
-}
 
-impl LeaseContext {
     /// An index that was applied before this returns, in the cluster of `node` or a later one.
-    pub(super) async fn seen_index(&self, node: NodeId, timeout: Duration) -> Result<u64, RequestError> {
-        if !self.requester.is_remote() {
-            return self.requester.applied_index(timeout).await;
-        }
-        let known = *lock(&self.index.known);
+    pub(super) async fn read(
+        &self,
+        requester: &dyn Requester,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<u64, RequestError> {
+        let known = *lock(&self.known);
         if let Some((_, index, _)) = known.filter(|(of, _, age)| *of == node && age.elapsed() < AGE_MAX) {
             return Ok(index);
         }
-        // Boxed, so that the futures of all other acquires stay small.
-        let index = Box::pin(self.ask_for_index(timeout)).await?;
-        *lock(&self.index.known) = Some((node, index, Stopwatch::start()));
-        Ok(index)
-    }
-
-    /// Acquires that begin at the same time share one request.
-    async fn ask_for_index(&self, timeout: Duration) -> Result<u64, RequestError> {
-        let began = Stopwatch::start();
-        if let Some(within) = self.batch_timeout(timeout).filter(|_| self.slots.taken() > 1) {
-            let shared = self.index.requests.call((), within, |batch| {
-                let requester = self.requester.clone();
-                self.requester.spawn_abortable(batch.send(move |calls| async move {
-                    Ok(vec![Ok(requester.applied_index(within).await?); calls.len()])
-                }));
-            });
-            if let Ok(index) = shared.await {
-                return Ok(index);
-            }
+        let index = requester.applied_index(timeout).await?;
+        if requester.is_remote() {
+            *lock(&self.known) = Some((node, index, Stopwatch::start()));
         }
-        self.requester.applied_index(timeout.saturating_sub(began.elapsed())).await
+        Ok(index)
     }
 }

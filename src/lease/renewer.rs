@@ -498,19 +498,20 @@ impl Renewer {
             return;
         }
         let least = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let suspicion = (2 * requester.usual_answers().other).min(shortest_ttl / RENEWALS_PER_TTL).max(least);
+        let hedge_delay =
+            (2 * requester.usual_answers().other).min(shortest_ttl / RENEWALS_PER_TTL).max(least);
         // A slow answer may be too late for the shortest lease, and still save the others.
-        let timeout = (longest_ttl - longest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(suspicion);
+        let timeout = (longest_ttl - longest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(hedge_delay);
         let (call, sent) = (Call::renew(ids.clone()), self.clock.now());
         let mut answer = requester.ask_urgently(call.request(), timeout, least / 2);
-        let (answer, is_late) = match runtime::timeout(suspicion, answer.as_mut()).await {
+        let (answer, is_late) = match runtime::timeout(hedge_delay, answer.as_mut()).await {
             Ok(answer) => (answer, false),
             Err(runtime::TimedOut) => {
                 self.handle_silence(message, &ids);
                 (answer.await, true)
             }
         };
-        injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + suspicion } else { sent });
+        injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + hedge_delay } else { sent });
         match call.reply(answer.response) {
             Ok(results) if results.len() == ids.len() => self.handle_results(message, &ids, results, sent),
             _ if is_late => {}

@@ -1,6 +1,6 @@
 //! [`Requester`]: how this process sends requests to its cluster. All code for leases uses it.
 //!
-//! `acquisition.rs` sends an acquire with [`Call::send`], which calls [`Requester::ask`]. The implementations:
+//! `command_queue/batch.rs` sends an acquire with [`Call::send`], which calls [`Requester::ask`]. The implementations:
 //!
 //! - `src/agent/requests/router.rs`: an agent sends the request to the leader.
 //! - `src/agent/current_node.rs`: the same for `Agent`, whose node may be replaced by a new one.
@@ -52,6 +52,10 @@ pub(crate) struct Answer<R> {
 }
 
 impl<R> Answer<R> {
+    pub(super) fn new(result: Result<R, RequestError>, repeated: bool) -> Self {
+        Self { result, repeated, is_for_old_cluster: false, is_unexpected: false }
+    }
+
     /// The answer if an attempt before all of its own may have had an effect.
     pub(super) fn after_unknown_attempt(self) -> Self {
         let result = self.result.map_err(|failure| match failure {
@@ -65,8 +69,14 @@ impl<R> Answer<R> {
 impl<R> Call<R> {
     /// Sends the call with [`Requester::ask`].
     pub(crate) async fn send(&self, requester: &dyn Requester, timeout: Duration) -> Answer<R> {
-        let FinalResponse { response, repeated, is_for_old_cluster } =
-            requester.ask(self.request(), timeout).await;
+        self.answer(requester.ask(self.request(), timeout).await)
+    }
+
+    /// The answer in the response to this call.
+    pub(crate) fn answer(
+        &self,
+        FinalResponse { response, repeated, is_for_old_cluster }: FinalResponse,
+    ) -> Answer<R> {
         let has_failed = matches!(response, Response::Failed(_));
         let result = self.reply(response);
         Answer { is_unexpected: result.is_err() && !has_failed, result, repeated, is_for_old_cluster }
@@ -97,9 +107,9 @@ pub(crate) trait Requester: Send + Sync + 'static {
         self.stop_reason().map_or(Ok(()), |reason| Err(RequestError::Stopped(stopped_before(&reason))))
     }
 
-    /// The shortest time for which a [batch](super::request_batches) is sent. `None` if it can't send batches now.
-    fn batch_timeout(&self) -> Option<Duration> {
-        None
+    /// Whether its agent takes several commands in one request.
+    fn takes_batches(&self) -> bool {
+        true
     }
 
     /// How many acquires it should send at a time.

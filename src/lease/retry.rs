@@ -26,14 +26,13 @@ use crate::{
     codec,
     config::timers::MEASURED_DELAY_MAX,
     error::InitError,
-    rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
+    rpc::{
+        CHECK_THE_MAJORITY, Call, Cause, Detail, REQUEST, Request, RequestError, Response, TimedRequest, code,
+    },
     runtime,
     runtime::clock::Clock,
     state_machine::Acquire,
-    transport::{
-        CallError, ConnectionClass, Payload, Peer, Transport,
-        error::{says_agent_is_full, says_credentials_have_expired},
-    },
+    transport::{CallError, ConnectionClass, Payload, Peer, Transport},
     types::{ClusterId, Deadline, Moment, backoff, floor_ms, round_to_ms},
 };
 
@@ -47,8 +46,6 @@ const RESPONSE_FRACTION: u32 = 8;
 /// An attempt with less time may fail only for that. The error then names the failure of an attempt before.
 pub(crate) const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
 
-const ADVICE: &str = "check that a majority of the agents is running and connected";
-
 /// The state of a request that is sent until it is answered or its time is over.
 pub(crate) struct RetryState {
     timeout: Duration,
@@ -56,7 +53,7 @@ pub(crate) struct RetryState {
     /// Whether an earlier copy may have taken effect, or the clock went back. Then the caller must not count a ttl from its
     /// own reading of the clock.
     repeated: bool,
-    last_failure: Option<String>,
+    last_failure: Option<Detail>,
     /// Whether an agent has answered that it finds no majority.
     has_heard_of_no_majority: bool,
     /// The last failure, if it is the refusal of an overloaded agent.
@@ -99,8 +96,8 @@ impl RetryState {
         self.repeated |= matches!(failure, RequestError::Unknown(_));
         self.overload = failure.is_overload().then(|| failure.clone());
         if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
-            let text = self.last_failure.insert(failure.to_string());
-            self.has_heard_of_no_majority |= text.contains(ADVICE);
+            self.last_failure = Some(failure.cause().with(failure));
+            self.has_heard_of_no_majority |= failure.cause() == Cause::NoMajority;
         }
     }
 
@@ -135,35 +132,23 @@ impl RetryState {
     /// The request is for an earlier cluster, and is not sent to the present one.
     pub(crate) fn finish_for_old_cluster(self) -> FinalResponse {
         let detail = "another cluster has replaced the one that the request was for; ask again";
-        FinalResponse::for_old_cluster(RequestError::Unavailable(detail.to_owned()), self.repeated)
+        FinalResponse::for_old_cluster(RequestError::Unavailable(detail.to_owned().into()), self.repeated)
     }
 
     /// The time is over. `asked` begins the error text: `no leader`, for example.
     pub(crate) fn time_out(self, asked: &str) -> FinalResponse {
         let Self { timeout, repeated, last_failure, has_heard_of_no_majority, .. } = self;
-        let last_failure = last_failure.unwrap_or_else(|| "there was no agent to ask".to_owned());
+        let last_failure = last_failure.unwrap_or_else(|| "there was no agent to ask".into());
         let verb = if has_heard_of_no_majority { "reached a majority" } else { "answered" };
-        let mut detail = format!("{asked} {verb} within {:?} ({last_failure})", round_to_ms(timeout));
-        // The asked agent may have failed in the same way, and have given this advice.
-        if !last_failure.contains(ADVICE)
-            && !says_agent_is_full(&last_failure)
-            && !says_credentials_have_expired(&last_failure)
-        {
-            detail = format!("{detail}; {ADVICE}");
-        }
+        let text = format!("{asked} {verb} within {:?} ({last_failure})", round_to_ms(timeout));
+        // The text of a known cause has its own advice.
+        let detail = match last_failure.cause {
+            Cause::Other => Cause::NoMajority.with(format_args!("{text}; {CHECK_THE_MAJORITY}")),
+            cause => cause.with(text),
+        };
         let failure =
             if repeated { RequestError::Unknown(detail) } else { RequestError::Unavailable(detail) };
         FinalResponse::new(Response::Failed(failure), repeated)
-    }
-}
-
-/// Translates the failure of a call into its meaning for the request: no effect, unknown effect, or refused for good.
-pub(crate) fn classify_call_error(error: &CallError) -> RequestError {
-    match error {
-        CallError::Unknown { .. } => RequestError::Unknown(error.to_string()),
-        CallError::TooLarge { .. } => RequestError::Refused(error.to_string()),
-        // A refusal comes from the peer's handler, before the request had an effect.
-        CallError::NotSent { .. } | CallError::Refused { .. } => RequestError::Unavailable(error.to_string()),
     }
 }
 
@@ -200,7 +185,7 @@ pub(crate) async fn call_once<R>(
     call: &Call<R>,
     timeout: Duration,
 ) -> Result<R, RequestError> {
-    try_call_once(transport, address, call, timeout).await.map_err(|error| classify_call_error(&error))?
+    try_call_once(transport, address, call, timeout).await.map_err(|error| RequestError::from(&error))?
 }
 
 /// The same as [`call_once`], but the outer error is that of the transport.
@@ -237,11 +222,11 @@ pub(crate) async fn try_ask_once(
         Ok(payload) => match codec::decode(&payload) {
             // The asked agent has stopped, not this one. It may have forwarded the request before.
             Ok(Response::Failed(RequestError::Stopped(detail))) => {
-                RequestError::Unknown(format!("the agent at {address} has stopped: {detail}"))
+                RequestError::Unknown(format!("the agent at {address} has stopped: {detail}").into())
             }
             Ok(response) => return Ok(response),
             Err(error) => {
-                RequestError::Unknown(format!("the response from {address} can't be decoded: {error}"))
+                RequestError::Unknown(format!("the response from {address} can't be decoded: {error}").into())
             }
         },
         Err(CallError::Refused { .. }) if is_too_old.load(Ordering::Relaxed) => {
@@ -275,8 +260,8 @@ mod tests {
 
     #[test]
     fn timeout_is_unavailable_only_if_no_attempt_can_have_had_an_effect() {
-        let unavailable = || RequestError::Unavailable("not reachable".to_owned());
-        let unknown = || RequestError::Unknown("no response".to_owned());
+        let unavailable = || RequestError::Unavailable("not reachable".into());
+        let unknown = || RequestError::Unknown("no response".into());
         assert!(matches!(error_after(&[]), RequestError::Unavailable(_)));
         assert!(matches!(
             error_after(&[unavailable(), RequestError::NotLeader { leader: None }]),
@@ -289,26 +274,28 @@ mod tests {
     fn full_agent_names_its_quota_and_no_majority() {
         let text_after = |reason| {
             let error = CallError::NotSent { address: "a:1".to_owned(), reason };
-            error_after(&[classify_call_error(&error)]).to_string()
+            error_after(&[RequestError::from(&error)]).to_string()
         };
         let busy = text_after(NotSentReason::Busy);
-        assert!(busy.contains("`requests_per_peer`") && !busy.contains(ADVICE), "{busy}");
-        assert!(text_after(NotSentReason::Unreachable { detail: String::new() }).contains(ADVICE));
+        assert!(busy.contains("`requests_per_peer`") && !busy.contains(CHECK_THE_MAJORITY), "{busy}");
+        assert!(
+            text_after(NotSentReason::Unreachable { detail: String::new() }).contains(CHECK_THE_MAJORITY)
+        );
     }
 
     #[test]
     fn error_names_the_last_attempt_that_had_enough_time() {
         let mut retries = RetryState::new(Moment::ZERO, Duration::from_secs(1));
-        retries.note_failure(&RequestError::Unavailable("not permitted".to_owned()));
+        retries.note_failure(&RequestError::Unavailable("not permitted".into()));
         retries.remaining(Moment::from_nanos(999_000_000));
-        retries.note_failure(&RequestError::Unavailable("not connected in time".to_owned()));
+        retries.note_failure(&RequestError::Unavailable("not connected in time".into()));
         let Response::Failed(failure) = retries.time_out("no agent").response else { panic!() };
         assert!(failure.to_string().contains("not permitted"), "{failure}");
     }
 
     #[test]
     fn agent_that_finds_no_majority_is_not_called_silent() {
-        let silence = || RequestError::Unavailable("not reachable".to_owned());
+        let silence = || RequestError::Unavailable("not reachable".into());
         let own = error_after(&[silence()]);
         assert!(own.to_string().starts_with("no agent answered within"), "{own}");
         let error = error_after(&[silence(), own, silence()]);
@@ -319,7 +306,7 @@ mod tests {
     fn advice_is_given_once() {
         let own = error_after(&[]);
         let text = error_after(&[own]).to_string();
-        assert_eq!(text.matches(ADVICE).count(), 1, "{text}");
+        assert_eq!(text.matches(CHECK_THE_MAJORITY).count(), 1, "{text}");
     }
 
     #[test]

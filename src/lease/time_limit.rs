@@ -10,7 +10,7 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The times of one acquire, counted from its beginning. `None` is no limit.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TimeLimit {
-    /// Until then the call waits: in the queue, for a slot, and for another attempt.
+    /// Until then the call waits: in the queue, for its turn to be sent, and for another attempt.
     pub(super) wait: Option<Duration>,
     /// Until then it accepts the answers of the cluster. So a free name is granted with a limit below a round trip.
     pub(super) answer: Option<Duration>,

@@ -189,7 +189,7 @@ impl Cursor {
                 // No change is missed, because the next request continues after the same index.
                 Err(RequestError::Unavailable(reason) | RequestError::Unknown(reason)) if !self.is_stale => {
                     self.is_stale = true;
-                    tracing::warn!(filter = ?self.filter, reason, "a watch is stale: it reports no changes until it reaches a majority again");
+                    tracing::warn!(filter = ?self.filter, %reason, "a watch is stale: it reports no changes until it reaches a majority again");
                 }
                 Err(failure) => {
                     let response = Response::Failed(failure);

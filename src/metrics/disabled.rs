@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{error::AcquireError, expiry::holder::LossReason, rpc::RenewResult, types::AgentName};
 
-pub(crate) fn record_acquire(_: Result<(), &AcquireError>, _: Duration) {}
+pub(crate) fn record_acquire(_: Result<(), &AcquireError>, _: impl FnOnce() -> Duration) {}
 
 pub(crate) fn add_held_leases(_: f64) {}
 

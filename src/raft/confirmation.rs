@@ -29,8 +29,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LeadershipProof {
     pub(crate) term: u64,
-    /// A replica that has applied this index gives linearizable reads.
-    pub(crate) read_index: u64,
+    /// A replica that has applied this entry gives linearizable reads.
+    pub(crate) last_entry: u64,
 }
 
 /// When links become slow, TCP holds new messages back until an old one is acknowledged. So the first answers take two round trips.
@@ -63,7 +63,7 @@ impl Consensus {
         match self.raft.get_read_linearizer(policy).await {
             Ok(linearizer) => {
                 let read = linearizer.read_log_id();
-                Ok(LeadershipProof { term: read.committed_leader_id().term, read_index: read.index() })
+                Ok(LeadershipProof { term: read.committed_leader_id().term, last_entry: read.index() })
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(not_leader(&forward))
@@ -135,7 +135,7 @@ impl Consensus {
             // An entry of its own term comes after all that earlier leaders have committed.
             let committed = state.local_committed().filter(|id| id.committed_leader_id().term == term)?;
             let leads = state.server_state.is_leader() && state.vote_ref().leader_id.term == term;
-            (leads && is_quorum).then_some(LeadershipProof { term, read_index: committed.index })
+            (leads && is_quorum).then_some(LeadershipProof { term, last_entry: committed.index })
         });
         proof.await?
     }

@@ -86,7 +86,7 @@ pub(crate) struct StoppedMember {
     pub(crate) members: BTreeMap<NodeId, (Member, bool)>,
     /// The term of its last entry.
     pub(crate) last_term: u64,
-    /// The index of its last entry.
+    /// The [index](super::replica) of its last command. No entry has a larger number.
     pub(crate) last_index: u64,
     /// The last index that it knows to be committed. Later entries may be committed, too.
     pub(crate) committed_index: u64,
@@ -128,6 +128,12 @@ impl StoppedMember {
                 format!("it ends at {last:?}, but the log starts after {purged:?}"),
             ));
         }
+        // By how much the indexes of commands are ahead of the numbers of entries.
+        let ahead = || {
+            let reading = replica.read();
+            reading.index() - reading.entry()
+        };
+        let mut ahead_at_commit = ahead();
         for (_, bytes) in &recovered.entries {
             let entry: Entry = decoded("an entry of the log", bytes)?;
             let id = entry.log_id();
@@ -139,7 +145,7 @@ impl StoppedMember {
             }
             match &entry.payload {
                 EntryPayload::Normal(proposal) => {
-                    let _ = replica.apply(id.index, term_of(id), &proposal.0);
+                    let _ = replica.apply(id.index, term_of(id), proposal);
                 }
                 EntryPayload::Blank => replica.skip(id.index, term_of(id)),
                 EntryPayload::Membership(new) => {
@@ -150,6 +156,9 @@ impl StoppedMember {
                 }
             }
             last = Some(id);
+            if committed.is_some_and(|committed| id.index <= committed.index) {
+                ahead_at_commit = ahead();
+            }
         }
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let members = membership
@@ -161,8 +170,8 @@ impl StoppedMember {
             table,
             members,
             last_term: last.map_or(0, term_of),
-            last_index: last.map_or(0, |id| id.index),
-            committed_index: committed.map_or(0, |id| id.index),
+            last_index: last.map_or(0, |id| id.index.saturating_add(ahead())),
+            committed_index: committed.map_or(0, |id| id.index.saturating_add(ahead_at_commit)),
             term: vote.map_or(0, |vote| vote.leader_id.term).max(last.map_or(0, term_of)),
         })
     }
@@ -210,7 +219,7 @@ fn term_of(id: LogId) -> u64 {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{state_machine_adapter::StateMachineAdapter, types::Proposal};
+    use super::super::{proposal::Proposal, state_machine_adapter::StateMachineAdapter};
     use super::*;
     use crate::{
         state_machine::{Acquire, Command, Entry as TableEntry},
@@ -222,7 +231,7 @@ mod tests {
     }
 
     fn entry(term: u64, index: u64, command: Command) -> (u64, Bytes) {
-        let proposal = Proposal(Arc::new(TableEntry { wall_unix_ms: 1, command }));
+        let proposal = Proposal::from(TableEntry { wall_unix_ms: 1, command });
         let entry = Entry { log_id: id(term, index), payload: EntryPayload::Normal(proposal) };
         (index, codec::encode(&entry).into())
     }
@@ -317,7 +326,7 @@ mod tests {
         assert_eq!(again.members, BTreeMap::from([(node, (member, true))]));
         assert_eq!((again.table.counts().leases, again.table.last_token()), (2, Some(Token::new(99))));
         let (journal, snapshot) = (Arc::new(journal), recovered.snapshot.clone());
-        let mut log = super::super::log::Log::new(journal.clone(), recovered, usize::MAX).unwrap();
+        let mut log = super::super::log::Log::new(journal.clone(), recovered, Default::default()).unwrap();
         let state = log.get_log_state().await.unwrap();
         assert_eq!(state.last_log_id, state.last_purged_log_id);
         assert_eq!(state.last_log_id, Some(id(3, 3 + RECOVERY_INDEX_GAP)));

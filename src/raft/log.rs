@@ -18,7 +18,7 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::{
         Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -33,12 +33,12 @@ use tokio::sync::Notify;
 
 use super::{
     disk_monitor::{DiskDelay, DiskMonitor},
+    settings::Compaction,
     types::{Entry, LogId, Member, Types, Vote},
 };
 use crate::{
     codec,
     runtime::Tasks,
-    state_machine::{Acquire, Command},
     storage::{Journal, RecoveredState},
     types::{
         limits::{ENTRIES_PER_APPEND_MAX, MEMBERSHIP_BYTES_PER_APPEND},
@@ -48,6 +48,10 @@ use crate::{
 
 /// This many of the latest entries stay decoded. A follower that pauses lacks more than one message of them.
 const DECODED_MAX: usize = 2 * ENTRIES_PER_APPEND_MAX as usize;
+/// The same for the commands that they have after their first one.
+const DECODED_COMMANDS_MAX: u64 = 4 * ENTRIES_PER_APPEND_MAX;
+/// In limits for the length of the log, this many further commands of an entry count as one more entry. They take about as much memory.
+const COMMANDS_PER_ENTRY: u64 = 2;
 const USUAL_ENTRY_BYTES: usize = 96;
 
 /// The log of one node. Clones share it: openraft uses one as the log, and others as readers.
@@ -64,15 +68,33 @@ pub(crate) struct Log {
 /// How much the log has grown since the last call of [`Log::wait_until_large`] returned.
 struct Growth {
     bytes: AtomicUsize,
-    bytes_max: usize,
+    /// openraft counts the entries, and so their first commands.
+    other_commands: AtomicU64,
+    limits: Compaction,
     exceeded: Notify,
 }
 
 impl Growth {
-    fn add(&self, bytes: usize) {
-        if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.bytes_max {
+    fn add(&self, bytes: usize, other_commands: u64) {
+        let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let commands = self.other_commands.fetch_add(other_commands, Ordering::Relaxed) + other_commands;
+        if bytes >= self.limits.bytes || commands / COMMANDS_PER_ENTRY >= self.limits.entries {
             self.exceeded.notify_one();
         }
+    }
+}
+
+/// What is known of an entry without decoding it.
+struct Header {
+    leader: CommittedLeaderIdOf<Types>,
+    /// [`Cache::other_commands`] before this entry.
+    other_commands_before: u64,
+}
+
+fn other_commands(entry: &Entry) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.other_commands(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
 
@@ -81,8 +103,10 @@ struct Cache {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    /// Without gaps. The header of each entry is its term.
-    entries: RecordQueue<CommittedLeaderIdOf<Types>>,
+    /// Without gaps.
+    entries: RecordQueue<Header>,
+    /// Counts the commands that entries have after their first one. Only differences have a meaning.
+    other_commands: u64,
     /// The index of the first entry, while there is one. It is the one after `purged`.
     first: u64,
     /// The last of these entries.
@@ -107,15 +131,27 @@ impl Cache {
     /// The id of the entry with this index, if the log has one.
     fn id_at(&self, index: u64) -> Option<LogId> {
         let position = usize::try_from(index.checked_sub(self.first_index())?).ok()?;
-        self.entries.get(position).map(|(leader, _)| LogId::new(*leader, index))
+        self.entries.get(position).map(|(header, _)| LogId::new(header.leader, index))
+    }
+
+    /// [`other_commands`](Self::other_commands) before this entry, or before the nearest one that the log has.
+    fn other_commands_before(&self, index: u64) -> u64 {
+        let position = usize::try_from(index.saturating_sub(self.first_index())).unwrap_or(usize::MAX);
+        self.entries.get(position).map_or(self.other_commands, |(header, _)| header.other_commands_before)
     }
 
     fn push(&mut self, entry: Entry, bytes: &[u8]) {
         if self.entries.len() == 0 {
             self.first = entry.index();
         }
-        self.entries.push_back(*entry.log_id.committed_leader_id(), bytes);
-        if self.decoded.len() == DECODED_MAX {
+        let (leader, end) = (*entry.log_id.committed_leader_id(), entry.index() + 1);
+        self.entries.push_back(Header { leader, other_commands_before: self.other_commands }, bytes);
+        self.other_commands += other_commands(&entry);
+        while self.decoded.len() >= DECODED_MAX
+            || !self.decoded.is_empty()
+                && self.other_commands - self.other_commands_before(end - 1 - self.decoded.len() as u64)
+                    > DECODED_COMMANDS_MAX
+        {
             self.decoded.pop_front();
         }
         self.decoded.push_back(entry);
@@ -163,7 +199,7 @@ fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: Option<Bytes>) -> i
 }
 
 impl Log {
-    /// Creates the log from the content of the journal. It is large when it has grown by `bytes_max`.
+    /// Creates the log from the content of the journal. It is large when it has grown by one of the `limits`.
     ///
     /// # Errors
     /// `InvalidData` if a record has the right checksum, but is no entry, vote or log id of this version, or if
@@ -171,14 +207,15 @@ impl Log {
     pub(crate) fn new(
         journal: Arc<dyn Journal>,
         recovered: RecoveredState,
-        bytes_max: usize,
+        limits: Compaction,
     ) -> io::Result<Self> {
-        let growth = Growth { bytes: AtomicUsize::new(0), bytes_max, exceeded: Notify::new() };
+        let growth = Growth { bytes: 0.into(), other_commands: 0.into(), limits, exceeded: Notify::new() };
         let mut cache = Cache {
             vote: decode("the vote", recovered.vote)?,
             committed: decode("the commit mark", recovered.committed)?,
             purged: decode("the purge mark", recovered.purged.map(|(_, mark)| mark))?,
             entries: RecordQueue::default(),
+            other_commands: 0,
             first: 0,
             decoded: VecDeque::new(),
             durable_end: 0,
@@ -202,7 +239,7 @@ impl Log {
                     ),
                 ));
             }
-            growth.add(bytes.len());
+            growth.add(bytes.len(), other_commands(&entry));
             cache.push(entry, &bytes);
         }
         cache.durable_end = cache.end_index();
@@ -225,10 +262,24 @@ impl Log {
         cache.end_index().checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged)
     }
 
-    /// Waits until the log has grown by many bytes since the last call returned.
+    /// Waits until the log has grown by many bytes or commands since the last call returned.
     pub(super) async fn wait_until_large(&self) {
         self.growth.exceeded.notified().await;
         self.growth.bytes.store(0, Ordering::Relaxed);
+        self.growth.other_commands.store(0, Ordering::Relaxed);
+    }
+
+    /// How many commands the entries after `after`, up to `last`, have besides their first ones. Purged entries don't count.
+    pub(super) fn other_commands_between(&self, after: u64, last: u64) -> u64 {
+        let cache = self.read();
+        let up_to = |index: u64| cache.other_commands_before(index.saturating_add(1));
+        up_to(last).saturating_sub(up_to(after))
+    }
+
+    /// The number of these entries for the purpose of a limit: an entry with many commands counts as several.
+    pub(super) fn length_between(&self, after: u64, last: u64) -> u64 {
+        last.saturating_sub(after)
+            .saturating_add(self.other_commands_between(after, last) / COMMANDS_PER_ENTRY)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Cache> {
@@ -287,7 +338,7 @@ impl RaftLogReader<Types> for Log {
 
     /// Returns entries for one follower. The network sends as many of them as fit into a message.
     ///
-    /// Entries with a membership or a set of names can be large, so copying and encoding many of them would take long. Their
+    /// Entries with a membership, a set of names or many commands can be large, so copying and encoding many of them would take long. Their
     /// size is limited here.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut bytes = 0;
@@ -297,10 +348,8 @@ impl RaftLogReader<Types> for Log {
                 // Besides the texts, a member has at most two node ids, two lengths and a flag.
                 let member_bytes = |(_, m): (&_, &Member)| m.agent.len() + m.addr.len() + 32;
                 bytes += membership.nodes().map(member_bytes).sum::<usize>();
-            } else if let Ok(Entry { payload: EntryPayload::Normal(proposal), .. }) = entry
-                && let Command::Acquire(Acquire { set: Some(set), .. }) = &proposal.0.command
-            {
-                bytes += set.bytes();
+            } else if let Ok(Entry { payload: EntryPayload::Normal(proposal), .. }) = entry {
+                bytes += proposal.large_bytes();
             }
             before < MEMBERSHIP_BYTES_PER_APPEND
         };
@@ -358,6 +407,7 @@ impl RaftLogStorage<Types> for Log {
         };
         let entries: Vec<_> = entries.map(encode).collect();
         let buffer = Bytes::from(buffer);
+        let commands = entries.iter().map(|(entry, _)| other_commands(entry)).sum();
         let mut records = Vec::with_capacity(entries.len());
         {
             let mut cache = self.write();
@@ -371,7 +421,7 @@ impl RaftLogStorage<Types> for Log {
                 records.push((index, bytes));
             }
         }
-        self.growth.add(buffer.len());
+        self.growth.add(buffer.len(), commands);
         let end = records.last().map_or(0, |(index, _)| index + 1);
         // The callback holds only the cache. A clone of the log would own the journal, and the journal's own thread
         // must not drop its last owner.
@@ -394,6 +444,7 @@ impl RaftLogStorage<Types> for Log {
         {
             let mut cache = self.write();
             let keep = last.map_or(0, |index| (index + 1).saturating_sub(cache.first_index()));
+            cache.other_commands = cache.other_commands_before(cache.first_index() + keep);
             cache.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
             cache.decoded.retain(|entry| Some(entry.index()) <= last);
             cache.durable_end = cache.durable_end.min(cache.end_index());

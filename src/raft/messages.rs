@@ -204,7 +204,7 @@ pub(super) struct LeaderState {
     pub(super) term: u64,
     /// If not, the member should elect another leader.
     pub(super) has_quorum: bool,
-    /// The index of the last committed entry.
+    /// The index of the last committed command.
     pub(super) committed: u64,
     /// The round trip between the two.
     pub(super) round_trip: Duration,

@@ -15,7 +15,8 @@ pub(crate) mod messages;
 mod network;
 mod pending_acquires;
 mod probe;
-mod proposals;
+mod proposal;
+mod proposal_queue;
 mod receiver;
 mod replica;
 mod replication;
@@ -51,7 +52,7 @@ use openraft::{
     type_config::alias::WatchReceiverOf,
 };
 
-pub(crate) use self::replica::{ApplyListener, Replica, TableReadGuard};
+pub(crate) use self::replica::{ApplyListener, EventOrigin, Replica, TableReadGuard};
 #[cfg(feature = "test-support")]
 pub(crate) use self::tests::fuzz;
 pub(crate) use self::{
@@ -69,14 +70,14 @@ use self::{
     log::Log,
     membership::AddressBook,
     network::Network,
-    proposals::ProposalQueue,
+    proposal_queue::ProposalQueue,
     replication::PacerFactory,
     shared_elections::SharedElections,
     state_machine_adapter::StateMachineAdapter,
     types::{Handle, Metrics, Types},
 };
 use crate::{
-    config::{Quotas, Timing},
+    config::{Quotas, Timing, timers::ANSWER_TIME_MAX},
     runtime::{self, Tasks, injected_bug::injected, watch},
     storage::{Journal, RecoveredState},
     transport::Transport,
@@ -151,7 +152,7 @@ impl Consensus {
     ) -> io::Result<(Self, PersistedState)> {
         let config = settings::openraft_config(timing, compaction).map_err(io::Error::other)?;
         let snapshot = recovered.snapshot.take();
-        let log = Log::new(journal.clone(), recovered, compaction.bytes)?.with_background(tasks.clone());
+        let log = Log::new(journal.clone(), recovered, compaction)?.with_background(tasks.clone());
         let persisted = PersistedState { has_voted: log.has_voted(), has_log: log.has_entries() };
         let has_started = Arc::new(AtomicBool::new(false));
         let state_machine =
@@ -171,7 +172,7 @@ impl Consensus {
             .map_err(io::Error::other)?;
         let raft: Handle = Arc::new(Box::new(raft));
         has_started.store(true, Ordering::Release);
-        tasks.spawn(compact_large_log(log.clone(), raft.clone()));
+        tasks.spawn(compact_large_log(log.clone(), raft.clone(), compaction.kept));
         addresses.fill(raft.metrics());
         let (announced_leader, announced) = watch::channel(None);
         let leadership = LeadershipWatch::new(raft.metrics(), announced, &tasks);
@@ -246,11 +247,29 @@ impl Consensus {
         self.leadership.clone()
     }
 
-    /// The number of committed entries that this node has not applied yet, as far as it knows.
-    pub(crate) fn unapplied_entries(&self) -> u64 {
-        let metrics = self.metrics.borrow_watched();
-        let index = |id: &Option<types::LogId>| id.as_ref().map_or(0, |id| id.index);
-        index(&metrics.cluster_committed).saturating_sub(index(&metrics.last_applied))
+    /// The number of committed commands that this node has not applied yet, as far as it knows. An entry that it lacks counts as one.
+    pub(crate) fn unapplied_commands(&self) -> u64 {
+        let (applied, committed) = {
+            let metrics = self.metrics.borrow_watched();
+            let entry = |id: &Option<types::LogId>| id.as_ref().map_or(0, |id| id.index);
+            (entry(&metrics.last_applied), entry(&metrics.cluster_committed))
+        };
+        committed.saturating_sub(applied) + self.log.other_commands_between(applied, committed)
+    }
+
+    /// The [index](replica) of the last command in this entry. If the log no longer has the entries after it, the result may be larger,
+    /// but it is an applied index.
+    pub(crate) fn index_of(&self, entry: u64) -> u64 {
+        // While it is locked, no entry after its own is purged.
+        let replica = self.replica.read();
+        let between =
+            |after: u64, last: u64| last.saturating_sub(after) + self.log.other_commands_between(after, last);
+        (replica.index() + between(replica.entry(), entry)).saturating_sub(between(entry, replica.entry()))
+    }
+
+    /// See [`Log::length_between`].
+    pub(crate) fn log_length_between(&self, after: u64, last: u64) -> u64 {
+        self.log.length_between(after, last)
     }
 
     /// The address of a member.
@@ -312,12 +331,25 @@ impl Consensus {
     }
 }
 
-/// Takes a snapshot whenever the log has grown by many bytes. openraft counts only entries.
-async fn compact_large_log(log: Log, raft: Handle) {
+/// Takes a snapshot whenever the log has grown by many bytes or commands, and shortens the log before it to the length `kept`. openraft
+/// counts only entries.
+async fn compact_large_log(log: Log, raft: Handle, kept: u64) {
+    let mut metrics = raft.metrics();
     loop {
         log.wait_until_large().await;
+        let before = metrics.borrow_watched().snapshot;
         if raft.trigger().snapshot().await.is_err() {
             return;
+        }
+        let is_taken =
+            async { while metrics.borrow_watched().snapshot == before && metrics.changed().await.is_ok() {} };
+        // There is none if nothing was applied since the last one.
+        let _ = runtime::timeout(ANSWER_TIME_MAX, is_taken).await;
+        let last = metrics.borrow_watched().snapshot.map_or(0, |id| id.index);
+        // openraft purges the entries before these by itself.
+        let mut may_stay = (last.saturating_sub(kept) + 1..=last).rev();
+        if let Some(purged) = may_stay.find(|entry| log.length_between(*entry, last) >= kept) {
+            let _ = raft.trigger().purge_log(purged).await;
         }
     }
 }

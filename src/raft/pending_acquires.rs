@@ -1,4 +1,4 @@
-//! [`PendingAcquires`]: checks the quotas of the acquires that `proposals.rs` proposes.
+//! [`PendingAcquires`]: checks the quotas of the acquires that `proposal_queue.rs` proposes.
 //!
 //! The leader enforces those of the [`Quotas`] that limit leases, waiters and metadata. It checks them
 //! before it proposes an acquire. The lease table can't do this, because its limits must be the same on every member.

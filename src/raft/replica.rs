@@ -6,6 +6,13 @@
 //!
 //! The leader's deadlines rely on this. They are built from the table under a read lock, and no grant can happen
 //! between this table and the first event after it.
+//!
+//! # Two kinds of index
+//!
+//! openraft numbers log entries. Everything else numbers commands: the table, watches, `seen`, and all that users see. So a
+//! watch can go on after any one command, and each waiter has its own place in the order. Here `entry` is openraft's number, and `index` is
+//! that of a command. An entry without a command takes one index, too. So the two are equal until an entry has several commands, and a
+//! snapshot has both: one in its description, one in its table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +20,11 @@ use std::{
     sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
 };
 
-use super::replication::UrgentCommits;
+use super::{proposal::Proposal, replication::UrgentCommits};
 use crate::{
     codec::{self, OutdatedProgram},
     runtime::{injected_bug::injected, watch},
-    state_machine::{Entry, Event, LeaseTable, Outcome},
+    state_machine::{Event, LeaseTable, Outcome},
     types::NodeId,
 };
 
@@ -29,9 +36,11 @@ pub(super) fn check_version(version: u8) -> io::Result<()> {
 /// Receives every applied entry, in order. The methods must be fast, and must not read the table through the replica,
 /// because it is locked.
 pub(crate) trait ApplyListener: Send + Sync {
-    /// An entry was applied. `wall_unix_ms` is the time in the entry, or 0 if it has no command. `table` is the state after
-    /// it.
+    /// A command was applied, or an entry without one. `wall_unix_ms` is its time, or 0. `table` is the state after it.
     fn on_apply(&self, index: u64, term: u64, wall_unix_ms: u64, events: &[Event], table: &LeaseTable);
+
+    /// All commands of an entry were applied. `origins` has the command of each event.
+    fn on_entry(&self, _term: u64, _events: &[Event], _origins: &[EventOrigin]) {}
 
     /// A snapshot replaced the table. The listener has missed the events of the entries that the snapshot contains.
     fn on_snapshot(&self, index: u64, table: &LeaseTable);
@@ -47,10 +56,17 @@ pub(crate) trait ApplyListener: Send + Sync {
     );
 }
 
+/// The command that has caused an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EventOrigin {
+    pub(crate) index: u64,
+    pub(crate) wall_unix_ms: u64,
+}
+
 /// The table and its position in the log.
 pub(crate) struct Replica {
     state: RwLock<ReplicaState>,
-    /// The index of the last applied entry, for tasks that wait for an entry.
+    /// The last applied index, for tasks that wait for one.
     index: watch::Sender<u64>,
     urgent: watch::Sender<UrgentCommits>,
     listener: OnceLock<Weak<dyn ApplyListener>>,
@@ -58,10 +74,20 @@ pub(crate) struct Replica {
 
 struct ReplicaState {
     table: LeaseTable,
+    /// The last applied entry, and the index of its last command.
+    entry: u64,
     index: u64,
     term: u64,
     /// The events of the last entry. Reused, so that most entries need no allocation.
     events: Vec<Event>,
+    origins: Vec<EventOrigin>,
+}
+
+impl ReplicaState {
+    /// The index of the first command of the next entry.
+    fn first_index_of(&self, entry: u64) -> u64 {
+        entry.saturating_add(self.index - self.entry)
+    }
 }
 
 /// A read lock on the table. Drop it soon, because it blocks the state machine.
@@ -72,7 +98,12 @@ impl TableReadGuard<'_> {
         &self.0.table
     }
 
-    /// The index of the last applied entry; 0 before the first.
+    /// openraft's number of the last applied entry.
+    pub(super) fn entry(&self) -> u64 {
+        self.0.entry
+    }
+
+    /// The last applied index; 0 before the first.
     pub(crate) fn index(&self) -> u64 {
         self.0.index
     }
@@ -89,9 +120,11 @@ impl Replica {
         Arc::new(Self {
             state: RwLock::new(ReplicaState {
                 table: LeaseTable::new(),
+                entry: 0,
                 index: 0,
                 term: 0,
                 events: Vec::new(),
+                origins: Vec::new(),
             }),
             index: watch::channel(0).0,
             urgent: watch::Sender::new(UrgentCommits::default()),
@@ -117,32 +150,54 @@ impl Replica {
         TableReadGuard(self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Applies a committed lease command.
-    pub(crate) fn apply(&self, index: u64, term: u64, entry: &Entry) -> Outcome {
-        let mut guard = self.write();
-        let state = &mut *guard;
+    /// Applies the commands of a committed entry, and returns their outcomes.
+    pub(super) fn apply(&self, entry: u64, term: u64, proposal: &Proposal) -> Vec<Outcome> {
+        let (listener, mut guard) = (self.listener(), self.write());
+        let (state, mut outcomes) = (&mut *guard, Vec::with_capacity(1 + proposal.other_commands() as usize));
         state.events.clear();
-        injected!(WallClockInApply => let entry = &Entry { wall_unix_ms: crate::runtime::clock::wall_unix_ms(), ..entry.clone() });
-        let outcome = state.table.apply(index, term, entry, &mut state.events);
-        (state.index, state.term) = (index, term);
-        self.notify_listener(state, entry.wall_unix_ms);
+        state.origins.clear();
+        let first_index = state.first_index_of(entry);
+        for command in proposal.commands() {
+            injected!(WallClockInApply => let command = &crate::state_machine::Entry { wall_unix_ms: crate::runtime::clock::wall_unix_ms(), ..command.clone() });
+            let (index, wall_unix_ms) =
+                (first_index.saturating_add(outcomes.len() as u64), command.wall_unix_ms);
+            outcomes.push(state.table.apply(index, term, command, &mut state.events));
+            (state.entry, state.index, state.term) = (entry, index, term);
+            if let Some(listener) = &listener {
+                listener.on_apply(
+                    index,
+                    term,
+                    wall_unix_ms,
+                    &state.events[state.origins.len()..],
+                    &state.table,
+                );
+            }
+            state.origins.resize(state.events.len(), EventOrigin { index, wall_unix_ms });
+        }
+        if let Some(listener) = &listener {
+            listener.on_entry(term, &state.events, &state.origins);
+        }
         for event in &state.events {
             if let Event::Granted { from_queue: true, owner, .. } = event {
-                self.mark_urgent(index, Some(owner.node));
+                self.mark_urgent(entry, Some(owner.node));
             }
         }
+        let index = state.index;
         drop(guard);
         self.publish_index(index);
-        outcome
+        outcomes
     }
 
     /// Counts a committed entry that has no lease command: a blank one, or a membership.
-    pub(crate) fn skip(&self, index: u64, term: u64) {
+    pub(super) fn skip(&self, entry: u64, term: u64) {
         let mut state = self.write();
-        state.events.clear();
+        let index = state.first_index_of(entry);
         state.table.skip(index);
-        (state.index, state.term) = (index, term);
-        self.notify_listener(&state, 0);
+        (state.entry, state.index, state.term) = (entry, index, term);
+        if let Some(listener) = self.listener() {
+            listener.on_apply(index, term, 0, &[], &state.table);
+            listener.on_entry(term, &[], &[]);
+        }
         drop(state);
         self.publish_index(index);
     }
@@ -155,11 +210,12 @@ impl Replica {
     /// Reports the membership of the next entry to the listener. The caller then [skips](Self::skip) this entry.
     pub(crate) fn notify_membership_change(
         &self,
-        index: u64,
+        entry: u64,
         term: u64,
         voters: &[BTreeSet<NodeId>],
         members: &BTreeMap<NodeId, String>,
     ) {
+        let index = self.read().0.first_index_of(entry);
         if let Some(listener) = self.listener() {
             listener.on_membership_change(index, term, voters, members);
         }
@@ -172,12 +228,6 @@ impl Replica {
             // A later receiver reads the value first.
             self.index.receiver_count() > 0
         });
-    }
-
-    fn notify_listener(&self, state: &ReplicaState, wall_unix_ms: u64) {
-        if let Some(listener) = self.listener() {
-            listener.on_apply(state.index, state.term, wall_unix_ms, &state.events, &state.table);
-        }
     }
 
     /// Reads the table of a snapshot.
@@ -193,10 +243,11 @@ impl Replica {
     }
 
     /// Replaces the table with that of a snapshot.
-    pub(crate) fn replace_table(&self, index: u64, term: u64, table: LeaseTable) {
+    pub(crate) fn replace_table(&self, entry: u64, term: u64, table: LeaseTable) {
+        let index = table.applied().max(entry);
         let mut state = self.write();
         let old = std::mem::replace(&mut state.table, table);
-        (state.index, state.term) = (index, term);
+        (state.entry, state.index, state.term) = (entry, index, term);
         if let Some(listener) = self.listener() {
             listener.on_snapshot(index, &state.table);
         }
@@ -206,10 +257,10 @@ impl Replica {
         self.publish_index(index);
     }
 
-    /// Makes the leader tell followers at once that this index is committed, because a caller waits for the replica of one
+    /// Makes the leader tell followers at once that this entry is committed, because a caller waits for the replica of one
     /// of them: a waiter that has got its lease, or a linearizable read. `node` is the caller's node id, if it is known.
-    pub(crate) fn mark_urgent(&self, index: u64, node: Option<NodeId>) {
-        self.urgent.send_modify(|urgent| urgent.add(index, node));
+    pub(crate) fn mark_urgent(&self, entry: u64, node: Option<NodeId>) {
+        self.urgent.send_modify(|urgent| urgent.add(entry, node));
     }
 
     /// Watches the commits that are [urgent](Self::mark_urgent).
@@ -217,7 +268,7 @@ impl Replica {
         self.urgent.subscribe()
     }
 
-    /// Waits until the entry with this index is applied. Cancel-safe.
+    /// Waits until this index is applied. Cancel-safe.
     pub(crate) async fn wait_for_applied(&self, index: u64) {
         let mut applied_index = self.index.subscribe();
         // This can't fail, because the sender lives as long as `self`.

@@ -7,7 +7,7 @@ use crate::{
     types::{floor_ms, limits::ENTRIES_PER_APPEND_MAX},
 };
 
-/// When a snapshot replaces log entries.
+/// When a snapshot replaces log entries. An entry with several commands [counts more](super::log::Log::length_between).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Compaction {
     /// The number of entries between two snapshots.

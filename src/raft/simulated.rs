@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::{RaftLogReader as _, async_runtime::watch::WatchReceiver as _, raft::VoteRequest};
 
-use super::{Consensus, LeadershipProof};
+use super::{Consensus, LeadershipProof, proposal::Proposal};
 use crate::{runtime, state_machine::Entry};
 
 impl Consensus {
@@ -12,8 +12,8 @@ impl Consensus {
     /// that it is the leader doesn't ask a quorum.
     pub(super) fn confirm_alone(&self) -> Option<LeadershipProof> {
         let metrics = self.metrics.borrow_watched();
-        let read_index = metrics.last_applied.as_ref().map_or(0, |id| id.index);
-        metrics.state.is_leader().then_some(LeadershipProof { term: metrics.current_term, read_index })
+        let last_entry = metrics.last_applied.as_ref().map_or(0, |id| id.index);
+        metrics.state.is_leader().then_some(LeadershipProof { term: metrics.current_term, last_entry })
     }
 
     /// [`LeaderKeepsTermOnRestart`](crate::runtime::injected_bug::InjectedBug::LeaderKeepsTermOnRestart): a node that led before
@@ -40,5 +40,15 @@ impl Consensus {
             }
             runtime::sleep(PAUSE).await;
         }
+    }
+}
+
+impl Proposal {
+    /// [`CommandAppliedTwice`](crate::runtime::injected_bug::InjectedBug::CommandAppliedTwice): the node that has proposed several
+    /// commands applies the last one again.
+    pub(super) fn with_last_twice_if(self, has_proposed: bool) -> Self {
+        let mut commands = self.commands().chain(self.commands().skip(1).last()).cloned();
+        let first = commands.next().filter(|_| has_proposed);
+        first.map_or_else(|| self.clone(), |first| Self::new(first, commands.collect()))
     }
 }

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
     raft::Replica,
-    runtime::{self, failpoint::failpoint},
+    runtime::{self, failpoint::failpoint, injected_bug::injected},
     state_machine::{LeaseTable, TableSnapshot},
     storage::{Journal, StoredSnapshot},
 };
@@ -171,11 +171,14 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
             let (entry, responder) = next?;
             failpoint!(BeforeApply);
             let (index, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
-            let outcome = match entry.payload {
-                EntryPayload::Normal(proposal) => Some(self.replica.apply(index, term, &proposal.0)),
+            let outcomes = match entry.payload {
+                EntryPayload::Normal(proposal) => {
+                    injected!(CommandAppliedTwice => let proposal = proposal.with_last_twice_if(responder.is_some()));
+                    self.replica.apply(index, term, &proposal)
+                }
                 EntryPayload::Blank => {
                     self.replica.skip(index, term);
-                    None
+                    Vec::new()
                 }
                 EntryPayload::Membership(membership) => {
                     self.use_version(common_version(&membership)).await?;
@@ -188,12 +191,12 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
                     );
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
                     self.replica.skip(index, term);
-                    None
+                    Vec::new()
                 }
             };
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
-                responder.send(ApplyResult(outcome));
+                responder.send(ApplyResult(outcomes));
             }
         }
         Ok(())

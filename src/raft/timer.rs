@@ -43,7 +43,8 @@ impl Consensus {
 
     async fn tick_as_leader(&self, term: u64) {
         let LeaderActions { resumes, probes, suspects } = {
-            let (committed, disk) = (self.log.committed().map_or(0, |id| id.index), self.log.disk_delay());
+            let committed = self.index_of(self.log.committed().map_or(0, |id| id.index));
+            let disk = self.log.disk_delay();
             let metrics = self.metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
             let (voters, learners) =

@@ -1,31 +1,14 @@
 //! The type configuration for openraft, and short names for its types.
 
-use std::{fmt, sync::Arc};
-
 use openraft::{OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
-use super::runtime_adapter::Runtime;
-use crate::{
-    codec::Since,
-    state_machine::{Entry as TableEntry, Outcome},
-    types::NodeId,
-};
+use super::{proposal::Proposal, runtime_adapter::Runtime};
+use crate::{codec::Since, state_machine::Outcome, types::NodeId};
 
-/// The payload of a log entry. Shared, because the log, replication and the state machine each hold it.
+/// The outcome of each command of an entry. openraft's own entries have none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Proposal(pub(crate) Arc<TableEntry>);
-
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Keeps lease ids and names out of openraft's log output.
-        f.write_str("proposal")
-    }
-}
-
-/// The result of applying an entry; `None` for openraft's own entries.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ApplyResult(pub(crate) Option<Outcome>);
+pub(crate) struct ApplyResult(pub(crate) Vec<Outcome>);
 
 /// The data of a member in the replicated membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -74,8 +57,8 @@ impl RaftTypeConfig for Types {
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     /// The runtime: tokio, or a simulation.
     type AsyncRuntime = Runtime;
-    /// Frees the slot of a batch when its last entry is decided.
-    type Responder<T: OptionalSend + 'static> = super::proposals::Responder<T>;
+    /// Passes the outcomes of an entry to its requests.
+    type Responder<T: OptionalSend + 'static> = super::proposal_queue::Responder<T>;
     type Batch<T: OptionalSend + 'static> = openraft::impls::InlineBatch<T>;
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }

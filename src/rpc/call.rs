@@ -39,7 +39,7 @@ macro_rules! call {
 fn failure_of(response: Response) -> RequestError {
     match response {
         Response::Failed(failure) => failure,
-        other => RequestError::Unknown(format!("unexpected response: {other:?}")),
+        other => RequestError::Unknown(format!("unexpected response: {other:?}").into()),
     }
 }
 
@@ -90,6 +90,11 @@ impl Call<Outcome> {
 impl Call<()> {
     pub(crate) fn batch(requests: Vec<BatchedRequest>) -> Call<Vec<Result<Outcome, RequestError>>> {
         call!(Request::Batch(requests), Response::Batch(results) => results)
+    }
+
+    /// A batch of one, as the request that every release knows.
+    pub(crate) fn single(request: BatchedRequest) -> Call<Vec<Result<Outcome, RequestError>>> {
+        call!(request.into(), Response::Outcome(outcome) => vec![Ok(outcome)])
     }
 
     pub(crate) fn renew(leases: Vec<LeaseId>) -> Call<Vec<RenewResult>> {
@@ -246,7 +251,7 @@ mod tests {
 
     #[test]
     fn response_to_another_request_leaves_the_effect_unknown() {
-        let unknown = RequestError::Unknown("unexpected response: Done".to_owned());
+        let unknown = RequestError::Unknown("unexpected response: Done".into());
         assert_eq!(Call::cancel(LeaseId::from_bits(1)).reply(Response::Done), Err(unknown));
     }
 

@@ -11,13 +11,13 @@ use crate::{
     raft::FLEET_VERSION,
     rpc::{
         Changes, Filter, InitReply, Introduction, LeasesSince, MemberReport, OlderLeases, PastEvent,
-        StatusReport,
+        RequestError, StatusReport,
     },
     state_machine::{
         Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
         SETS_VERSION, TransferTo, WaiterInfo,
     },
-    transport::{Method, error::says_agent_is_busy},
+    transport::Method,
     types::{
         AgentName, ClusterId, LeaseId, Name, NameSet, NodeId, Role, Token, limits::BATCHED_METADATA_BYTES_MAX,
     },
@@ -169,7 +169,7 @@ pub(crate) enum Request {
     TimeLeft { leases: Vec<LeaseId> },
     /// [`Renew`](Self::Renew), as a member forwards it. That member was still in this term after it had got the renewal.
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
-    /// Requests that are sent together. Each has its own log entry and its own result. Release 0.1.1 takes them only from members.
+    /// Requests that are sent together. Each has its own result. Release 0.1.1 takes them only from members.
     Batch(Vec<BatchedRequest>),
     /// The sender gives up its vote, for a stop or for standby. In memory it leaves, if `voters_min` is zero. Otherwise it becomes a learner,
     /// unless fewer voters than these would remain. It has no effect on a later start of the member. Needs the role `member`.
@@ -204,14 +204,25 @@ impl BatchedRequest {
         set.is_none() && metadata.len() <= BATCHED_METADATA_BYTES_MAX
     }
 
-    /// `None` if the request can't be in a batch.
+    /// `None` if the request can't be in a batch. That of a run can't, because each copy says how late it is.
     pub(crate) fn new(request: &Request) -> Option<Self> {
         match request {
-            Request::Acquire(acquire) if Self::fits(acquire.set.as_ref(), &acquire.metadata) => {
+            Request::Acquire(acquire)
+                if Self::fits(acquire.set.as_ref(), &acquire.metadata) && acquire.period_ms == 0 =>
+            {
                 Some(Self::Acquire(acquire.clone()))
             }
             &Request::Release { lease_id, exit_code } => Some(Self::Release { lease_id, exit_code }),
             _ => None,
+        }
+    }
+}
+
+impl From<BatchedRequest> for Request {
+    fn from(request: BatchedRequest) -> Self {
+        match request {
+            BatchedRequest::Acquire(acquire) => Self::Acquire(acquire),
+            BatchedRequest::Release { lease_id, exit_code } => Self::Release { lease_id, exit_code },
         }
     }
 }
@@ -413,6 +424,27 @@ pub(crate) enum Response {
     },
 }
 
+impl Response {
+    /// Fails if the whole request has failed. So does a batch in which every request has failed, and may succeed at another attempt.
+    pub(crate) fn into_result(self) -> Result<Self, RequestError> {
+        let may_pass = |result: &Result<_, _>| !matches!(result, Ok(_) | Err(RequestError::Refused(_)));
+        match self {
+            Self::Failed(failure) => Err(failure),
+            Self::Batch(results) if results.iter().all(may_pass) => {
+                let may_have_effect = |failure: &RequestError| {
+                    matches!(failure, RequestError::Unknown(_) | RequestError::Stopped(_))
+                };
+                match results.into_iter().filter_map(Result::err).max_by_key(may_have_effect) {
+                    Some(failure) if may_have_effect(&failure) => Err(failure.into_unknown()),
+                    Some(failure) => Err(failure),
+                    None => Ok(Self::Batch(Vec::new())),
+                }
+            }
+            response => Ok(response),
+        }
+    }
+}
+
 /// The state of a member according to its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryState {
@@ -517,35 +549,5 @@ impl QueueStatus {
             LeaseIdState::Ended(state) => Self::Ended(state),
             LeaseIdState::Unknown => Self::Unknown,
         }
-    }
-}
-
-/// Why a request failed. Each variant says whether it may have had an effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum RequestError {
-    /// No effect: the agent is not the leader.
-    #[error("the contacted agent is not the leader")]
-    NotLeader {
-        /// The leader's id and address, if they are known.
-        leader: Option<(NodeId, String)>,
-    },
-    /// No effect: no leader was found in time.
-    #[error("{0}")]
-    Unavailable(String),
-    /// It may have had an effect.
-    #[error("{0}")]
-    Unknown(String),
-    /// No effect, and a retry won't help.
-    #[error("{0}")]
-    Refused(String),
-    /// No effect: the agent has stopped, or is stopping.
-    #[error("{0}")]
-    Stopped(String),
-}
-
-impl RequestError {
-    /// Whether an agent has refused the request because it has too many. Then it had no effect.
-    pub(crate) fn is_overload(&self) -> bool {
-        matches!(self, Self::Unavailable(text) if says_agent_is_busy(text))
     }
 }

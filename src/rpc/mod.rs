@@ -2,6 +2,7 @@
 
 mod call;
 mod cluster_history;
+mod error;
 mod fleet;
 mod member_calls;
 mod message;
@@ -17,12 +18,12 @@ mod watch_event;
 pub(crate) use self::{
     call::{Call, JoinReply, Page, first_page},
     cluster_history::ClusterHistory,
+    error::{CHECK_THE_MAJORITY, Cause, Detail, LEASES_ARE_RELEASED, RequestError},
     fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
     member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{
         BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
-        QueueStatus, REQUEST, RenewRejection, RenewResult, Request, RequestError, Response, TimedRequest,
-        code,
+        QueueStatus, REQUEST, RenewRejection, RenewResult, Request, Response, TimedRequest, code,
     },
     query::{QUERY, Query, QueryReply},
     watch_event::{Changes, Filter},

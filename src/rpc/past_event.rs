@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::Since,
+    codec::{self, Since},
     state_machine::{Acquire, EndReason, Event, FinalState, Revocation, SETS_VERSION, time_of, unix_ms},
     types::{AgentName, Name, SetInfo, Token, limits::REASON_BYTES_MAX},
 };
@@ -85,7 +85,7 @@ pub enum LeaveReason {
 
 impl PastEventKind {
     /// What an event means for one of its names, and for which agent.
-    fn new(event: &Event, set: Option<&SetInfo>) -> Option<(AgentName, Self)> {
+    fn new<'a>(event: &'a Event, set: Option<&SetInfo>) -> Option<(&'a AgentName, Self)> {
         let (owner, kind) = match event {
             Event::Bootstrapped { .. } | Event::LockDelayEnded { .. } => return None,
             Event::Queued { owner, .. } => (owner, Self::Queued),
@@ -112,7 +112,20 @@ impl PastEventKind {
                 (owner, Self::LockDelayStarted(Duration::from_millis(*delay_ms)))
             }
         };
-        Some((owner.agent.clone(), kind))
+        Some((&owner.agent, kind))
+    }
+
+    /// The [size](PastEvent::size) of its event, without the names.
+    fn size(&self) -> usize {
+        const FIXED: usize = 256;
+        match self {
+            Self::NotAcquired(reason)
+            | Self::Revoked { reason, .. }
+            | Self::Ended { reason: EndReason::Revoked(Revocation { reason, .. }), .. } => {
+                FIXED + reason.len()
+            }
+            _ => FIXED,
+        }
     }
 }
 
@@ -121,9 +134,25 @@ impl PastEvent {
     pub(crate) fn of_event(index: u64, wall_unix_ms: u64, event: &Event) -> impl Iterator<Item = Self> + '_ {
         event.names().filter_map(move |(name, set)| {
             let (agent, kind) = PastEventKind::new(event, set.as_ref())?;
-            let (time, name) = (time_of(wall_unix_ms), name.clone());
+            let (time, name, agent) = (time_of(wall_unix_ms), name.clone(), agent.clone());
             Some(Self { time, index: Some(index), seen_by: None, name, agent, kind, set })
         })
+    }
+
+    /// Appends the encoding of the one event that [`of_event`](Self::of_event) makes of an event without a set, and copies no name for
+    /// that. Returns its [size](Self::size), or `None` if there is no such event.
+    pub(crate) fn encode_plain(
+        index: u64,
+        time: DateTime<Utc>,
+        event: &Event,
+        bytes: &mut Vec<u8>,
+    ) -> Option<usize> {
+        let (name, (agent, kind)) = event.name().zip(PastEventKind::new(event, None))?;
+        codec::encode_into(
+            &(time.timestamp_millis(), Some(index), None::<&AgentName>, name, agent, &kind),
+            bytes,
+        );
+        Some(kind.size() + name.as_str().len() + agent.as_str().len())
     }
 
     /// The events that several agents know, in the order in which they happened.
@@ -178,18 +207,9 @@ impl PastEvent {
 
     /// The approximate size in bytes, in memory and on the wire.
     pub(crate) fn size(&self) -> usize {
-        const FIXED: usize = 256;
-        let variable = match &self.kind {
-            PastEventKind::NotAcquired(reason)
-            | PastEventKind::Revoked { reason, .. }
-            | PastEventKind::Ended { reason: EndReason::Revoked(Revocation { reason, .. }), .. } => {
-                reason.len()
-            }
-            _ => 0,
-        };
         let root =
             self.set.as_ref().and_then(|set| set.subtree.as_ref()).map_or(0, |root| root.as_str().len());
-        FIXED + variable + self.name.as_str().len() + root + self.agent.as_str().len()
+        self.kind.size() + self.name.as_str().len() + root + self.agent.as_str().len()
     }
 }
 

@@ -7,7 +7,7 @@ use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights, Role};
 
 impl Request {
     /// Checks that the caller's rights allow this request, and the agent name in it. `agent` is the caller's own name, or
-    /// `None` if it may choose any.
+    /// `None` if it may choose any. Each request in a batch has [its own check](Self::take_denied).
     ///
     /// # Errors
     /// The error says what the caller may not do, and how to permit it.
@@ -30,9 +30,6 @@ impl Request {
             return Err(format!("{agent} may not send requests in the name of {claimed}"));
         }
         let allowed = match (self, self.lease_use()) {
-            (Self::Batch(requests), _) => {
-                requests.iter().try_for_each(|request| request.check_permission(rights, agent))
-            }
             (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
             // It makes a young cluster grant nothing.
             (Self::OlderLeases(_), _) if rights.role != Role::Member && rights.leases.acquire.is_empty() => {
@@ -43,6 +40,20 @@ impl Request {
             (_, None) => Ok(()),
         };
         allowed.map_err(|denial| format!("{} {denial}", caller()))
+    }
+
+    /// Takes the requests out of a batch that the caller may not send. Returns their positions, and why.
+    pub(crate) fn take_denied(&mut self, rights: &Rights, agent: &AgentName) -> Vec<(usize, String)> {
+        let (mut denied, mut count) = (Vec::new(), 0);
+        if let Self::Batch(requests) = self {
+            requests.retain(|request| {
+                count += 1;
+                let Err(denial) = request.check_permission(rights, agent) else { return true };
+                denied.push((count - 1, format!("the {} {agent} {denial}", rights.role)));
+                false
+            });
+        }
+        denied
     }
 
     /// The leases that this request is for, if it names any. A lease id needs no permission: only the process that has
@@ -93,9 +104,9 @@ impl Request {
 
 impl BatchedRequest {
     /// The error follows the words for the caller.
-    fn check_permission(&self, rights: &Rights, agent: Option<&AgentName>) -> Result<(), String> {
+    fn check_permission(&self, rights: &Rights, agent: &AgentName) -> Result<(), String> {
         let Self::Acquire(acquire) = self else { return Ok(()) };
-        if agent.is_some_and(|agent| *agent != acquire.owner.agent) {
+        if *agent != acquire.owner.agent {
             return Err(format!("may not send requests in the name of {}", acquire.owner.agent));
         }
         if !Self::fits(acquire.set.as_ref(), &acquire.metadata) {
@@ -142,8 +153,13 @@ mod tests {
         let (rights, me) = (Rights { role: Role::Client, leases }, AgentName::new("me").unwrap());
         let allowed = Acquire::sample("jobs/1", 1, "me");
         let check = |second: Acquire| {
-            Request::Batch([allowed.clone(), second].map(BatchedRequest::Acquire).into())
-                .check_permission(&rights, Some(&me))
+            let mut batch = Request::Batch([allowed.clone(), second].map(BatchedRequest::Acquire).into());
+            let Some((position, denial)) = batch.take_denied(&rights, &me).pop() else { return Ok(()) };
+            assert_eq!(
+                (position, batch),
+                (1, Request::Batch(vec![BatchedRequest::Acquire(allowed.clone())]))
+            );
+            Err(denial)
         };
         assert_eq!(check(allowed.clone()), Ok(()));
         assert!(check(Acquire::sample("payroll", 2, "me")).unwrap_err().contains("may not acquire"));

@@ -28,7 +28,7 @@ pub struct StatusReport {
     pub term: u64,
     /// The leader's node id, if the agent knows it.
     pub leader: Option<NodeId>,
-    /// The index of the last log entry that the agent has applied.
+    /// The last log index that the agent has applied. Each command has an index, also if it shares a log entry with others.
     pub applied: u64,
     /// The members of the cluster.
     pub members: Vec<MemberStatus>,
@@ -51,7 +51,7 @@ pub struct StatusReport {
     /// Whether a majority of the voters is connected, as far as the agent knows:
     /// [`Agent::has_quorum`](crate::Agent::has_quorum).
     pub has_quorum: bool,
-    /// The number of committed log entries that the agent has not applied yet, as far as it knows.
+    /// The number of committed commands that the agent has not applied yet, as far as it knows.
     pub behind: u64,
 }
 
@@ -95,7 +95,7 @@ pub struct MemberReport {
     pub last_contact: Option<Duration>,
     /// The last index at which its log equals the leader's.
     pub log_index: u64,
-    /// The number of the leader's log entries that it doesn't have yet.
+    /// The number of the commands in the leader's log that it doesn't have yet.
     pub behind: u64,
     /// For how long its log has not grown, although entries are missing. A member that answers and is stalled for
     /// minutes can't be repaired, and the leader replaces it.

@@ -60,7 +60,7 @@ impl Filter {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Change {
-    /// The index of the log entry that caused the change. One entry can cause several changes, in order. To
+    /// The log index of the command that caused the change. One command can cause several changes, in order. To
     /// continue after this index, at any agent, call [`Watch::since`](crate::Watch::since).
     pub index: u64,
     /// When it happened, by the wall clock of the leader. Of [`ChangeKind::CurrentLeases`]: when they were read.

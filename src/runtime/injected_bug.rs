@@ -185,6 +185,10 @@ mod switch {
         ProbeHiddenFromRaft,
         /// Hints count as a complete list.
         HintsCountAsComplete,
+        /// The leader applies the last of several commands in a log entry twice.
+        CommandAppliedTwice,
+        /// The commands in a log entry get each other's outcomes.
+        AnswersSwapped,
     }
 
     thread_local! {

@@ -34,8 +34,9 @@ impl LeaseTable {
         if let Some(outcome) = self.answer_to_duplicate(ctx, acquire) {
             return outcome;
         }
-        if acquire.seen < self.tombstones.horizon() {
-            return Outcome::TooOld { horizon: self.tombstones.horizon() };
+        let horizon = self.tombstones.horizon_for(&acquire.lease_id);
+        if acquire.seen < horizon {
+            return Outcome::TooOld { horizon };
         }
         // This is the first copy of the request; `tombstones.rs` has the proof.
         match self.acquire_first_copy(ctx, acquire) {

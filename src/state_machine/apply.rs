@@ -21,8 +21,8 @@
 use std::sync::Arc;
 
 use super::{
-    Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable, NameState, Outcome,
-    Revocation, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
+    BATCHES_VERSION, Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable,
+    NameState, Outcome, Revocation, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -98,6 +98,11 @@ impl LeaseTable {
         self.applied = self.applied.max(index);
     }
 
+    /// The index of the last applied command.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
+    }
+
     /// The format version that the cluster uses: the newest one that all members know, or knew at some time. A rule, a
     /// command or a field that a later version has must not be used before.
     pub(crate) fn version(&self) -> u8 {
@@ -107,6 +112,9 @@ impl LeaseTable {
     /// All members know this version from the next entry on.
     pub(crate) fn raise_version(&mut self, version: u8) {
         self.version = self.version.max(version);
+        if self.version >= BATCHES_VERSION {
+            self.tombstones.split_off_retries(self.tombstones.horizon());
+        }
     }
 
     fn bootstrap(&mut self, ctx: &mut ApplyContext<'_>, tokens_above: Token) -> Outcome {

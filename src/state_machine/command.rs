@@ -27,16 +27,41 @@ use super::{Event, SETS_VERSION, runs::TICKS_VERSION};
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
     codec::Since,
-    types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token},
+    types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token, limits::ENTRY_BYTES_MAX},
 };
 
-/// A log entry.
+/// The format version from which a log entry can have several commands, failures have causes, and retries have their own tombstones.
+pub(crate) const BATCHES_VERSION: u8 = 5;
+
+/// A command with its time. It has its own index, also if it shares a Raft log entry with others (`src/raft/proposal.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     /// The wall clock of the leader that proposed the entry, in milliseconds since 1970. It is shown to
     /// people, and decides only when a job can run that runs once per period.
     pub wall_unix_ms: u64,
     pub command: Command,
+}
+
+impl Entry {
+    /// An upper bound for its encoded size. A command whose size has no small bound counts as a whole log entry.
+    pub(crate) fn bytes_max(&self) -> usize {
+        match &self.command {
+            Command::Acquire(acquire) if acquire.set.is_none() => {
+                let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
+                112 + texts + acquire.extra_bytes()
+            }
+            Command::Release { .. } | Command::Cancel { .. } => 40,
+            _ => ENTRY_BYTES_MAX,
+        }
+    }
+
+    /// The size of its set of names.
+    pub(crate) fn set_bytes(&self) -> usize {
+        match &self.command {
+            Command::Acquire(Acquire { set: Some(set), .. }) => set.bytes(),
+            _ => 0,
+        }
+    }
 }
 
 /// openraft prints entries, so this is short and has no complete lease id.
@@ -234,6 +259,38 @@ impl fmt::Display for TransferTo {
         match self {
             Self::First => f.write_str("the first waiter"),
             Self::Agent(agent) => write!(f, "{agent}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn size_of_the_largest_commands_is_within_their_bound() {
+        let (lease_id, agent) = (LeaseId::from_bits(u128::MAX), AgentName::new("a".repeat(128)).unwrap());
+        let acquire = Acquire {
+            name: Name::new("n".repeat(512)).unwrap(),
+            lease_id,
+            owner: Owner { agent: agent.clone(), node: NodeId::from_bits(u64::MAX) },
+            ttl_ms: u64::MAX,
+            wait: true,
+            metadata: vec![0; 4_096].into(),
+            seen: u64::MAX,
+            mode: Mode::Permits { of: u32::MAX },
+            lock_delay_ms: u64::MAX,
+            period_ms: u64::MAX,
+            retry_failed: true,
+            late_ms: u64::MAX,
+            set: None,
+            program: Some(agent),
+        };
+        for command in [Command::Acquire(acquire), Command::Release { lease_id, exit_code: Some(i32::MIN) }] {
+            let entry = Entry { wall_unix_ms: u64::MAX, command };
+            // The rest is for the head of the log entry.
+            assert!(codec::encode(&entry).len() + 2 <= entry.bytes_max(), "{entry}");
         }
     }
 }

@@ -25,6 +25,7 @@ impl LeaseTable {
         self.applied = self.applied.max(index);
         self.last_token = self.last_token.max(Some(tokens_above));
         self.tombstones = Tombstones::with_horizon(self.limits.ended_ids, index);
+        self.raise_version(self.version);
         self
     }
 

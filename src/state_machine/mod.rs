@@ -117,7 +117,7 @@ pub use self::{
     outcome::NewHolder,
 };
 pub(crate) use self::{
-    command::{Acquire, Command, Entry, Owner},
+    command::{Acquire, BATCHES_VERSION, Command, Entry, Owner},
     event::Event,
     invariants::Violation,
     listings::LeaseView,
@@ -147,7 +147,7 @@ use crate::types::{
 /// The lease table. `apply.rs` changes it, `queries.rs` reads it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseTable {
-    /// The index of the last applied entry.
+    /// The index of the last applied command.
     applied: u64,
     /// The format version that the cluster uses. New rules check it.
     version: u8,

@@ -11,7 +11,7 @@
 //! name. So a handover costs one commit, and a name is never free while an agent waits for it (rule L6). If sets wait, too,
 //! `sets/turns.rs` decides the order among them and the first waiters.
 
-use std::sync::Arc;
+use std::{collections::btree_map, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -174,15 +174,17 @@ impl LeaseTable {
         if !self.sets.waiters.is_empty() {
             return self.grant_to_overlapping(ctx, [&SetMember::plain(name)]);
         }
-        while let Some(state) = self.names.get(name) {
+        while let btree_map::Entry::Occupied(entry) = self.names.entry(name.clone()) {
+            let state = entry.get();
             let Some(first) = state.queue.first() else {
                 if state.is_unused() {
-                    self.names.remove(name);
+                    entry.remove();
                 }
                 return;
             };
             injected!(FreePermitsWithheld => if state.holders.len() > 0 { return });
-            if !state.can_grant(first.mode, None) || self.is_blocked_by_set(name, first.mode) {
+            let mode = first.mode;
+            if !state.can_grant(mode, None) || self.is_blocked_by_set(name, mode) {
                 return;
             }
             let state = self.names.get_mut(name).map(Arc::make_mut);

@@ -29,6 +29,7 @@ impl LeaseTable {
         let mut table = Self::read(&mut &*bytes).ok()?;
         injected!(SnapshotWithoutToken => table.forget_last_token());
         injected!(SnapshotWithoutEndedIds => table.tombstones = Tombstones::new(table.limits.ended_ids));
+        table.raise_version(table.version);
         injected!(SnapshotWithoutWaiters => table.forget_waiters());
         injected!(SnapshotWithoutRuns => table.runs.clear());
         Some(table.snapshot().to_bytes())

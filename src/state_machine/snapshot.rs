@@ -28,14 +28,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState, Run, TableLimits, Tombstones,
-    Violation, Waiter,
+    BATCHES_VERSION, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState, Run,
+    TableLimits, Tombstones, Violation, Waiter,
     memory_budget::entry_memory,
     sets::{SetLease, SetWaiter},
     tombstones::{Tombstone, TombstoneList},
 };
 use crate::{
-    codec::{CodecError, decode, encode},
+    codec::{CodecError, Since, decode, encode},
     types::{
         Name, Token,
         limits::{SNAPSHOT_RECORDS_MAX, SNAPSHOT_SETS_MAX},
@@ -71,6 +71,8 @@ pub(super) struct Header {
     pub(super) runs: u64,
     pub(super) memory_budget: MemoryBudget,
     pub(super) version: u8,
+    #[serde(with = "Since::<BATCHES_VERSION>")]
+    pub(super) horizon_of_retries: u64,
 }
 
 /// Why bytes are not the snapshot of a lease table.
@@ -169,6 +171,7 @@ impl LeaseTable {
             runs: self.runs.len() as u64,
             memory_budget: self.memory_budget,
             version: self.version,
+            horizon_of_retries: self.tombstones.horizon_of_retries(),
         };
         TableSnapshot {
             header,
@@ -205,6 +208,9 @@ impl LeaseTable {
             limits,
             ..Self::default()
         };
+        if header.version >= BATCHES_VERSION {
+            table.tombstones.split_off_retries(header.horizon_of_retries);
+        }
         while let Some(record) = records.next()? {
             match record {
                 Record::Header(_) => return Err(contradiction("there are two headers")),

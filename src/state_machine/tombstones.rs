@@ -38,6 +38,11 @@
 //! The table refuses an acquire that it has never seen if more than [`ENDED_IDS_MAX`] lease ids ended while
 //! the request was on its way. The requester then tries again with a new lease id.
 //!
+//! A busy cluster ends that many ids in less time than the round trip of a slow client. So from format version 5 on there are two
+//! lists, each with its own horizon: one bit of an id [says](LeaseId::is_retry) to which list it belongs. A requester sets the bit only
+//! after "too old", so the second list changes slowly. Older releases and programs that speak HTTP draw all bits at random, so half of
+//! their ids are in each list. The proof holds for each list.
+//!
 //! # Rejected alternatives
 //!
 //! - *Forgetting by age* needs a clock, and for every age there is a longer delay.
@@ -65,12 +70,12 @@ const _: () = assert!(ENDED_IDS_MAX <= fifo_map::LEN_MAX);
 
 /// The ended lease ids as they were at one moment. It shares its memory with the table.
 #[derive(Debug)]
-pub(super) struct TombstoneList(FifoEntries<End>);
+pub(super) struct TombstoneList(Vec<FifoEntries<End>>);
 
 impl TombstoneList {
-    /// The oldest first.
+    /// List by list, the oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = Tombstone> + '_ {
-        tombstones_of(&self.0)
+        self.0.iter().flat_map(tombstones_of)
     }
 }
 
@@ -81,9 +86,19 @@ fn tombstones_of(entries: &FifoEntries<End>) -> impl Iterator<Item = Tombstone> 
 /// The ended lease ids that the table remembers.
 #[derive(Debug, Clone)]
 pub(super) struct Tombstones {
-    ended: FifoMap<End>,
-    horizon: u64,
+    first: EndedIds,
+    /// `None` until it is [split off](Self::split_off_retries).
+    of_retries: Option<EndedIds>,
+    /// The limit of each list.
     max: usize,
+}
+
+/// One of the two lists.
+#[derive(Debug, Clone)]
+struct EndedIds {
+    ended: FifoMap<End>,
+    /// The largest index at which a forgotten id ended; 0 if none is forgotten.
+    horizon: u64,
 }
 
 impl Default for Tombstones {
@@ -100,48 +115,88 @@ impl Tombstones {
 
     /// Treats all ids that ended up to this index as forgotten.
     pub(super) fn with_horizon(max: usize, horizon: u64) -> Self {
-        Self { ended: FifoMap::new(), horizon, max }
+        Self { first: EndedIds::new(horizon), of_retries: None, max }
     }
 
-    /// The largest index at which a forgotten id ended; 0 if none is forgotten.
+    /// Gives the ids of retries their own list with this horizon, unless they have one.
+    pub(super) fn split_off_retries(&mut self, horizon: u64) {
+        if self.of_retries.is_none() {
+            let emptied = EndedIds::new(self.first.horizon);
+            let all = std::mem::replace(&mut self.first, emptied);
+            self.of_retries = Some(EndedIds::new(horizon));
+            tombstones_of(all.ended.entries()).for_each(|(index, id, state)| self.insert(index, id, state));
+        }
+    }
+
+    fn lists(&self) -> impl Iterator<Item = &EndedIds> {
+        std::iter::once(&self.first).chain(&self.of_retries)
+    }
+
+    fn list_of(&self, id: &LeaseId) -> &EndedIds {
+        self.of_retries.as_ref().filter(|_| id.is_retry()).unwrap_or(&self.first)
+    }
+
+    /// The horizon of the first list.
     pub(super) fn horizon(&self) -> u64 {
-        self.horizon
+        self.first.horizon
+    }
+
+    /// The horizon of the second list, or 0.
+    pub(super) fn horizon_of_retries(&self) -> u64 {
+        self.of_retries.as_ref().map_or(0, |list| list.horizon)
+    }
+
+    /// If this id has ended and is forgotten, it has ended at this index or before.
+    pub(super) fn horizon_for(&self, id: &LeaseId) -> u64 {
+        self.list_of(id).horizon
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ended.len()
+        self.lists().map(|list| list.ended.len()).sum()
     }
 
     /// How the lease id ended, if the table remembers it.
     pub(super) fn get(&self, id: &LeaseId) -> Option<FinalState> {
         injected!(EndedIdsForgotten => return None);
-        self.ended.get(*id).map(|(_, state)| state)
+        self.list_of(id).ended.get(*id).map(|(_, state)| state)
     }
 
     /// Remembers that an id ended at this index. An id that is remembered already keeps its first state and
     /// its age.
     pub(super) fn insert(&mut self, index: u64, id: LeaseId, state: FinalState) {
-        if let Some((index, _)) = self.ended.push(id, (index.to_le_bytes(), state), self.max) {
-            self.horizon = self.horizon.max(u64::from_le_bytes(index));
+        let list = self.of_retries.as_mut().filter(|_| id.is_retry()).unwrap_or(&mut self.first);
+        if let Some((index, _)) = list.ended.push(id, (index.to_le_bytes(), state), self.max) {
+            list.horizon = list.horizon.max(u64::from_le_bytes(index));
         }
     }
 
-    /// All remembered ids, the oldest first.
+    /// All remembered ids: list by list, the oldest first.
+    #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = Tombstone> + '_ {
-        tombstones_of(self.ended.entries())
+        self.lists().flat_map(|list| tombstones_of(list.ended.entries()))
     }
 
     pub(super) fn list(&self) -> TombstoneList {
-        TombstoneList(self.ended.entries().clone())
+        TombstoneList(self.lists().map(|list| list.ended.entries().clone()).collect())
     }
 
     /// Checks invariant 5.
     pub(super) fn check(&self, applied: u64) -> Result<(), String> {
-        if self.len() > self.max {
-            return Err(format!("{} ids, the limit is {}", self.len(), self.max));
+        self.lists().try_for_each(|list| list.check(self.max, applied))
+    }
+}
+
+impl EndedIds {
+    fn new(horizon: u64) -> Self {
+        Self { ended: FifoMap::new(), horizon }
+    }
+
+    fn check(&self, max: usize, applied: u64) -> Result<(), String> {
+        if self.ended.len() > max {
+            return Err(format!("{} ids, the limit is {max}", self.ended.len()));
         }
         let mut last = self.horizon;
-        for (index, id, state) in self.iter() {
+        for (index, id, state) in tombstones_of(self.ended.entries()) {
             if self.ended.get(id) != Some((index.to_le_bytes(), state)) {
                 return Err(format!("{id} is not found by its id"));
             }
@@ -180,6 +235,50 @@ mod tests {
         assert_eq!(tombstones.horizon(), 6);
         assert_eq!(tombstones.check(9), Ok(()));
         assert!(tombstones.check(8).is_err());
+    }
+
+    #[test]
+    fn other_ids_do_not_displace_those_of_retries() {
+        let retry = |bits| LeaseId::of_attempt(bits, true);
+        let mut tombstones = Tombstones::new(2);
+        for (index, id) in [(4, retry(1)), (5, retry(2)), (6, id(1))] {
+            tombstones.insert(index, id, FinalState::Released);
+        }
+        tombstones.split_off_retries(tombstones.horizon());
+        (7..20).for_each(|index| tombstones.insert(index, id(index.into()), FinalState::Released));
+        assert_eq!([id(1), retry(1)].map(|id| tombstones.horizon_for(&id)), [17, 4]);
+        assert_eq!([retry(1), retry(2)].map(|id| tombstones.get(&id)), [None, Some(FinalState::Released)]);
+        (20..22).for_each(|index| tombstones.insert(index, retry(index.into()), FinalState::Released));
+        assert_eq!([id(1), retry(1)].map(|id| tombstones.horizon_for(&id)), [17, 5]);
+        assert_eq!((tombstones.len(), tombstones.check(21)), (4, Ok(())));
+    }
+
+    #[test]
+    fn slow_retry_is_granted_beside_a_fast_client_also_after_a_snapshot() {
+        use crate::state_machine::{
+            Acquire, BATCHES_VERSION, Command, Entry, LeaseTable, Outcome, TableLimits,
+        };
+        let limits = TableLimits { ended_ids: 2, ..TableLimits::default() };
+        let mut table = LeaseTable { tombstones: Tombstones::new(2), limits, ..LeaseTable::default() };
+        let apply = |table: &mut LeaseTable, command| {
+            table.apply(table.applied + 1, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new())
+        };
+        let retry = |bits| LeaseId::of_attempt(bits, true);
+        apply(&mut table, Command::Bootstrap { tokens_above: crate::Token::new(0) });
+        table.raise_version(BATCHES_VERSION);
+        for lease_id in [1, 2, 3].map(retry).into_iter().chain((4..20).map(id)) {
+            apply(&mut table, Command::Cancel { lease_id });
+        }
+        let bytes = table.snapshot().to_bytes();
+        crate::testing::golden::check_unversioned("v5/table_with_ended_retries", &bytes);
+        let mut table = LeaseTable::read_with_limits(&mut &*bytes, limits).unwrap();
+        let mut acquire = |lease_id, seen| {
+            apply(&mut table, Command::Acquire(Acquire { lease_id, seen, ..Acquire::sample("x", 0, "a") }))
+        };
+        assert_eq!(acquire(id(30), 4), Outcome::TooOld { horizon: 18 });
+        assert_eq!(acquire(retry(1), 1), Outcome::TooOld { horizon: 2 }, "a late copy of a forgotten retry");
+        assert!(matches!(acquire(retry(2), 2), Outcome::AlreadyEnded { .. }));
+        assert!(matches!(acquire(retry(31), 4), Outcome::Granted { .. }));
     }
 
     #[test]

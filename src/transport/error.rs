@@ -8,24 +8,10 @@ use crate::types::{
     limits::{REFUSAL_TEXT_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX},
 };
 
-const BUSY: &str = "the agent is overloaded: it is working on too many requests";
-const TOO_MANY_CONNECTIONS: &str = "too many connections";
-
-/// Whether the text of an error says that an agent is full. Such a text has its remedy, and advice for silent agents would mislead.
-/// Only the text is left when an error has passed through another agent, or is in a public type.
-pub(crate) fn says_agent_is_full(text: &str) -> bool {
-    says_agent_is_busy(text) || text.contains(TOO_MANY_CONNECTIONS)
-}
-
-/// Whether it says that the agent doesn't accept this side's ticket or certificate any more.
-pub(crate) fn says_credentials_have_expired(text: &str) -> bool {
-    text.contains("no TLS connection: ") && text.contains(" has expired")
-}
-
-/// Whether it says that an agent has too many requests.
-pub(crate) fn says_agent_is_busy(text: &str) -> bool {
-    text.contains(BUSY)
-}
+/// Older releases search the texts of errors for these words, so they must stay.
+pub(crate) const BUSY: &str = "the agent is overloaded: it is working on too many requests";
+/// The same.
+pub(crate) const TOO_MANY_CONNECTIONS: &str = "too many connections";
 
 /// A handler's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

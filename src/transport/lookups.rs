@@ -24,7 +24,7 @@ use crate::{
 /// A lookup is given up after this time. glibc's own limit is 10 s for each name server.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 /// A lookup that takes twice as long as the last one, and at least this long, may hang. Another one starts beside it.
-const SUSPICION_MIN: Duration = Duration::from_secs(1);
+const HEDGE_DELAY_MIN: Duration = Duration::from_secs(1);
 /// The most lookups of one name at a time. Each has a thread.
 const RUNNING_MAX: usize = 4;
 /// A connection waits this long for a lookup, before it uses the last answer.
@@ -65,7 +65,7 @@ impl<H> Name<H> {
         let usual = self.last_time.map(|(took, _)| took).unwrap_or_default();
         let newest = self.running.range(self.last_ended + 1..).next_back();
         newest.is_none_or(|(_, began)| {
-            self.running.len() < RUNNING_MAX && began.elapsed() >= SUSPICION_MIN.max(2 * usual)
+            self.running.len() < RUNNING_MAX && began.elapsed() >= HEDGE_DELAY_MIN.max(2 * usual)
         })
     }
 

@@ -46,6 +46,16 @@ impl LeaseId {
         (self.high as u128) << 64 | self.low as u128
     }
 
+    /// The id with these bits, except for the one that says [`is_retry`](Self::is_retry).
+    pub(crate) const fn of_attempt(bits: u128, is_retry: bool) -> Self {
+        Self::from_bits(bits & (u128::MAX >> 1) | (is_retry as u128) << 127)
+    }
+
+    /// Whether it is of the kind that a requester draws after the cluster has found an acquire too old.
+    pub(crate) const fn is_retry(self) -> bool {
+        self.high >> 63 == 1
+    }
+
     /// All 32 hexadecimal digits. Keep them out of logs.
     #[must_use]
     pub fn reveal(self) -> String {

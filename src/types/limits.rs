@@ -37,8 +37,8 @@ pub const MEMORY_BUDGET_DEFAULT: u64 = 256 * 1024 * 1024;
 pub const WAITERS_PER_NAME_MAX: usize = 100_000;
 /// The maximum number of permits for a name.
 pub const PERMITS_MAX: u32 = 100_000;
-/// The maximum number of ended lease ids that the lease table remembers. An acquire that is older than these
-/// is refused.
+/// The maximum number of ended lease ids that the lease table remembers, in each of its two lists. An acquire that is older
+/// than these is refused.
 pub const ENDED_IDS_MAX: usize = 65_536;
 /// The maximum number of lease ids in an `Expire` entry.
 pub const EXPIRE_MAX: usize = 512;
@@ -51,7 +51,7 @@ pub(crate) const SNAPSHOT_SETS_MAX: usize = 16;
 pub const MEMBERS_MAX: usize = 500;
 /// The maximum number of voters. Each entry waits for a majority of them.
 pub const VOTERS_MAX: usize = 9;
-/// The maximum number of log entries that a member may lack and still counts as caught up.
+/// The maximum number of log entries that a member may lack and still counts as caught up. An entry with many commands counts as several.
 pub const CAUGHT_UP_LAG_MAX: u64 = 1_000;
 /// The maximum number of founders.
 pub const FOUNDERS_MAX: usize = 9;
@@ -78,14 +78,12 @@ pub const REQUEST_BYTES_MAX: usize = 96 * 1024;
 /// The maximum number of acquires that an agent or client sends at the same time. Later ones wait until one
 /// is answered. An acquire that waits in the queue of a name doesn't count.
 pub const ACQUIRES_IN_FLIGHT_MAX: usize = 512;
-/// The maximum number of these acquires that the callers' futures send directly, without a task.
+/// The number of acquires that earlier releases sent without a task. It limits nothing, and stays for programs that name it.
 pub const ACQUIRES_WITHOUT_TASK_MAX: usize = 64;
-/// The maximum number of further ones whose futures only wait for the task of a batch.
-pub(crate) const ACQUIRES_IN_BATCHES_MAX: usize = 384;
 /// The work that the clients with one name can cause at the same time with reads, and with renewals.
 pub(crate) const CALLER_WORK_UNITS: u32 = 64;
 /// The maximum number of client requests that a leader proposes at the same time. Later ones wait until those
-/// are committed. So the log grows by a bounded number of entries while commits are slow.
+/// are committed. So the log grows by a bounded number of commands while commits are slow.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// The maximum size of a decoded value, in bytes. Each record of a snapshot is decoded by itself.
@@ -105,8 +103,8 @@ pub const LINK_BYTES_PER_SECOND_MIN: u32 = 64 * 1024;
 pub const ENTRY_BYTES_MAX: usize = 15 * 1024;
 /// The maximum number of entries in an append request.
 pub const ENTRIES_PER_APPEND_MAX: u64 = 512;
-/// The maximum size of the memberships and sets of names that are read from the log for an append request, in bytes. The entry that exceeds it is
-/// the last one.
+/// The maximum size of the memberships, sets of names and further commands that are read from the log for an append request, in bytes.
+/// The entry that exceeds it is the last one.
 pub const MEMBERSHIP_BYTES_PER_APPEND: usize = 128 * 1024;
 /// The maximum number of append requests in flight to a follower: one with entries, the others only with the
 /// commit index.
@@ -237,7 +235,6 @@ const _: () = {
     assert!(WAITERS_PER_NAME_MAX <= LEASES_MAX);
     // Even the largest frame can be in flight, so no request waits for ever.
     assert!(FRAME_BYTES_MAX / IN_FLIGHT_UNIT_BYTES < REQUESTS_IN_FLIGHT_MAX);
-    assert!(ACQUIRES_WITHOUT_TASK_MAX + ACQUIRES_IN_BATCHES_MAX < ACQUIRES_IN_FLIGHT_MAX);
     // The other half is for all other requests.
     assert!(ACQUIRES_IN_FLIGHT_MAX <= REQUESTS_IN_FLIGHT_MAX / 2);
     assert!(REFUSAL_TEXT_BYTES_MAX + AGENT_NAME_BYTES_MAX + 256 < HANDSHAKE_BYTES_MAX);

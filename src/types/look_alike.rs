@@ -28,6 +28,9 @@ const LOGGED_NAMES_MAX: usize = 256;
 /// A warning for people if this name looks like another one. It names the cause and the remedy.
 #[must_use]
 pub fn warning(name: &str) -> Option<String> {
+    if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return None;
+    }
     let cause = match characters(name).find_map(|(c, hidden)| Some((hidden?, u32::from(c)))) {
         Some((Hidden::Space, code)) => {
             format!("has an unusual space, U+{code:04X}; remove it, or use an ordinary one")

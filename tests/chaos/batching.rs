@@ -261,13 +261,12 @@ fn acquires_in_a_batch_without_an_answer_have_an_unknown_effect() {
 }
 
 #[test]
-fn requests_in_a_batch_without_an_answer_are_sent_again_alone() {
+fn requests_in_a_batch_without_an_answer_are_sent_again() {
     let script = async |sim: Sim| {
         let leader = find_leader(&sim).await;
         let follower = (leader + 1) % 3;
         let agent = sim.ready(follower).await;
         let names = ["a", "b", "c", "d"];
-        // For longer than a batch is sent.
         let cut_off = async || {
             sim.nemesis(NemesisOp::Isolate(follower));
             sim.sleep(5 * S).await;

@@ -76,6 +76,7 @@ mod schedules;
 mod seeds;
 mod sets;
 mod shards;
+mod shared_entries;
 mod shrink;
 mod slow_links;
 mod slow_parts;

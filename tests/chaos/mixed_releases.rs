@@ -15,6 +15,7 @@ use leasehold::{
 
 use crate::{
     S,
+    cluster::find_leader,
     seeds::{run_seeds, seeds},
     swarm,
 };
@@ -110,4 +111,39 @@ fn sets_are_refused_until_the_last_agent_is_upgraded() {
         assert_eq!(check::all(&report.history), []);
         Ok(())
     });
+}
+
+#[test]
+fn agents_of_two_releases_understand_each_other_through_a_relay_of_either() {
+    // Of the leader, of the follower whose link to it is cut, and of the relay.
+    for versions in [[5, 4, 5], [4, 5, 5], [5, 5, 4]] {
+        let script = async |sim: Sim| {
+            for (agent, version) in versions.into_iter().enumerate() {
+                sim.set_format_version(agent, version);
+                sim.nemesis(NemesisOp::Restart(agent));
+            }
+            let _ = sim.ready(2).await;
+            // Until agent 0 leads.
+            while let leader @ 1.. = find_leader(&sim).await {
+                restart_with(&sim, leader, versions[leader]).await;
+            }
+            for (from, to) in [(0, 1), (1, 0)] {
+                sim.nemesis(NemesisOp::Cut { from, to });
+            }
+            let agent = sim.ready(1).await;
+            let acquire = async move {
+                agent
+                    .lease("x")
+                    .wait_at_most(5 * S)
+                    .acquire()
+                    .await?
+                    .release()
+                    .await
+                    .map_err(leasehold::Error::from)
+            };
+            sim.spawn_on(1, acquire).await.unwrap().unwrap();
+            assert_eq!(find_leader(&sim).await, 0);
+        };
+        Sim::builder().start_no_agents().run(script).unwrap();
+    }
 }

@@ -11,11 +11,11 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{new_events::NewEvents, recent_events::SharedEvents};
+use super::recent_events::SharedEvents;
 use crate::{
     agent::lessor::deadlines::Deadlines,
     lease::Renewer,
-    raft::{ApplyListener, Replica},
+    raft::{ApplyListener, EventOrigin, Replica},
     rpc::QueueStatus,
     runtime::{self, clock::Clock, lock},
     state_machine::{Event, LeaseTable},
@@ -33,7 +33,6 @@ pub(crate) struct ApplyNotifier {
     renewer: Arc<Renewer>,
     grant_listeners: Mutex<GrantListeners>,
     recent_events: SharedEvents,
-    new_events: Arc<NewEvents>,
 }
 
 impl ApplyNotifier {
@@ -42,16 +41,12 @@ impl ApplyNotifier {
         deadlines: Arc<Deadlines>,
         renewer: Arc<Renewer>,
     ) -> Arc<Self> {
-        let (grant_listeners, recent_events, new_events) = Default::default();
-        Arc::new(Self { listener, deadlines, renewer, grant_listeners, recent_events, new_events })
+        let (grant_listeners, recent_events) = Default::default();
+        Arc::new(Self { listener, deadlines, renewer, grant_listeners, recent_events })
     }
 
     pub(crate) fn recent_events(&self) -> SharedEvents {
         self.recent_events.clone()
-    }
-
-    pub(crate) fn new_events(&self) -> Arc<NewEvents> {
-        self.new_events.clone()
     }
 
     /// Waits until the lease id holds or has ended, or until the time is over. Returns its status at that moment.
@@ -118,13 +113,15 @@ impl ApplyListener for ApplyNotifier {
         if let Some(listener) = &self.listener {
             listener.on_apply(index, term, wall_unix_ms, events, table);
         }
+    }
+
+    fn on_entry(&self, term: u64, events: &[Event], origins: &[EventOrigin]) {
         self.deadlines.on_apply(term, events);
         if events.is_empty() {
             return;
         }
         self.renewer.handle_events(events);
-        {
-            let mut listeners = self.grant_listeners();
+        if let Some(mut listeners) = Some(self.grant_listeners()).filter(|listeners| !listeners.is_empty()) {
             for event in events {
                 if let Event::Granted { lease_id, .. }
                 | Event::Ended { lease_id, .. }
@@ -134,8 +131,7 @@ impl ApplyListener for ApplyNotifier {
                 }
             }
         }
-        lock(&self.recent_events).push(index, wall_unix_ms, events);
-        self.new_events.push(index, wall_unix_ms, events);
+        lock(&self.recent_events).push(events, origins);
     }
 
     fn on_membership_change(
@@ -159,6 +155,6 @@ impl ApplyListener for ApplyNotifier {
         self.renewer.handle_snapshot(table);
         // Wakes all callers. They read the status of their lease ids again.
         self.grant_listeners().clear();
-        lock(&self.recent_events).clear(index);
+        lock(&self.recent_events).hide_from_watches(index);
     }
 }

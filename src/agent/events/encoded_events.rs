@@ -9,7 +9,7 @@ use crate::{
     },
 };
 
-const NAME_GROUPS: usize = 4_096;
+const NAME_GROUPS: u16 = 4_096;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -43,6 +43,7 @@ pub(super) struct EncodedEvent<'a> {
 
 impl EncodedEvents {
     /// The approximate size of the events when they are decoded.
+    #[cfg(test)]
     pub(super) fn size(&self) -> usize {
         self.size
     }
@@ -66,6 +67,13 @@ impl EncodedEvents {
         self.size += usize::from(summary.size);
     }
 
+    /// Adds an event of the log that has no set, and is [encoded](PastEvent::encode_plain) already.
+    pub(super) fn push_plain(&mut self, unix_ms: i64, size: u16, name: TextPlace, record: &[u8]) {
+        self.events
+            .push_back(EventSummary { unix_ms, is_in_log: true, is_subtree: false, size, name }, record);
+        self.size += usize::from(size);
+    }
+
     /// Adds a copy of the event at this position of other events.
     pub(super) fn push_from(&mut self, other: &Self, position: usize) {
         if let Some((summary, record)) = other.events.get(position) {
@@ -87,18 +95,24 @@ impl EncodedEvents {
             return false;
         }
         // Names are counted one by one only in the groups that have many events. A count for each would take much memory.
-        let group = |name: &[u8]| crc32fast::hash(name) as usize % NAME_GROUPS;
-        let mut group_counts = vec![0_usize; NAME_GROUPS];
-        self.iter().for_each(|event| group_counts[group(event.name)] += 1);
+        let hasher = crc32fast::Hasher::new();
+        let group = |event: EncodedEvent<'_>| {
+            let mut hasher = hasher.clone();
+            hasher.update(event.name);
+            hasher.finalize() as u16 % NAME_GROUPS
+        };
+        let (groups, mut group_counts) =
+            (Vec::from_iter(self.iter().map(group)), vec![0_usize; NAME_GROUPS.into()]);
+        groups.iter().for_each(|group| group_counts[usize::from(*group)] += 1);
         let mut counts = std::collections::HashMap::<&[u8], usize>::new();
-        let mut is_among_latest = |name| {
-            group_counts[group(name)] <= HISTORY_EVENTS_PER_NAME
+        let mut is_among_latest = |name, group: u16| {
+            group_counts[usize::from(group)] <= HISTORY_EVENTS_PER_NAME
                 || *counts.entry(name).and_modify(|count| *count += 1).or_insert(1) <= HISTORY_EVENTS_PER_NAME
         };
         let (mut is_kept, mut size) = (vec![false; self.len()], 0);
-        for (event, is_kept) in self.iter().rev().zip(is_kept.iter_mut().rev()) {
+        for (event, (is_kept, group)) in self.iter().rev().zip(is_kept.iter_mut().zip(groups).rev()) {
             let larger = size + usize::from(event.summary.size);
-            if larger <= HISTORY_BYTES_MAX / 2 && is_among_latest(event.name) {
+            if larger <= HISTORY_BYTES_MAX / 2 && is_among_latest(event.name, group) {
                 (*is_kept, size) = (true, larger);
             }
         }

@@ -1,7 +1,7 @@
 //! [`HistoryLog`]: what happened to each name, and when. It answers `leasehold history`.
 //!
 //! **Events of the Raft log** are the same at every member, with the time in the entry. A task collects them from the
-//! [`NewEvents`]. After a restart, the agent applies old entries again. The events up to `last_index` are known then.
+//! [recent events](super::recent_events). After a restart, the agent applies old entries again. The events up to `last_index` are known then.
 //!
 //! **Requests that got no lease** are not in the log, or never reached a leader. The agent that was asked keeps them.
 //!
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use super::{
     encoded_events::{EncodedEvent, EncodedEvents, decode},
-    new_events::NewEvents,
+    recent_events::SharedEvents,
 };
 use crate::{
     raft::Replica,
@@ -44,7 +44,7 @@ const REPEATED_REASONS_MAX: usize = 256;
 pub(crate) struct HistoryLog {
     agent: AgentName,
     replica: Arc<Replica>,
-    new_events: Arc<NewEvents>,
+    recent_events: SharedEvents,
     state: Mutex<HistoryState>,
     has_new_reason: Notify,
 }
@@ -66,21 +66,12 @@ impl HistoryState {
         self.push_with(|events| events.push(event));
     }
 
-    /// `push` adds one event.
+    /// `push` adds events.
     fn push_with(&mut self, push: impl FnOnce(&mut EncodedEvents)) {
-        self.unwritten += 1;
+        let before = self.events.len();
         push(&mut self.events);
+        self.unwritten += self.events.len() - before;
         self.needs_new_file |= self.events.thin_out();
-    }
-
-    /// Adds events of the log, except for those that are known.
-    fn append(&mut self, new: &EncodedEvents) {
-        let is_known = |event: &EncodedEvent<'_>| {
-            decode(event.record).is_some_and(|event| event.index <= Some(self.last_index))
-        };
-        for position in new.iter().take_while(is_known).count()..new.len() {
-            self.push_with(|events| events.push_from(new, position));
-        }
     }
 
     /// The next events for the file, and whether they are the first of a new one.
@@ -96,8 +87,14 @@ impl HistoryState {
 }
 
 impl HistoryLog {
-    pub(crate) fn new(agent: AgentName, replica: Arc<Replica>, new_events: Arc<NewEvents>) -> Arc<Self> {
-        Arc::new(Self { agent, replica, new_events, state: Mutex::default(), has_new_reason: Notify::new() })
+    pub(crate) fn new(agent: AgentName, replica: Arc<Replica>, recent_events: SharedEvents) -> Arc<Self> {
+        Arc::new(Self {
+            agent,
+            replica,
+            recent_events,
+            state: Mutex::default(),
+            has_new_reason: Notify::new(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
@@ -107,32 +104,42 @@ impl HistoryLog {
     /// Collects the events that this agent has applied since the last call.
     fn collect(&self) {
         let mut state = self.lock();
-        let (new, index) = {
-            // While the table is locked, the events end exactly at its state.
-            let reading = self.replica.read();
-            (self.new_events.take(), reading.index())
-        };
-        state.append(&new);
-        state.last_index = state.last_index.max(index);
+        // Read first. So the events up to it are there.
+        let (applied, mut last) = (self.replica.read().index(), state.last_index);
+        state.push_with(|events| last = runtime::lock(&self.recent_events).take_for(events, last));
+        state.last_index = last.max(applied);
     }
 
     /// Cancel-safe.
     async fn collect_whenever_many(&self) -> Infallible {
+        let are_many = runtime::lock(&self.recent_events).many_are_untaken.clone();
         loop {
-            self.new_events.wait_until_many().await;
+            are_many.notified().await;
             self.collect();
         }
     }
 
-    /// Notes the acquires in a request that got no lease. What fails in a batch is asked again, and noted then.
+    /// Notes the acquires in a request that got no lease.
     pub(crate) fn note_response(&self, request: &Request, response: &Response) {
         match (request, response) {
             (Request::Acquire(acquire), Response::Outcome(outcome)) => self.note_result(acquire, Ok(outcome)),
             (Request::Acquire(acquire), Response::Failed(error)) => self.note_result(acquire, Err(error)),
             (Request::Batch(requests), Response::Batch(results)) => {
                 for answered in requests.iter().zip(results) {
-                    if let (BatchedRequest::Acquire(acquire), Ok(outcome)) = answered {
-                        self.note_result(acquire, Ok(outcome));
+                    // What may succeed at another attempt is asked again, and noted then.
+                    if let (
+                        BatchedRequest::Acquire(acquire),
+                        result @ (Ok(_) | Err(RequestError::Refused(_))),
+                    ) = answered
+                    {
+                        self.note_result(acquire, result.as_ref());
+                    }
+                }
+            }
+            (Request::Batch(requests), Response::Failed(error)) => {
+                for request in requests {
+                    if let BatchedRequest::Acquire(acquire) = request {
+                        self.note_result(acquire, Err(error));
                     }
                 }
             }
@@ -303,6 +310,11 @@ mod tests {
         HistoryLog::new(AgentName::new("a").unwrap(), Replica::new(), Arc::default())
     }
 
+    fn apply(history: &HistoryLog, name: &str, index: u64) {
+        let origin = crate::raft::EventOrigin { index, wall_unix_ms: 1_000 * index };
+        runtime::lock(&history.recent_events).push(&[grant(name, index)], &[origin]);
+    }
+
     fn decoded(state: &HistoryState) -> Vec<PastEvent> {
         state.events.iter().map(|event| decode(event.record).unwrap()).collect()
     }
@@ -326,19 +338,19 @@ mod tests {
     fn entries_that_are_applied_again_are_not_collected_twice() {
         let history = empty_history();
         history.lock().last_index = 4;
-        (3..=6).for_each(|index| history.new_events.push(index, 1_000 * index, &[grant("x", index)]));
+        (3..=6).for_each(|index| apply(&history, "x", index));
         history.collect();
         assert_eq!(decoded(&history.lock()), [granted("x", 5), granted("x", 6)]);
     }
 
     #[test]
-    fn events_that_nobody_collects_are_limited_and_keep_a_quiet_name() {
+    fn late_collection_keeps_a_quiet_name() {
         let history = empty_history();
-        history.new_events.push(1, 1_000, &[grant("nightly", 1)]);
-        (2..50_000).for_each(|index| history.new_events.push(index, 1_000, &[grant("busy", index)]));
-        let new = history.new_events.take();
-        assert!(new.size() <= HISTORY_BYTES_MAX);
-        assert_eq!(decode(new.iter().next().unwrap().record), Some(granted("nightly", 1)));
+        apply(&history, "nightly", 1);
+        (2..50_000).for_each(|index| apply(&history, "busy", index));
+        history.collect();
+        assert!(history.lock().events.size() <= HISTORY_BYTES_MAX);
+        assert_eq!(decoded(&history.lock()).first(), Some(&granted("nightly", 1)));
     }
 
     #[test]

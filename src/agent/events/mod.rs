@@ -3,14 +3,13 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
-//! | `recent_events.rs` | the latest events, for watches |
+//! | `recent_events.rs` | the latest events, for watches and for the history |
 //! | `watch_server.rs`, `waiting_watches.rs` | answers watches, and wakes those that an event concerns |
-//! | `history.rs`, `new_events.rs`, `encoded_events.rs` | the history of each name |
+//! | `history.rs`, `encoded_events.rs` | the history of each name |
 
 pub(super) mod apply_notifier;
 mod encoded_events;
 pub(super) mod history;
-mod new_events;
 pub(super) mod recent_events;
 mod waiting_watches;
 pub(super) mod watch_server;

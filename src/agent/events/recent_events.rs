@@ -1,5 +1,9 @@
-//! The latest events of the lease table, for watches. Each watch reads them at its own pace, from any index that is
-//! still there. Every change has the same log index at every agent, so a watcher can continue at another agent without a gap.
+//! [`RecentEvents`]: the latest events of the lease table, for watches and for the history.
+//!
+//! Each watch reads them at its own pace, from any index that is still there. Every change has the same index at every agent, so a watcher
+//! can continue at another agent without a gap. The history copies them in a task, so applying an entry never waits for its readers.
+//!
+//! A frequent kind of event is encoded once, as the history stores it, while the processor still has it in its cache. The others stay values.
 //!
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.
@@ -7,12 +11,20 @@
 use std::{
     cell::OnceCell,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use super::waiting_watches::WaitingWatches;
+use bytes::Bytes;
+use chrono::{DateTime, Utc};
+use tokio::sync::Notify;
+
+use super::{
+    encoded_events::{self, EncodedEvents},
+    waiting_watches::WaitingWatches,
+};
 use crate::{
-    codec,
-    rpc::{Change, ChangeKind, Filter},
+    raft::EventOrigin,
+    rpc::{Change, ChangeKind, Filter, PastEvent, PastEventKind},
     state_machine::{Event, time_of},
     types::{
         limits::{WATCH_BACKLOG_BYTES, WATCH_BACKLOG_MAX, WATCH_ENTRY_BYTES},
@@ -20,18 +32,27 @@ use crate::{
     },
 };
 
+/// The history is woken when it lacks this many events. So they are hardly ever more than the watches keep anyway.
+const MANY_EVENTS: usize = WATCH_BACKLOG_MAX / 8;
+/// Up to this size, events stay until the history has them.
+const BYTES_MAX: usize = 2 * WATCH_BACKLOG_BYTES;
+
 /// Shared by the notifier and the readers. Under the table's read lock, the events end exactly at the present state of the table.
 pub(crate) type SharedEvents = Arc<Mutex<RecentEvents>>;
 
-/// The events of the latest entries, limited in number and size.
+/// See the module's documentation.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEvents {
-    /// The record of an event on one name is its encoded [`ChangeKind`]. Other records are empty.
+    /// The record of a [frequent](Form::Encoded) event is its encoded [`PastEvent`]. Other records are empty.
     events: RecordQueue<Header>,
     /// The approximate size of all events.
     bytes: usize,
-    /// The history contains every event after this index.
+    /// Watches get every event after this index.
     complete_after: u64,
+    /// The number of latest events that the history has not taken.
+    untaken: usize,
+    /// Notified when they become [many](MANY_EVENTS).
+    pub(super) many_are_untaken: Arc<Notify>,
     /// Reused, so that an event needs no allocation.
     record: Vec<u8>,
     /// The watches that have read all events.
@@ -40,16 +61,64 @@ pub(crate) struct RecentEvents {
 
 #[derive(Debug)]
 struct Header {
-    index: u64,
-    /// The time in the entry.
-    wall_unix_ms: u64,
+    origin: EventOrigin,
     /// [`Event::size`]
     size: u32,
-    name: TextPlace,
-    /// An event with a set stays a value: it shares its names with the table, and each watcher sees other changes in it.
-    with_set: Option<Box<Event>>,
-    /// The first watcher that sees the record decodes it for all. So a watched event takes up to twice its `size`.
-    decoded: OnceCell<Box<Option<ChangeKind>>>,
+    form: Form,
+}
+
+#[derive(Debug)]
+enum Form {
+    Encoded {
+        name: TextPlace,
+        /// [`PastEvent::size`]
+        past_size: u16,
+        /// Of a grant. The history lacks it.
+        ttl_ms: u32,
+        /// The first watcher that sees the record decodes it for all. So a watched event takes up to twice its `size`.
+        decoded: OnceCell<Box<Option<ChangeKind>>>,
+    },
+    /// It shares its names and its metadata with the table.
+    Value(Box<Event>),
+}
+
+impl Form {
+    /// Encodes the event into `record`, if its change follows from that.
+    fn new(event: &Event, index: u64, time: DateTime<Utc>, record: &mut Vec<u8>) -> Self {
+        let ttl_ms = match event {
+            Event::Granted { set: None, metadata, ttl_ms, .. } if metadata.is_empty() => {
+                u32::try_from(*ttl_ms).ok()
+            }
+            Event::Queued { set: None, .. }
+            | Event::Ended { set: None, .. }
+            | Event::LeftQueue { set: None, .. } => Some(0),
+            _ => None,
+        };
+        let mut encoded = || {
+            let (ttl_ms, name) = ttl_ms.zip(event.name())?;
+            let past_size = PastEvent::encode_plain(index, time, event, record)?.try_into().ok()?;
+            Some(Self::Encoded {
+                name: TextPlace::find(name.as_str(), record),
+                past_size,
+                ttl_ms,
+                decoded: OnceCell::new(),
+            })
+        };
+        encoded().unwrap_or_else(|| Self::Value(Box::new(event.clone())))
+    }
+}
+
+/// The change in a [frequent](Form::Encoded) event.
+fn decode_change(record: &[u8], ttl_ms: u32) -> Option<ChangeKind> {
+    let PastEvent { name, agent, kind, .. } = encoded_events::decode(record)?;
+    let (ttl, metadata) = (Duration::from_millis(ttl_ms.into()), Bytes::new());
+    match kind {
+        PastEventKind::Granted(token) => Some(ChangeKind::Granted { name, agent, token, ttl, metadata }),
+        PastEventKind::Ended { token, reason, .. } => Some(ChangeKind::Ended { name, agent, token, reason }),
+        PastEventKind::Queued => Some(ChangeKind::Queued { name, agent }),
+        PastEventKind::LeftQueue(_) => Some(ChangeKind::LeftQueue { name, agent }),
+        _ => None,
+    }
 }
 
 /// One of the [`RecentEvents`].
@@ -59,77 +128,107 @@ pub(crate) struct RecentEvent<'a> {
 }
 
 impl RecentEvent<'_> {
-    /// The index of its entry.
+    /// The index of its command.
     pub(crate) fn index(&self) -> u64 {
-        self.header.index
+        self.header.origin.index
     }
 
     /// Whether a watcher with this filter may see something of it. It decodes nothing.
     pub(crate) fn may_match(&self, filter: &Filter) -> bool {
-        self.header.with_set.is_some() || filter.matches(self.header.name.of(self.record), false)
+        match &self.header.form {
+            Form::Encoded { name, .. } => filter.matches(name.of(self.record), false),
+            Form::Value(_) => true,
+        }
     }
 
     /// Adds what a watcher sees of it, for whose filter it [may match](Self::may_match).
     pub(crate) fn add_changes(&self, filter: &Filter, changes: &mut Vec<Change>) {
-        let &Header { index, wall_unix_ms, ref decoded, .. } = self.header;
-        if let Some(event) = &self.header.with_set {
-            changes.extend(Change::of_event(index, wall_unix_ms, event, filter));
-        } else if let Some(kind) = &**decoded.get_or_init(|| Box::new(codec::decode(self.record).ok())) {
-            changes.push(Change { index, time: time_of(wall_unix_ms), kind: kind.clone(), set: None });
+        let EventOrigin { index, wall_unix_ms } = self.header.origin;
+        match &self.header.form {
+            Form::Value(event) => changes.extend(Change::of_event(index, wall_unix_ms, event, filter)),
+            Form::Encoded { ttl_ms, decoded, .. } => {
+                let kind = decoded.get_or_init(|| Box::new(decode_change(self.record, *ttl_ms)));
+                let change = |kind| Change { index, time: time_of(wall_unix_ms), kind, set: None };
+                changes.extend(kind.clone().map(change));
+            }
         }
     }
 }
 
 impl RecentEvents {
-    /// Adds the events of an entry. The index must be larger than that of the entry before.
-    pub(crate) fn push(&mut self, index: u64, wall_unix_ms: u64, events: &[Event]) {
-        let bytes: usize = events.iter().map(Event::size).sum();
-        if bytes > WATCH_ENTRY_BYTES || events.len() > WATCH_BACKLOG_MAX {
-            // No response to a watcher has room for them. Watchers get the current leases instead.
-            return self.clear(index);
-        }
-        self.bytes += bytes;
-        // The oldest ones leave first, because one more than the limit would double the capacity. An entry that has lost an event
-        // is not read any more.
-        while (self.events.len() + events.len() > WATCH_BACKLOG_MAX || self.bytes > WATCH_BACKLOG_BYTES)
-            && let Some(oldest) = self.events.pop_front()
-        {
-            self.bytes -= oldest.size as usize;
-            self.complete_after = oldest.index;
-        }
-        for event in events {
-            self.record.clear();
-            let with_set = event.set().map(|_| Box::new(event.clone()));
-            let mut header = Header {
-                index,
-                wall_unix_ms,
-                size: event.size() as u32,
-                name: TextPlace::default(),
-                decoded: OnceCell::new(),
-                with_set,
-            };
-            if let Some(name) = event.name().filter(|_| header.with_set.is_none())
-                && let Some(kind) = ChangeKind::new(name.clone(), event, None)
-            {
-                codec::encode_into(&kind, &mut self.record);
-                header.name = TextPlace::find(name.as_str(), &self.record);
+    /// Adds the events of an entry. Their indexes must be larger than those of the entry before.
+    pub(crate) fn push(&mut self, events: &[Event], origins: &[EventOrigin]) {
+        self.bytes += events.iter().map(Event::size).sum::<usize>();
+        self.remove_oldest(events.len());
+        // The size and the number of the events with the index of the last one, and their time.
+        let (mut last, mut bytes, mut count, mut time) = (None::<EventOrigin>, 0, 0, DateTime::UNIX_EPOCH);
+        for (event, origin) in events.iter().zip(origins.iter().copied()) {
+            if last.is_none_or(|last| last.wall_unix_ms != origin.wall_unix_ms) {
+                time = time_of(origin.wall_unix_ms);
             }
-            self.events.push_back(header, &self.record);
-            self.waiting.wake_for(index, event);
+            if last.replace(origin) != Some(origin) {
+                (bytes, count) = (0, 0);
+            }
+            (bytes, count) = (bytes + event.size(), count + 1);
+            if bytes > WATCH_ENTRY_BYTES || count > WATCH_BACKLOG_MAX {
+                // No response to a watcher has room for them. Watchers get the current leases instead.
+                self.hide_from_watches(origin.index);
+            }
+            self.record.clear();
+            let form = Form::new(event, origin.index, time, &mut self.record);
+            self.events.push_back(Header { origin, size: event.size() as u32, form }, &self.record);
+            self.waiting.wake_for(origin.index, event);
+        }
+        self.untaken += events.len();
+        if (MANY_EVENTS..MANY_EVENTS + events.len()).contains(&self.untaken) {
+            self.many_are_untaken.notify_one();
         }
     }
 
-    /// Removes all events, because those up to this index are not known completely, for example after a snapshot.
-    pub(crate) fn clear(&mut self, index: u64) {
+    /// Makes room for this many events before they are added, because one more than the limit would double the capacity.
+    fn remove_oldest(&mut self, new_events: usize) {
+        loop {
+            let is_full =
+                self.events.len() + new_events > WATCH_BACKLOG_MAX || self.bytes > WATCH_BACKLOG_BYTES;
+            let must_leave = is_full && self.events.len() > self.untaken || self.bytes > BYTES_MAX;
+            let Some(oldest) = must_leave.then(|| self.events.pop_front()).flatten() else { return };
+            self.bytes -= oldest.size as usize;
+            self.untaken = self.untaken.min(self.events.len());
+            // A command that has lost an event is not read any more.
+            self.complete_after = self.complete_after.max(oldest.origin.index);
+        }
+    }
+
+    /// Watches get no events up to this index, because those are not known completely, for example after a snapshot.
+    pub(crate) fn hide_from_watches(&mut self, index: u64) {
         self.waiting.wake_all(index);
-        *self = Self { complete_after: index, waiting: std::mem::take(&mut self.waiting), ..Self::default() };
+        self.complete_after = index;
     }
 
     /// The events after this index, in order. `None` if some of them are missing.
     pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = RecentEvent<'_>>> {
-        let start = self.events.partition_point(|header| header.index <= index);
+        let start = self.events.partition_point(|header| header.origin.index <= index);
         let events = self.events.range(start..self.events.len());
         (index >= self.complete_after).then(|| events.map(|(header, record)| RecentEvent { header, record }))
+    }
+
+    /// Adds the events that the history has not taken yet, except for those up to the index `known`. Returns the last index.
+    pub(super) fn take_for(&mut self, history: &mut EncodedEvents, known: u64) -> u64 {
+        let (end, mut last) = (self.events.len(), known);
+        let untaken = self.events.range(end - std::mem::take(&mut self.untaken)..end);
+        for (&Header { origin: EventOrigin { index, wall_unix_ms }, ref form, .. }, record) in untaken {
+            match form {
+                _ if index <= known => continue,
+                &Form::Encoded { name, past_size, .. } => {
+                    history.push_plain(i64::try_from(wall_unix_ms).unwrap_or(0), past_size, name, record);
+                }
+                Form::Value(event) => {
+                    PastEvent::of_event(index, wall_unix_ms, event).for_each(|it| history.push(&it))
+                }
+            }
+            last = index;
+        }
+        last
     }
 }
 
@@ -137,9 +236,17 @@ impl RecentEvents {
 mod tests {
     use super::*;
     use crate::{
-        state_machine::{Owner, Revocation},
+        state_machine::{EndReason, FinalState, Owner, Revocation},
         types::{AgentName, LeaseId, Name, NodeId, Token},
     };
+
+    impl RecentEvents {
+        /// Adds the events of one command, which the history takes at once.
+        fn add(&mut self, index: u64, wall_unix_ms: u64, events: &[Event]) {
+            self.push(events, &vec![EventOrigin { index, wall_unix_ms }; events.len()]);
+            self.untaken = 0;
+        }
+    }
 
     fn events(count: usize) -> Vec<Event> {
         vec![Event::Bootstrapped { tokens_above: Token::new(1) }; count]
@@ -152,29 +259,75 @@ mod tests {
     }
 
     #[test]
-    fn stored_event_gives_the_changes_of_the_event_itself() {
-        let owner = Owner { agent: AgentName::new("b").unwrap(), node: NodeId::from_bits(1) };
-        let (name, lease_id) = (Name::new("a/x").unwrap(), LeaseId::from_bits(1));
-        let (token, metadata) = (Token::new(7), bytes::Bytes::from_static(b"data"));
-        let granted =
-            Event::Granted { name, lease_id, token, owner, ttl_ms: 5, from_queue: true, metadata, set: None };
-        let mut history = RecentEvents::default();
-        history.push(3, 9_000, &[events(1).remove(0), granted.clone()]);
-        for (prefix, count) in [("", 1), ("a/", 1), ("b", 0)] {
-            let filter = Filter::prefix(prefix).unwrap();
-            let mut changes = Vec::new();
-            let events = history.after(0).unwrap().filter(|event| event.may_match(&filter));
+    fn stored_events_give_the_changes_and_the_history_of_the_events_themselves() {
+        let owner = || Owner { agent: AgentName::new("b").unwrap(), node: NodeId::from_bits(1) };
+        let (name, lease_id, token) = (|| Name::new("a/x").unwrap(), LeaseId::from_bits(1), Token::new(7));
+        let granted = |metadata: &'static [u8]| {
+            let (name, owner, metadata) = (name(), owner(), metadata.into());
+            Event::Granted { name, lease_id, token, owner, ttl_ms: 5, from_queue: true, metadata, set: None }
+        };
+        let (reason, exit_code) = (EndReason::Released, Some(1));
+        let all = [
+            events(1).remove(0),
+            Event::Queued { name: name(), lease_id, owner: owner(), ttl_ms: 5, set: None },
+            granted(b""),
+            granted(b"data"),
+            Event::Ended { name: name(), lease_id, token, owner: owner(), reason, exit_code, set: None },
+            Event::LeftQueue {
+                name: name(),
+                lease_id,
+                owner: owner(),
+                reason: FinalState::Expired,
+                set: None,
+            },
+            Event::LockDelayEnded { name: name(), lease_id },
+        ];
+        let origins = [3, 3, 4, 5, 5, 6, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
+        let mut recent = RecentEvents::default();
+        recent.push(&all, &origins);
+        for (prefix, count) in [("", 6), ("a/", 6), ("b", 0)] {
+            let (filter, mut changes) = (Filter::prefix(prefix).unwrap(), Vec::new());
+            let events = recent.after(0).unwrap().filter(|event| event.may_match(&filter));
             events.for_each(|event| event.add_changes(&filter, &mut changes));
-            assert_eq!(changes, Change::of_event(3, 9_000, &granted, &filter).collect::<Vec<_>>());
-            assert_eq!(changes.len(), count);
+            let expected = all.iter().zip(origins);
+            let expected =
+                expected.flat_map(|(event, at)| Change::of_event(at.index, at.wall_unix_ms, event, &filter));
+            assert_eq!((changes.len(), changes), (count, expected.collect()));
         }
+        let mut history = EncodedEvents::default();
+        assert_eq!(recent.take_for(&mut history, 0), 7);
+        let expected = all
+            .iter()
+            .zip(origins)
+            .flat_map(|(event, at)| PastEvent::of_event(at.index, at.wall_unix_ms, event));
+        let expected: Vec<_> = expected.collect();
+        assert_eq!(
+            Vec::from_iter(history.iter().filter_map(|event| encoded_events::decode(event.record))),
+            expected
+        );
+        assert_eq!(history.size(), expected.iter().map(PastEvent::size).sum::<usize>());
+    }
+
+    #[test]
+    fn events_that_the_history_lacks_stay_up_to_a_limit() {
+        let mut recent = RecentEvents::default();
+        let mut push = |index| {
+            recent.push(&events(1), &[EventOrigin { index, wall_unix_ms: 0 }]);
+            assert!(recent.bytes <= BYTES_MAX);
+            recent.untaken
+        };
+        let most = (1..300_000).map(&mut push).max();
+        assert_eq!(most, Some(BYTES_MAX / events(1)[0].size()));
+        recent.take_for(&mut EncodedEvents::default(), 0);
+        recent.add(300_000, 0, &events(1));
+        assert_eq!(recent.events.len(), WATCH_BACKLOG_MAX);
     }
 
     #[test]
     fn history_is_read_from_any_index() {
         let mut history = RecentEvents::default();
         assert_eq!(indexes(&history, 0), Some(vec![]));
-        [3, 4, 9].iter().for_each(|index| history.push(*index, 0, &events(1)));
+        [3, 4, 9].iter().for_each(|index| history.add(*index, 0, &events(1)));
         assert_eq!(indexes(&history, 0), Some(vec![3, 4, 9]));
         assert_eq!(indexes(&history, 3), Some(vec![4, 9]));
         assert_eq!(indexes(&history, 5), Some(vec![9]));
@@ -185,13 +338,13 @@ mod tests {
     #[test]
     fn history_reports_a_gap_when_events_were_removed() {
         let mut history = RecentEvents::default();
-        (1..=10).for_each(|index| history.push(index * 10, 0, &events(WATCH_BACKLOG_MAX / 4)));
+        (1..=10).for_each(|index| history.add(index * 10, 0, &events(WATCH_BACKLOG_MAX / 4)));
         assert_eq!(indexes(&history, 59), None, "60 was removed");
         assert_eq!(indexes(&history, 60), Some(vec![70, 80, 90, 100]));
-        history.push(110, 0, &events(WATCH_BACKLOG_MAX));
+        history.add(110, 0, &events(WATCH_BACKLOG_MAX));
         assert_eq!(indexes(&history, 99), None);
         assert_eq!(indexes(&history, 100), Some(vec![110]), "the newest entry stays");
-        history.push(120, 0, &events(WATCH_BACKLOG_MAX + 1));
+        history.add(120, 0, &events(WATCH_BACKLOG_MAX + 1));
         assert_eq!(indexes(&history, 119), None, "an entry that is too large is not kept");
         assert_eq!(indexes(&history, 120), Some(vec![]));
     }
@@ -208,33 +361,33 @@ mod tests {
         let mut history = RecentEvents::default();
         let quarter = large_event(WATCH_ENTRY_BYTES - 1024);
         for index in 1..=10 {
-            history.push(index, 0, std::slice::from_ref(&quarter));
+            history.add(index, 0, std::slice::from_ref(&quarter));
         }
         assert!(history.bytes <= WATCH_BACKLOG_BYTES, "{}", history.bytes);
         assert_eq!(indexes(&history, 6), Some(vec![7, 8, 9, 10]));
-        history.push(11, 0, &[quarter.clone(), quarter]);
+        history.add(11, 0, &[quarter.clone(), quarter]);
         assert_eq!(indexes(&history, 10), None);
-        assert_eq!((indexes(&history, 11), history.bytes), (Some(vec![]), 0));
+        assert_eq!(indexes(&history, 11), Some(vec![]));
     }
 
     #[test]
     fn waiting_watch_is_woken_by_a_gap_and_not_by_other_events() {
         let mut history = RecentEvents::default();
         let (_, mut woken) = history.waiting.add(&Filter::prefix("a").unwrap());
-        history.push(1, 0, &events(1));
+        history.add(1, 0, &events(1));
         assert!(woken.try_recv().is_err());
-        history.push(2, 0, &events(WATCH_BACKLOG_MAX + 1));
+        history.add(2, 0, &events(WATCH_BACKLOG_MAX + 1));
         assert_eq!(woken.try_recv(), Ok(2));
     }
 
     #[test]
     fn history_reports_a_gap_after_a_snapshot() {
         let mut history = RecentEvents::default();
-        history.push(5, 0, &events(1));
-        history.clear(20);
+        history.add(5, 0, &events(1));
+        history.hide_from_watches(20);
         assert_eq!(indexes(&history, 5), None);
         assert_eq!(indexes(&history, 20), Some(vec![]));
-        history.push(21, 0, &events(1));
+        history.add(21, 0, &events(1));
         assert_eq!(indexes(&history, 20), Some(vec![21]));
     }
 }

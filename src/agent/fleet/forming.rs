@@ -21,7 +21,7 @@
 //! # Why there are never two clusters that grant
 //!
 //! The assumption: a listing that has an agent also has every running agent that knows a cluster, or was started earlier. It may be
-//! late for new agents, which join nothing before they meet themselves. It may have agents that have ended.
+//! late for new agents, which join nothing until discovery lists their own address. It may have agents that have ended.
 //!
 //! A cluster that forms by itself has the promise of every listed agent, and an agent that knows a cluster promises nothing. So no
 //! member of an older cluster runs, or it has forgotten that cluster, which is the same as a crash. The older cluster's last

@@ -29,10 +29,10 @@ impl InitRequests {
         }
         match runtime::timeout(within, receiver).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => Err(RequestError::Unavailable("the agents have changed meanwhile".to_owned())),
-            Err(runtime::TimedOut) => Err(RequestError::Unavailable(
-                "the agent doesn't look for a cluster yet; see its log".to_owned(),
-            )),
+            Ok(Err(_)) => Err(RequestError::Unavailable("the agents have changed meanwhile".into())),
+            Err(runtime::TimedOut) => {
+                Err(RequestError::Unavailable("the agent doesn't look for a cluster yet; see its log".into()))
+            }
         }
     }
 

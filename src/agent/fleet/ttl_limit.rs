@@ -94,7 +94,7 @@ impl TtlLimit {
             };
             let is_enforced = member.ttl_max_ms > 0 && membership.is_committed;
             let is_current = self.consensus.has_quorum()
-                && self.consensus.unapplied_entries() == 0
+                && self.consensus.unapplied_commands() == 0
                 && self.consensus.replica_lag().is_zero();
             clean_looks =
                 if is_enforced && longest <= ttl_max { clean_looks + u32::from(is_current) } else { 0 };
@@ -104,13 +104,9 @@ impl TtlLimit {
                 () => continue,
             };
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(
-                    ?ttl_max,
-                    ?longest,
-                    "the limit of the ttl doesn't protect this cluster yet: {reason}"
-                );
+                tracing::warn!(?ttl_max, ?longest, "`--ttl-max` doesn't protect this cluster yet: {reason}");
             }
         }
-        tracing::info!(?ttl_max, "the limit of the ttl holds for all leases");
+        tracing::info!(?ttl_max, "all leases now respect `--ttl-max`");
     }
 }

@@ -34,7 +34,7 @@ pub(crate) async fn check_new_address(
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
         return Err(RequestError::Unavailable(format!(
             "the member at {remote} is on another machine, and can't reach this agent at {address}; advertise an address that it can use"
-        )));
+        ).into()));
     }
     let contact = |address, node| {
         let request = BootstrapRequest::Identify;
@@ -47,13 +47,13 @@ pub(crate) async fn check_new_address(
             let found = found.map_or("another agent", |(member, _)| member.agent.as_str());
             return Err(RequestError::Unavailable(format!(
                 "{found} runs at the address {address} of this agent; stop one of them, or advertise another address"
-            )));
+            ).into()));
         }
         Err(error) => {
             return Err(RequestError::Unavailable(format!(
                 "no connection to this agent at its address {address} ({}); advertise one that others can use; {BEHIND_NAT}",
                 error.reason()
-            )));
+            ).into()));
         }
     }
     injected!(DuplicateNameAccepted => return Ok(()));
@@ -65,7 +65,7 @@ pub(crate) async fn check_new_address(
             return Err(RequestError::Unavailable(format!(
                 "another agent with the name {agent} runs at {}; stop one of them, or give it another name",
                 member.addr
-            )));
+            ).into()));
         }
     }
     Ok(())

@@ -295,13 +295,13 @@ pub(crate) async fn leave_membership(
             // The timeout is needed, because without a majority this never ends. The change itself continues in its
             // own task.
             match runtime::timeout(REQUEST_TIMEOUT, manager.add_successor()).await {
-                Err(runtime::TimedOut) => Err(RequestError::Unknown(format!(
-                    "no other member became a voter within {REQUEST_TIMEOUT:?}"
-                ))),
+                Err(runtime::TimedOut) => Err(RequestError::Unknown(
+                    format!("no other member became a voter within {REQUEST_TIMEOUT:?}").into(),
+                )),
                 Ok(Err(error)) => Err(error),
                 Ok(Ok(())) => {
                     consensus.transfer_leadership(timing.election_timeout_max).await;
-                    Err(RequestError::Unavailable("no other member took over leadership".to_owned()))
+                    Err(RequestError::Unavailable("no other member took over leadership".into()))
                 }
             }
         } else {
@@ -329,7 +329,7 @@ fn failure_to_report(
 ) -> RequestError {
     let detail = match latest {
         RequestError::Unavailable(detail) => detail,
-        RequestError::NotLeader { .. } => "no leader was found".to_owned(),
+        RequestError::NotLeader { .. } => "no leader was found".into(),
         answer => return answer,
     };
     match earlier {

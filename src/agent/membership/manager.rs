@@ -204,7 +204,7 @@ impl MembershipManager {
         F: Future<Output = Result<(), RequestError>> + Send + 'static,
     {
         let Ok(change_lock) = self.change_lock.clone().try_lock_owned() else {
-            return Err(RequestError::Unavailable("another change of the membership is running".to_owned()));
+            return Err(RequestError::Unavailable("another change of the membership is running".into()));
         };
         let (sender, receiver) = oneshot::channel();
         let manager = self.clone();
@@ -294,7 +294,7 @@ impl MembershipManager {
         let within =
             self.policy.reachable_within + 2 * slowest.unwrap_or_default().max(self.consensus.commit_delay());
         runtime::timeout(within, answered).await.map_err(|runtime::TimedOut| {
-            RequestError::Unavailable("the voters after the change don't answer".to_owned())
+            RequestError::Unavailable("the voters after the change don't answer".into())
         })
     }
 
@@ -331,7 +331,7 @@ impl MembershipManager {
             return Ok(());
         }
         if view.has_later_start(&node, &member) {
-            return Err(RequestError::Unavailable("another start of this member was registered".to_owned()));
+            return Err(RequestError::Unavailable("another start of this member was registered".into()));
         }
         // The view is based on a log that this leader has applied completely.
         if let Err(error) = OutdatedProgram::check(self.lessor.cluster_version(), member.version) {
@@ -440,8 +440,11 @@ impl MembershipManager {
         if !leadership.is_leader {
             return Err(not_leader(&leadership));
         }
-        let (replication, last_index) = self.consensus.replication();
-        let now = self.clock.now();
+        let (replication, last_entry) = self.consensus.replication();
+        let index_of = |entry| if entry > 0 { self.consensus.index_of(entry) } else { 0 };
+        let matched: BTreeMap<_, _> =
+            replication.iter().map(|(node, it)| (*node, index_of(it.matched_index))).collect();
+        let (last_index, now) = (index_of(last_entry), self.clock.now());
         let observation = self.observation();
         let stalled_for = |node: &NodeId| {
             let progress = observation.as_ref()?.progress.get(node)?;
@@ -457,7 +460,7 @@ impl MembershipManager {
             let (last_contact, log_index) = if is_leader {
                 (Some(Duration::ZERO), last_index)
             } else {
-                (replication.and_then(|it| it.last_ack_age), replication.map_or(0, |it| it.matched_index))
+                (replication.and_then(|it| it.last_ack_age), matched.get(&node).copied().unwrap_or(0))
             };
             MemberReport {
                 node,

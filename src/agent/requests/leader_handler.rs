@@ -1,5 +1,5 @@
 //! [`LeaderHandler`]: handles the requests that need the leader. It passes renewals to the lessor and changes of the membership
-//! to the manager, and proposes a log entry for the others. Next: `src/raft/proposals.rs`.
+//! to the manager, and proposes the commands of the others. Next: `src/raft/proposal_queue.rs`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -77,9 +77,9 @@ impl LeaderHandler {
                 return self.lessor.deadlines().time_left(&leases).map(Response::TimeLeft);
             }
             Request::ReadIndex => {
-                let index = self.lessor.confirm_leadership().await?.read_index;
-                self.replica.mark_urgent(index, None);
-                return Ok(Response::Index(index));
+                let entry = self.lessor.confirm_leadership().await?.last_entry;
+                self.replica.mark_urgent(entry, None);
+                return Ok(Response::Index(self.consensus.index_of(entry)));
             }
             Request::Join { .. }
             | Request::RemoveSelf { .. }
@@ -152,7 +152,7 @@ impl LeaderHandler {
                 checked.map_err(|refusal| refusals.push((position, refusal))).ok()?;
                 Some(self.entry(command, wall_unix_ms))
             });
-        let results = self.consensus.propose_all(allowed).await;
+        let results = self.consensus.propose_all(allowed.collect()).await;
         let duration = self.clock.now().since(proposed_at);
         results.iter().flatten().for_each(|_| crate::metrics::record_commit(duration));
         let mut results: Vec<_> = results.into_iter().map(|result| Ok(result?)).collect();
@@ -172,7 +172,7 @@ impl LeaderHandler {
         let Command::Acquire(acquire) = command else { return Ok(()) };
         if acquire.set.is_some() && self.lessor.cluster_version() < SETS_VERSION {
             // A member could not read the entry. The sender has seen a later version, so this replica is behind.
-            return Err(RequestError::Unavailable(CommandError::NoSetsYet.to_string()));
+            return Err(RequestError::Unavailable(CommandError::NoSetsYet.to_string().into()));
         }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
             return Ok(());
@@ -180,10 +180,13 @@ impl LeaderHandler {
         self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
         let left = self.settings.older_leases.left(now, &self.replica);
         if !left.is_zero() {
-            return Err(RequestError::Unavailable(format!(
-                "this cluster grants nothing for {:?}, until the leases of an older one have ended",
-                round_to_ms(left)
-            )));
+            return Err(RequestError::Unavailable(
+                format!(
+                    "this cluster grants nothing for {:?}, until the leases of an older one have ended",
+                    round_to_ms(left)
+                )
+                .into(),
+            ));
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
@@ -200,7 +203,7 @@ impl From<ConsensusError> for RequestError {
             // The caller finds the leader by itself.
             ConsensusError::NotLeader { .. } => Self::NotLeader { leader: None },
             ConsensusError::Refused(quota) => Self::Refused(quota),
-            ConsensusError::Unknown(detail) => Self::Unknown(detail),
+            ConsensusError::Unknown(detail) => Self::Unknown(detail.into()),
             ConsensusError::Stopped(detail) => Self::Stopped(detail),
         }
     }

@@ -27,21 +27,14 @@ pub(crate) struct LeaderRoute {
     node_id: NodeId,
     timing: Timing,
     /// The shortest time between two copies of a request.
-    suspicion_min: Duration,
+    hedge_delay_min: Duration,
     answer_times: AnswerTimes,
     transport: Arc<dyn Transport>,
     clock: Arc<dyn Clock>,
     consensus: Consensus,
     replica: Arc<Replica>,
     handler: LeaderHandler,
-    forwarder: Arc<Forwarder>,
-}
-
-/// The timeout of an attempt that has this much time left. Only acquires and releases with one timeout share a message, so
-/// theirs are whole seconds.
-fn attempt_timeout(request: &Request, left: Duration) -> Duration {
-    let may_share = matches!(request, Request::Acquire(_) | Request::Release { .. }) && left.as_secs() >= 2;
-    (if may_share { Duration::from_secs(left.as_secs()) } else { left }).min(ANSWER_TIME_MAX)
+    forwarder: Forwarder,
 }
 
 impl LeaderRoute {
@@ -50,7 +43,7 @@ impl LeaderRoute {
         Arc::new(Self {
             node_id,
             timing: settings.timing,
-            suspicion_min: settings.attempt_timeout(),
+            hedge_delay_min: settings.attempt_timeout(),
             answer_times: AnswerTimes::default(),
             transport,
             clock: settings.clock.clone(),
@@ -79,7 +72,7 @@ impl LeaderRoute {
         let mut missed = 0;
         while let Some(left) = retries.remaining(now) {
             let (leader, updated) = (self.consensus.leadership().leader, retries.updated(request));
-            let within = attempt_timeout(request, left);
+            let within = left.min(ANSWER_TIME_MAX);
             attempts.start(async move {
                 let attempt = self.ask_once(updated.as_deref().unwrap_or(request), leader, within);
                 self.answer_times.measure(request, attempt).await
@@ -123,17 +116,18 @@ impl LeaderRoute {
         if leader == self.node_id {
             let arrived = self.clock.now();
             let result = runtime::timeout(timeout, self.handler.handle(request.clone(), arrived)).await;
-            return result.unwrap_or_else(|runtime::TimedOut| {
+            return result.map(|response| response?.into_result()).unwrap_or_else(|runtime::TimedOut| {
                 let timeout = round_to_ms(timeout);
                 Err(match request {
-                    Request::Renew { .. } | Request::ReadIndex => RequestError::Unavailable(format!(
-                        "no majority confirmed the leader within {timeout:?}"
-                    )),
-                    _ => RequestError::Unknown(format!("not committed within {timeout:?}")),
+                    Request::Renew { .. } | Request::ReadIndex => RequestError::Unavailable(
+                        format!("no majority confirmed the leader within {timeout:?}").into(),
+                    ),
+                    _ => RequestError::Unknown(format!("not committed within {timeout:?}").into()),
                 })
             });
         }
-        self.forwarder.forward(request, leader, timeout).await
+        // Boxed, so that the futures of requests at the leader stay small.
+        Box::pin(self.forwarder.forward(request, leader, timeout)).await
     }
 
     /// Waits until another copy of the request may do better than the one to this leader: another member leads, or the answer is
@@ -149,13 +143,13 @@ impl LeaderRoute {
         let overdue = async {
             // Nothing gets lost inside this process.
             let Some(node) = leader.filter(|leader| *leader != self.node_id) else { return pending().await };
-            let late = self.answer_times.suspicion(request, moment, 0);
+            let late = self.answer_times.hedge_delay(request, moment, 0);
             runtime::sleep(late.saturating_sub(head_start)).await;
             if let Some(address) = self.consensus.address_of(node) {
                 self.transport.suspect(&Peer { address, node: Some(node) });
             }
-            let suspicion = self.answer_times.suspicion(request, self.suspicion_min, missed);
-            runtime::sleep(suspicion.saturating_sub(late)).await;
+            let hedge_delay = self.answer_times.hedge_delay(request, self.hedge_delay_min, missed);
+            runtime::sleep(hedge_delay.saturating_sub(late)).await;
         };
         Box::pin(runtime::select2(self.wait_for_leader_other_than(leader), overdue)).await;
     }
@@ -187,7 +181,9 @@ impl LeaderRoute {
         let left = deadline.remaining(self.clock.now()).unwrap_or_default();
         runtime::timeout(left, self.replica.wait_for_applied(index)).await.map_err(|runtime::TimedOut| {
             let within = round_to_ms(within);
-            RequestError::Unavailable(format!("this agent did not apply log index {index} within {within:?}"))
+            RequestError::Unavailable(
+                format!("this agent did not apply log index {index} within {within:?}").into(),
+            )
         })
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::{
     agent::node::Node,
-    lease::{classify_call_error, try_ask_once},
+    lease::try_ask_once,
     rpc::{Query, QueryReply, Request, RequestError, Response, Slowdown},
     transport::Transport,
     types::NodeId,
@@ -15,7 +15,7 @@ use crate::{
 
 fn address_of(node: &Node, member: NodeId) -> Result<String, RequestError> {
     let listed = node.consensus().membership().members.remove(&member);
-    let unknown = || RequestError::Unavailable(format!("the asked agent knows no member {member}"));
+    let unknown = || RequestError::Unavailable(format!("the asked agent knows no member {member}").into());
     listed.map(|(member, _)| member.addr).ok_or_else(unknown)
 }
 
@@ -31,10 +31,10 @@ pub(super) async fn ask(
     }
     let address = address_of(node, member)?;
     match try_ask_once(transport, &address, request, within).await {
-        Ok(Response::Status(status)) if status.node != member => {
-            Err(RequestError::Unavailable(format!("another node has the address {address} of {member} now")))
-        }
-        result => result.map_err(|error| classify_call_error(&error)),
+        Ok(Response::Status(status)) if status.node != member => Err(RequestError::Unavailable(
+            format!("another node has the address {address} of {member} now").into(),
+        )),
+        result => result.map_err(|error| RequestError::from(&error)),
     }
 }
 
@@ -50,6 +50,6 @@ pub(super) async fn slowdowns(
     match Query::Slowdowns.ask(transport, &address_of(node, member)?, within).await {
         Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
         Ok(_) => Ok(Vec::new()),
-        Err(error) => Err(classify_call_error(&error)),
+        Err(error) => Err(RequestError::from(&error)),
     }
 }

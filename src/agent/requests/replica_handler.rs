@@ -12,7 +12,7 @@ use crate::{
         lifecycle::Lifecycle,
         status_report::StatusReporter,
     },
-    lease::{classify_call_error, try_ask_once},
+    lease::try_ask_once,
     raft::{Consensus, Replica},
     rpc::{
         Changes, Query, QueryReply, QueueStatus, Request, RequestError, Response, StatusReport, first_page,
@@ -97,7 +97,7 @@ impl ReplicaHandler {
             let request = with_wait_time(request, left / 2);
             match try_ask_once(&*self.transport, &address, &request, left).await {
                 Ok(Response::Failed(failure)) => Err(failure),
-                result => result.map_err(|error| classify_call_error(&error)),
+                result => result.map_err(|error| RequestError::from(&error)),
             }
         };
         let mut wait = request.wait_time().map(|wait| Deadline::new(self.clock.now(), wait));
@@ -119,7 +119,7 @@ impl ReplicaHandler {
         let is_cut_off = is_wait && *self.state.borrow() == ReplicaState::CutOff;
         response.filter(|response| !is_cut_off || is_news(response)).ok_or_else(|| {
             RequestError::Unavailable(
-                "the agent has no contact to a majority of the voters, so it may miss changes".to_owned(),
+                "the agent has no contact to a majority of the voters, so it may miss changes".into(),
             )
         })
     }
@@ -137,8 +137,8 @@ impl ReplicaHandler {
         let at_leader = |address: String, left| async move {
             match Query::Lease(id).ask(&*self.transport, &address, left).await {
                 Ok(Some(QueryReply::Lease(found))) => found,
-                Ok(_) => Err(RequestError::Unavailable("the leader has an older release".to_owned())),
-                Err(error) => Err(classify_call_error(&error)),
+                Ok(_) => Err(RequestError::Unavailable("the leader has an older release".into())),
+                Err(error) => Err(RequestError::from(&error)),
             }
         };
         self.read(within, here, at_leader).await
@@ -166,7 +166,7 @@ impl ReplicaHandler {
                     Either::Second(()) if left.is_zero() => {
                         let detail =
                             "this agent's replica is behind, and the leader did not answer in its place";
-                        return Err(RequestError::Unavailable(detail.to_owned()));
+                        return Err(RequestError::Unavailable(detail.to_owned().into()));
                     }
                     Either::Second(()) => continue,
                 }

@@ -10,7 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::member_calls;
 use crate::{
-    admission::{Overloaded, Party},
+    admission::{Overloaded, Tenant},
     agent::{
         context::NodeContext,
         fleet::{
@@ -41,6 +41,9 @@ use crate::{
         limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
     },
 };
+
+/// The format version of the first release with relays.
+const RELAY_VERSION: u8 = 4;
 
 /// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap,
 /// meetings, and questions about data directories.
@@ -102,16 +105,15 @@ fn respond<T: Serialize>(caller: &Caller, response: &T) -> Result<Bytes, Request
 /// The caller doesn't know that this agent may have sent the request several times, so it would take these responses for
 /// proofs that the request had no effect. After a failure it asks again, and expects an effect of earlier copies.
 fn response_for_caller(result: FinalResponse) -> Response {
-    let unknown = |detail| Response::Failed(RequestError::Unknown(detail));
+    let unknown = |detail: String| Response::Failed(RequestError::Unknown(detail.into()));
     match result.response {
         Response::Failed(RequestError::Refused(detail)) if result.repeated => unknown(detail),
         Response::Outcome(Outcome::AlreadyRevoked) if result.repeated => {
             unknown("the lease has been revoked, perhaps by an earlier copy of this request".to_owned())
         }
-        Response::Batch(results) if result.repeated => {
-            let unknown = |error: RequestError| RequestError::Unknown(error.to_string());
-            Response::Batch(results.into_iter().map(|result| result.map_err(unknown)).collect())
-        }
+        Response::Batch(results) if result.repeated => Response::Batch(
+            results.into_iter().map(|result| result.map_err(RequestError::into_unknown)).collect(),
+        ),
         response => response,
     }
 }
@@ -127,7 +129,7 @@ fn require_member(caller: &Caller) -> Result<(), RequestRefusal> {
 
 impl AgentServer {
     async fn handle_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
-        let TimedRequest { request, timeout } = decode(&payload)?;
+        let TimedRequest { mut request, timeout } = decode(&payload)?;
         // It shares its memory with other requests, and this one may wait for long.
         drop(payload);
         request
@@ -187,25 +189,26 @@ impl AgentServer {
                     "{} has this address now; try again when the members show the new address of {member}",
                     router.agent_name()
                 );
-                return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
+                return respond(caller, &Response::Failed(RequestError::Unavailable(text.into())));
             }
             Request::Leave { .. } => {
                 return respond(caller, &Response::from(node.leave_and_stop().await));
             }
             _ => {}
         }
+        let denied = request.take_denied(&caller.rights, &caller.agent);
         let (timeout, arrived) = (timeout.min(REQUEST_TIMEOUT_MAX), router.clock().now());
         let _ticket = match caller.role {
             Role::Member => None,
             Role::Client | Role::Reader => {
-                let party = Party::Client(caller.role, caller.agent.clone());
-                match self.start.settings.admission.admit(party, &request, timeout).await {
+                let tenant = Tenant::Client(caller.role, caller.agent.clone());
+                match self.start.settings.admission.admit(tenant, &request, timeout).await {
                     Ok(ticket) => Some(ticket),
                     Err(Overloaded) if node.consensus().has_quorum() => return Err(RequestRefusal::busy()),
                     // A client stays with a busy agent, but this one is only full because nothing ends.
                     Err(Overloaded) => {
                         let text = "the agent has no contact to a majority of the voters".to_owned();
-                        return respond(caller, &Response::Failed(RequestError::Unavailable(text)));
+                        return respond(caller, &Response::Failed(RequestError::Unavailable(text.into())));
                     }
                 }
             }
@@ -215,7 +218,13 @@ impl AgentServer {
         if let Err(error) = router.check_revoke(&request, &caller.rights, within).await {
             return respond(caller, &Response::Failed(error));
         }
-        respond(caller, &response_for_caller(router.ask(&request, within).await))
+        let mut response = response_for_caller(node.queue().ask(&request, within).await);
+        if let Response::Batch(results) = &mut response {
+            for (position, denial) in denied {
+                results.insert(position.min(results.len()), Err(RequestError::Refused(denial)));
+            }
+        }
+        respond(caller, &response)
     }
 
     async fn answer_directory_check(&self, asked: &DirectoryState) -> Option<DirectoryEvidence> {
@@ -263,9 +272,9 @@ impl AgentServer {
         if member == node.id() {
             return self.handle_request(caller, codec::encode(&timed).into()).await;
         }
-        let (party, within) =
-            (Party::Client(caller.role, caller.agent.clone()), timed.timeout.min(REQUEST_TIMEOUT_MAX));
-        let admitted = self.start.settings.admission.admit(party, &timed.request, within).await;
+        let (tenant, within) =
+            (Tenant::Client(caller.role, caller.agent.clone()), timed.timeout.min(REQUEST_TIMEOUT_MAX));
+        let admitted = self.start.settings.admission.admit(tenant, &timed.request, within).await;
         let _ticket = admitted.map_err(|Overloaded| RequestRefusal::busy())?;
         let response = member_calls::ask((node, &**transport), member, &timed.request, within).await;
         respond(caller, &response.unwrap_or_else(Response::Failed))
@@ -321,6 +330,14 @@ impl Handler for AgentServer {
         method: Method,
         payload: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
+        // A member's request may have come through a relay that has a later release, and the relay passes the answer on as it is. All
+        // releases with relays read format 4. Raft's methods, which have the lower numbers, answer in the oldest format anyway.
+        let version = payload.first().map_or(RELAY_VERSION, |version| RELAY_VERSION.max(*version));
+        if caller.role == Role::Member && version < caller.version && method.0 >= LEADER_REQUEST.0 {
+            return Box::pin(async move {
+                self.handle(&Caller { version, ..caller.clone() }, method, payload).await
+            });
+        }
         // Each kind has a future of its own size, because large ones are slow to allocate and to move.
         match method {
             REQUEST => Box::pin(self.handle_request(caller, payload)),

@@ -40,7 +40,7 @@ pub(super) fn run(
     let manager = MembershipManager::new(&context, lessor.clone());
     let leader = LeaderRoute::new(&context, LeaderHandler::new(&context, lessor.clone(), manager.clone()));
     let history =
-        HistoryLog::new(startup.settings.name.clone(), raft.replica.clone(), raft.notifier.new_events());
+        HistoryLog::new(startup.settings.name.clone(), raft.replica.clone(), raft.notifier.recent_events());
     let router = Router::new(&context, leader, raft.notifier.clone(), history.clone());
     let start = MemberStart {
         number: checked.number,

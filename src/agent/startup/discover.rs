@@ -144,11 +144,11 @@ async fn find_admission(
                     commands.answer(&Ok(InitReply::Formed(plan.cluster)));
                     return Ok(Admission::Founder(plan));
                 }
-                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
+                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy().into())));
             }
             Decision::Wait(Wait { what, remedy, failures }) => {
                 progress.report(settings.clock.as_ref(), &what, &remedy, &failures);
-                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy())));
+                commands.answer(&Err(RequestError::Unavailable(progress.description_with_remedy().into())));
             }
         }
         runtime::select2(bootstrapper.wait_for_promise(), pause_after(&round)).await;

@@ -130,11 +130,11 @@ impl StartHandle {
     /// Handles an operator's command to form a cluster.
     pub(super) async fn init(&self, within: Duration) -> Result<InitReply, RequestError> {
         let Some(bootstrapper) = self.bootstrapper.upgrade() else {
-            return Err(RequestError::Unavailable("the agent is not running".to_owned()));
+            return Err(RequestError::Unavailable("the agent is not running".into()));
         };
         match bootstrapper.cluster() {
             Some(cluster) if bootstrapper.may_forget() => {
-                Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader")))
+                Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader").into()))
             }
             Some(cluster) => Ok(InitReply::Exists(cluster)),
             None if self.settings.discovery().is_none_or(|it| !it.founders.is_empty()) => Err(RequestError::Refused(

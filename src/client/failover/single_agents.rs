@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{FailoverClient, is_from_other_cluster};
 use crate::{
     codec,
-    lease::{classify_call_error, slow_link_allowance, try_call_once},
+    lease::{slow_link_allowance, try_call_once},
     rpc::{
         Call, MEMBER_REQUEST, MEMBER_SLOWDOWNS, Query, QueryReply, RequestError, Response, Slowdown,
         StatusReport, TimedRequest,
@@ -51,7 +51,7 @@ impl FailoverClient {
                 let left = timeout.saturating_sub(self.clock.now().since(start));
                 self.connector.status_at(address, left).await
             }
-            Err(error) => Err(classify_call_error(&error)),
+            Err(error) => Err(RequestError::from(&error)),
         }
     }
 
@@ -65,7 +65,7 @@ impl FailoverClient {
         match Query::Slowdowns.ask(&*transport, address, timeout + slow_link_allowance(&*transport)).await {
             Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
             Ok(_) => Ok(Vec::new()),
-            Err(error) => Err(classify_call_error(&error)),
+            Err(error) => Err(RequestError::from(&error)),
         }
     }
 
@@ -146,8 +146,10 @@ impl FailoverClient {
         let encode_for = |version| Bytes::from(codec::encode_for(version, request));
         let (payload, timeout) = (Payload::new(&encode_for), timeout + slow_link_allowance(&*transport));
         let reply = transport.call_versioned(&to, ConnectionClass::Request, method, payload, timeout).await;
-        codec::decode(&reply.map_err(|error| classify_call_error(&error))?).map_err(|error| {
-            RequestError::Unknown(format!("the response from {} can't be decoded: {error}", to.address))
+        codec::decode(&reply.map_err(|error| RequestError::from(&error))?).map_err(|error| {
+            RequestError::Unknown(
+                format!("the response from {} can't be decoded: {error}", to.address).into(),
+            )
         })
     }
 }

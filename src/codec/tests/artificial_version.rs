@@ -56,7 +56,7 @@ impl Changed {
         value: &T,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match version::present() {
+        match version::present_version() {
             ..ARTIFICIAL_VERSION => value.serialize(serializer),
             _ => (MARK, value).serialize(serializer),
         }
@@ -67,7 +67,7 @@ impl Changed {
         T: Deserialize<'de>,
         D: Deserializer<'de>,
     {
-        match version::present() {
+        match version::present_version() {
             ..ARTIFICIAL_VERSION => T::deserialize(deserializer),
             _ => match <(u8, T)>::deserialize(deserializer)? {
                 (MARK, value) => Ok(value),

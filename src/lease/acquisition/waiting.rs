@@ -78,7 +78,7 @@ impl Acquisition {
                 Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
                     if !answer.is_unexpected =>
                 {
-                    tracing::debug!(name = %self.name, detail, "could not ask for the position in the queue; trying again");
+                    tracing::debug!(name = %self.name, %detail, "could not ask for the position in the queue; trying again");
                     continue;
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),

@@ -77,7 +77,7 @@ pub(super) struct LeaderView<'a> {
     pub(super) term: u64,
     pub(super) voters: &'a VoterSets,
     pub(super) learners: &'a BTreeSet<NodeId>,
-    /// The index of the last committed entry.
+    /// The index of the last committed command.
     pub(super) committed: u64,
     pub(super) disk: DiskDelay,
 }

@@ -41,7 +41,10 @@ use crate::{
         types::{LogId, Types},
     },
     runtime::{self, injected_bug::injected, watch},
-    types::{NodeId, limits::ENTRIES_PER_APPEND_MAX},
+    types::{
+        NodeId,
+        limits::{ENTRIES_PER_APPEND_MAX, MEMBERSHIP_BYTES_PER_APPEND},
+    },
 };
 
 /// The pause after a late answer, and after a commit notification (`pipeline.rs`).
@@ -138,6 +141,8 @@ impl Pacer {
             return Err(RPCError::Network(NetworkError::from_string(text)));
         }
         let (is_full, within) = (request.len() > bytes_max / 2, within + transfer_time_max(request.len()));
+        let is_far_behind =
+            count as u64 >= ENTRIES_PER_APPEND_MAX || request.len() >= MEMBERSHIP_BYTES_PER_APPEND;
         let began = Types::now();
         let known_commit =
             self.sent_commit.swap(rpc.leader_commit.map_or(0, |id| id.index), Ordering::Relaxed);
@@ -154,7 +159,7 @@ impl Pacer {
             (Ok(AppendResponse::Success), _) if is_cut => {
                 return Ok(AppendResponse::PartialSuccess(last));
             }
-            (Ok(AppendResponse::Success), Some(last)) if (count as u64) < ENTRIES_PER_APPEND_MAX => {
+            (Ok(AppendResponse::Success), Some(last)) if !is_far_behind => {
                 // openraft has not seen this answer yet, so it has not counted for a commit.
                 let is_late = self.log.committed() >= Some(last) && !has_waiters || self.learners() > 0;
                 self.was_late.store(is_late, Ordering::Relaxed);
@@ -214,7 +219,7 @@ impl Pacer {
     /// same entries again. So every other request is sent.
     fn should_interrupt(&self, rpc: &AppendRequest) -> bool {
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
-        let lag = index(&rpc.leader_commit).saturating_sub(index(&rpc.prev_log_id));
+        let lag = self.log.length_between(index(&rpc.prev_log_id), index(&rpc.leader_commit));
         lag > self.lag_max && !self.was_interrupted.fetch_xor(true, Ordering::Relaxed)
     }
 }

@@ -43,7 +43,7 @@ async fn log_and_state_machine(
     journal: Arc<dyn Journal>,
     recovered: RecoveredState,
 ) -> (Log, StateMachineAdapter) {
-    let log = Log::new(journal.clone(), recovered, usize::MAX).unwrap();
+    let log = Log::new(journal.clone(), recovered, Default::default()).unwrap();
     let has_started = Arc::new(AtomicBool::new(true));
     (log, StateMachineAdapter::restore(journal, Replica::new(), None, has_started).await.unwrap())
 }
@@ -285,6 +285,42 @@ async fn log_with_large_entries_is_compacted_early() {
         }
     }
     panic!("no entry was purged");
+}
+
+#[tokio::test]
+async fn log_with_many_commands_in_few_entries_is_compacted_and_keeps_its_indexes_over_a_restart() {
+    let compaction = Compaction { entries: 200, kept: 40, ..Compaction::default() };
+    let journal = Arc::new(MemoryJournal::new());
+    let (consensus, replica) =
+        start_node_with(journal.clone(), RecoveredState::default(), compaction, Timing::fast_lan()).await;
+    form_cluster(&consensus).await;
+    within_10_s(consensus.propose(bootstrap(7))).await.unwrap();
+    replica.raise_version(FORMAT_VERSION);
+    let (first, mut log) = (replica.read().index(), consensus.log.clone());
+    let cancel =
+        Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: crate::LeaseId::from_bits(1) } };
+    for _ in 0..10 {
+        assert!(within_10_s(consensus.propose_all(vec![cancel.clone(); 50])).await.iter().all(Result::is_ok));
+    }
+    let last_entry = replica.read().entry();
+    assert_eq!((last_entry, consensus.index_of(last_entry)), (first + 10, first + 500));
+    within_10_s(async {
+        while log.get_log_state().await.unwrap().last_purged_log_id.is_none() {
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+    let purged = log.get_log_state().await.unwrap().last_purged_log_id.unwrap().index;
+    assert!((40..100).contains(&log.length_between(purged, last_entry)), "{purged} of {last_entry}");
+    consensus.shutdown().await;
+
+    let (journal, recovered) = journal.restart();
+    let (consensus, replica) = start_node(Arc::new(journal), recovered).await;
+    wait_until_leader(&consensus).await;
+    within_10_s(consensus.propose(cancel)).await.unwrap();
+    let (entry, index) = (replica.read().entry(), replica.read().index());
+    assert_eq!(index - entry, 490);
+    consensus.shutdown().await;
 }
 
 /// So a leader of a later term can't append an old `Expire`.

@@ -53,7 +53,7 @@ pub(crate) fn log(bytes: &[u8]) {
     }
     let count = recovered.entries.len() as u64;
     let first = recovered.entries.first().map_or(0, |(index, _)| *index);
-    let Ok(mut log) = Log::new(Arc::new(MemoryJournal::new()), recovered, usize::MAX) else { return };
+    let Ok(mut log) = Log::new(Arc::new(MemoryJournal::new()), recovered, Default::default()) else { return };
     let entries = log.try_get_log_entries(..).now_or_never().and_then(Result::ok).unwrap_or_default();
     assert!(entries.first().is_none_or(|entry| entry.index() == first), "the log does not start at {first}");
     assert_eq!(entries.len() as u64, count, "the log has another number of entries");

@@ -18,7 +18,8 @@ use crate::{
             AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress, TransferRefusal, TransferRequest,
             TransferResponse, VoteRequest, VoteResponse,
         },
-        types::{Entry, LogId, Member, Proposal, SnapshotMeta, StoredMembership, Vote, leader_of},
+        proposal::Proposal,
+        types::{Entry, LogId, Member, SnapshotMeta, StoredMembership, Vote, leader_of},
     },
     state_machine::{Command, Entry as TableEntry},
     storage::{MemoryJournal, RecoveredState},
@@ -72,11 +73,7 @@ fn payloads() -> [Payload; 3] {
     let command =
         Command::Release { lease_id: LeaseId::from_bits(u128::from_be_bytes([0x11; 16])), exit_code: None };
     let entry = TableEntry { wall_unix_ms: 1_700_000_000_000, command };
-    [
-        EntryPayload::Blank,
-        EntryPayload::Normal(Proposal(Arc::new(entry))),
-        EntryPayload::Membership(membership()),
-    ]
+    [EntryPayload::Blank, EntryPayload::Normal(Proposal::from(entry)), EntryPayload::Membership(membership())]
 }
 
 fn entries() -> Vec<Entry> {
@@ -203,7 +200,8 @@ fn log_with_damaged_records_is_refused_without_a_panic() {
     let log_ids_and_vote =
         vec![codec::encode(&log_id(LARGE - 1)), codec::encode(&log_id(u64::MAX)), codec::encode(&vote(true))];
     let records = [entries, log_ids_and_vote].concat();
-    let open = |recovered| Log::new(Arc::new(MemoryJournal::new()), recovered, usize::MAX).map(|_| ());
+    let open =
+        |recovered| Log::new(Arc::new(MemoryJournal::new()), recovered, Default::default()).map(|_| ());
     let valid = RecoveredState {
         vote: Some(codec::encode(&vote(true)).into()),
         committed: Some(codec::encode(&log_id(LARGE)).into()),

@@ -20,9 +20,10 @@ use crate::{
         membership::AddressBook,
         messages::{AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress},
         network::{Network, PeerClient},
+        proposal::Proposal,
         replication::{PacerFactory, UrgentCommits},
         shared_elections::SharedElections,
-        types::{Entry, LogId, Member, Proposal, Snapshot, SnapshotMeta, Vote, leader_of},
+        types::{Entry, LogId, Member, Snapshot, SnapshotMeta, Vote, leader_of},
     },
     runtime::watch,
     state_machine::{Command, Entry as TableEntry},
@@ -83,7 +84,7 @@ where
     let pacers = PacerFactory {
         elections: SharedElections::new(NodeId::from_bits(1), crate::Timing::default()),
         addresses: addresses.clone(),
-        log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), usize::MAX).unwrap(),
+        log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), Default::default()).unwrap(),
         urgent: watch::channel(UrgentCommits::default()).1,
         heartbeat: HEARTBEAT,
         lag_max: 1_000,
@@ -110,7 +111,7 @@ fn append_after(index: u64, committed: u64) -> AppendRequest {
         reason: "r".repeat(500),
         successor: None,
     };
-    let payload = EntryPayload::Normal(Proposal(Arc::new(TableEntry { wall_unix_ms: 0, command })));
+    let payload = EntryPayload::Normal(Proposal::from(TableEntry { wall_unix_ms: 0, command }));
     let entry = |index| Entry { log_id: log_id(index), payload: payload.clone() };
     AppendRequest {
         vote: vote(),

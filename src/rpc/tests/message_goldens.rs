@@ -309,7 +309,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Leases { leases: vec![(name(), holder_info())], more: true },
         Response::Status(Box::new(status_golden::report())),
         Response::Index(LARGE),
-        Response::Failed(RequestError::Unknown("the leader did not answer in time".to_owned())),
+        Response::Failed(RequestError::Unknown("the leader did not answer in time".into())),
         Response::Changes(Changes { changes: vec![], up_to: LARGE }),
         Response::NameReport(Box::new(report())),
         Response::Done,
@@ -432,8 +432,8 @@ fn encoding_of_queue_statuses_matches_golden_files() {
 fn encoding_of_request_errors_matches_golden_files() {
     let all = vec![
         RequestError::NotLeader { leader: Some((NodeId::from_bits(2), "127.0.0.1:7102".to_owned())) },
-        RequestError::Unavailable("no leader".to_owned()),
-        RequestError::Unknown("no answer".to_owned()),
+        RequestError::Unavailable("no leader".into()),
+        RequestError::Unknown("no answer".into()),
         RequestError::Refused("too many".to_owned()),
         RequestError::Stopped("the disk is full".to_owned()),
     ];

@@ -436,6 +436,7 @@ struct ForgedSnapshot {
 fn forge(change: impl Fn(&mut ForgedSnapshot)) -> SnapshotError {
     let table = table();
     let header = Header {
+        horizon_of_retries: 0,
         applied: table.applied,
         last_token: table.last_token,
         horizon: table.horizon(),

@@ -53,11 +53,6 @@ impl LeaseTable {
         Self::read(&mut &*bytes)
     }
 
-    /// The index of the last applied entry; 0 before the first.
-    pub(crate) fn applied(&self) -> u64 {
-        self.applied
-    }
-
     /// The table refuses an acquire with a smaller `seen` index, unless it knows the lease id.
     pub(crate) fn horizon(&self) -> u64 {
         self.tombstones.horizon()

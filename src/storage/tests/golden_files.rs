@@ -167,7 +167,7 @@ fn acknowledged_number_matches_its_golden_files() {
         let decode = |bytes: &[u8]| log_files::decode_acknowledged(path, bytes);
         assert_eq!(decode(&golden).unwrap(), number);
         assert_every_flipped_bit_is_refused(&golden, |bytes| decode(bytes).is_err());
-        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+        for version in [3, FORMAT_VERSION + 1] {
             let other = decode(&with_checksum(&[&[version], &golden[1..9]].concat()));
             assert!(matches!(other, Err(StorageError::FormatVersion { found, .. }) if found == version));
         }

@@ -96,6 +96,9 @@ impl Log {
 
     /// Records what this thread logs until the guard is dropped. The runtimes of these tests have only one thread.
     pub(super) fn record(&self) -> tracing::subscriber::DefaultGuard {
+        // While there is only one subscriber, another thread that logs a message first turns that message off for all.
+        static SECOND: std::sync::OnceLock<tracing::Dispatch> = std::sync::OnceLock::new();
+        SECOND.get_or_init(|| tracing::Dispatch::new(tracing_subscriber::registry()));
         let log = self.clone();
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::WARN)

@@ -11,7 +11,7 @@
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
-//! | `any_pace.rs` | random scaling with random faults |
+//! | `any_concurrency_limit.rs` | random scaling with random faults |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
 //! | `hints.rs`, `random_hints.rs` | peers that have only hints: stories, and random faults |
 

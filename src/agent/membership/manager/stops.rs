@@ -161,7 +161,7 @@ impl MembershipManager {
             let stopping = self.stopping_members(&view.membership);
             self.consensus.transfer_leadership_except(&stopping, within).await;
         } else {
-            return Err(RequestError::Unavailable("no member that stays has caught up yet".to_owned()));
+            return Err(RequestError::Unavailable("no member that stays has caught up yet".into()));
         }
         Ok(Handover::Continues)
     }

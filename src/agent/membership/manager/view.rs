@@ -95,12 +95,12 @@ impl MembershipManager {
             return Err(not_leader(&leadership));
         }
         if !self.lessor.is_bootstrapped() {
-            return Err(RequestError::Unavailable("the cluster is still being formed".to_owned()));
+            return Err(RequestError::Unavailable("the cluster is still being formed".into()));
         }
         if !self.consensus.has_recent_quorum_ack() {
             *self.observation() = None;
             return Err(RequestError::Unavailable(
-                "the leader has no contact to a majority of the voters".to_owned(),
+                "the leader has no contact to a majority of the voters".into(),
             ));
         }
         let membership = self.consensus.membership();
@@ -181,7 +181,7 @@ impl MembershipManager {
                     may_vote: !member.learner_only && !stopping.contains(node),
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
-                        && matched_index.saturating_add(CAUGHT_UP_LAG_MAX) >= last_index,
+                        && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,
                     last_heard,
                     is_replaced: find_newer(&|other| {
                         other.addr == member.addr && other.agent == member.agent
@@ -194,7 +194,7 @@ impl MembershipManager {
         }
         if now.since(observation.start) < self.policy.reachable_within {
             return Err(RequestError::Unavailable(
-                "the leader doesn't know yet which members are reachable".to_owned(),
+                "the leader doesn't know yet which members are reachable".into(),
             ));
         }
         let view = MembershipView { term, membership, members, now };

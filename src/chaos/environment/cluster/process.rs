@@ -175,7 +175,8 @@ impl SimCluster {
         }
         let chosen = match self.0.rng.borrow_mut().below(8) {
             0 => OLDEST_FORMAT_VERSION,
-            1 => FORMAT_VERSION,
+            1 => crate::state_machine::SETS_VERSION,
+            2 => FORMAT_VERSION,
             _ => ARTIFICIAL_VERSION,
         };
         self.0.disks.iter().map(|disk| disk.version()).fold(chosen, u8::max)

@@ -1,4 +1,4 @@
-//! [`Pace`]: how many acquires a client sends at a time. Each refusal halves that number, and each answer adds one.
+//! [`ConcurrencyLimit`]: how many acquires a client sends at a time. Each refusal halves that number, and each answer adds one.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -16,7 +16,7 @@ const MEMORY: Duration = Duration::from_secs(30);
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(crate) struct Pace(Mutex<State>);
+pub(crate) struct ConcurrencyLimit(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -27,7 +27,7 @@ struct State {
     last_refusal: Option<Stopwatch>,
 }
 
-impl Pace {
+impl ConcurrencyLimit {
     /// At least one.
     pub(crate) fn acquires_max(&self) -> usize {
         let mut state = lock(&self.0);
@@ -66,27 +66,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refused_client_sends_less_and_leaves_only_an_agent_that_answers_nothing() {
-        let pace = Pace::default();
-        assert!(!pace.note_refusal());
-        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX / 2);
-        assert!((0..20).all(|_| !pace.note_refusal()));
-        assert_eq!(pace.acquires_max(), 1);
+        let limit = ConcurrencyLimit::default();
+        assert!(!limit.note_refusal());
+        assert_eq!(limit.acquires_max(), ACQUIRES_IN_FLIGHT_MAX / 2);
+        assert!((0..20).all(|_| !limit.note_refusal()));
+        assert_eq!(limit.acquires_max(), 1);
         runtime::sleep(PATIENCE).await;
-        assert!(pace.pause() >= PAUSE.1 / 2 && pace.note_refusal());
-        assert!(!pace.note_refusal());
+        assert!(limit.pause() >= PAUSE.1 / 2 && limit.note_refusal());
+        assert!(!limit.note_refusal());
         runtime::sleep(PATIENCE).await;
-        (0..2 * ACQUIRES_IN_FLIGHT_MAX).for_each(|_| pace.note_answer());
-        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
-        assert!(!pace.note_refusal());
+        (0..2 * ACQUIRES_IN_FLIGHT_MAX).for_each(|_| limit.note_answer());
+        assert_eq!(limit.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
+        assert!(!limit.note_refusal());
     }
 
     #[tokio::test(start_paused = true)]
     async fn idle_client_forgets_an_overload() {
-        let pace = Pace::default();
-        pace.note_refusal();
+        let limit = ConcurrencyLimit::default();
+        limit.note_refusal();
         runtime::sleep(MEMORY / 2).await;
-        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX / 2);
+        assert_eq!(limit.acquires_max(), ACQUIRES_IN_FLIGHT_MAX / 2);
         runtime::sleep(MEMORY).await;
-        assert_eq!(pace.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
+        assert_eq!(limit.acquires_max(), ACQUIRES_IN_FLIGHT_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! [`Room`]: keeps the last places of a connection for the more urgent classes.
+//! [`ReservedCapacity`]: keeps the last places of a connection for the more urgent classes.
 //!
 //! A connection has [`REQUESTS_IN_FLIGHT_MAX`] places. Waits and watches keep theirs for seconds, and changes for as long as the
 //! disks stall. So those wait here, in their order of arrival, before they could take the last ones.
@@ -18,20 +18,20 @@ use crate::{
 const RESERVED: usize = REQUESTS_IN_FLIGHT_MAX / 32;
 
 /// See the module's documentation. A request needs a permit of each semaphore from that of its class on.
-pub(crate) struct Room([Semaphore; 3]);
+pub(crate) struct ReservedCapacity([Semaphore; 3]);
 
 /// The place of a request, until it is dropped.
 pub(crate) struct Place<'a> {
     _permits: [Option<SemaphorePermit<'a>>; 3],
 }
 
-impl Default for Room {
+impl Default for ReservedCapacity {
     fn default() -> Self {
         Self([3, 2, 1].map(|reserves| Semaphore::new(REQUESTS_IN_FLIGHT_MAX - reserves * RESERVED)))
     }
 }
 
-impl Room {
+impl ReservedCapacity {
     /// Waits until the request may be sent. Also returns what is left of its time. Cancel-safe.
     pub(crate) async fn enter(
         &self,
@@ -54,7 +54,7 @@ impl Room {
                     return Err(RequestError::Unavailable(format!(
                         "this process is overloaded: it had too many other requests in progress for {:?}; send fewer at a time",
                         round_to_ms(within)
-                    )));
+                    ).into()));
                 };
                 (*permit, left) = (Some(free), left.saturating_sub(began.elapsed()));
             }
@@ -72,8 +72,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_class_leaves_room_for_the_more_urgent_ones() {
-        let (room, lease_id) = (Room::default(), LeaseId::from_bits(1));
-        let enter = |request| room.enter(request, Duration::MAX).now_or_never().map(Result::unwrap);
+        let (capacity, lease_id) = (ReservedCapacity::default(), LeaseId::from_bits(1));
+        let enter = |request| capacity.enter(request, Duration::MAX).now_or_never().map(Result::unwrap);
         let requests =
             [Request::AwaitGrant { lease_id, timeout_ms: 1 }, Request::Status, Request::Cancel { lease_id }];
         let renewal = Request::Renew { leases: vec![lease_id] };

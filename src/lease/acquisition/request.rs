@@ -1,0 +1,171 @@
+//! The part of an [`Acquisition`] that gets the cluster's first answer, through the [queue](crate::lease::command_queue).
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use super::{AcquireReply, Acquisition, NO_TIMEOUT};
+use crate::{
+    error::AcquireError,
+    lease::{
+        cancel_on_drop::CancelOnDrop,
+        command_queue::{Command, Reply},
+        requester::Answer,
+    },
+    rpc::{BatchedRequest, RequestError},
+    runtime::{self, lock},
+    state_machine::{Acquire, Outcome, Owner},
+    types::{LeaseId, Moment, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX},
+};
+
+/// Why an acquire was not sent in time, after agents have refused others.
+const NO_TURN: &str = "the cluster is overloaded, and this process's earlier acquires took all the time; send fewer at a time, or allow \
+                       more time";
+
+/// The caller waits this much longer than its request, whose own timeout gives a better reason.
+const REPLY_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// How far the queue has come with the present attempt.
+#[derive(Default)]
+pub(in crate::lease) enum Progress {
+    /// There is no attempt, or its caller has given up.
+    #[default]
+    None,
+    Waiting,
+    /// It was sent after this reading of the clock.
+    Sent(Moment, CancelOnDrop),
+}
+
+/// Ends the attempt when the caller's future is dropped. That cancels its lease id, if it has one.
+struct EndOnDrop<'a>(&'a Acquisition);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        drop(self.0.take_progress());
+    }
+}
+
+impl Acquisition {
+    /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
+    pub(in crate::lease) fn fits_batch(&self) -> bool {
+        BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0
+    }
+
+    fn take_progress(&self) -> Progress {
+        std::mem::take(&mut lock(&self.progress))
+    }
+
+    /// Draws a lease id, unless the caller has given up. `seen` was read before, so the id can't have ended at that index or earlier.
+    /// The request must be sent after `now`.
+    pub(in crate::lease) fn begin_request(
+        self: &Arc<Self>,
+        owner: Owner,
+        seen: u64,
+        now: Moment,
+    ) -> Option<Acquire> {
+        let mut progress = lock(&self.progress);
+        let Progress::Waiting = *progress else { return None };
+        let lease_id = LeaseId::of_attempt(runtime::random_u128(), self.was_too_old.load(Ordering::Acquire));
+        self.has_requested.store(true, Ordering::Release);
+        *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));
+        let late = self.late_by.saturating_add(now.since(self.started_at));
+        Some(Acquire {
+            name: self.name.clone(),
+            lease_id,
+            owner,
+            ttl_ms: self.ttl_ms,
+            wait: self.wait,
+            metadata: self.metadata.clone(),
+            seen,
+            mode: self.mode,
+            lock_delay_ms: self.lock_delay_ms,
+            period_ms: self.period_ms,
+            retry_failed: self.retry_failed,
+            late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
+            set: self.set.clone(),
+            program: self.program.clone(),
+        })
+    }
+
+    /// Requests the lease with a new id, until there is an answer. `None` if the agent is overloaded, or if another cluster has
+    /// replaced the one to which the lease id and its index belong.
+    pub(super) async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
+        let timeout = self.left_up_to(self.limit.answer, NO_TIMEOUT)?;
+        let _end = EndOnDrop(self);
+        *lock(&self.progress) = Progress::Waiting;
+        let (reply, has_to_wait) = self.context.queue.push(Command::Acquire(self.clone()), timeout);
+        let answer = match self.limit.answer {
+            // Boxed, so that the futures of all other acquires stay small.
+            Some(_) => Box::pin(self.reply_in_time(reply, has_to_wait)).await?,
+            None => reply.await.map_err(|_| self.stop_error())?,
+        };
+        let repeated = answer.repeated;
+        *lock(&self.overload) = answer.result.as_ref().err().filter(|failure| failure.is_overload()).cloned();
+        let Progress::Sent(sent, mut cancel) = self.take_progress() else {
+            return Err(answer
+                .result
+                .err()
+                .map_or_else(|| self.timeout_error(), |failure| self.error_of(failure)));
+        };
+        match answer.result {
+            Ok(outcome) => Ok(Some(AcquireReply { id: cancel.id, outcome, sent, repeated, cancel })),
+            // The next attempt waits for its turn again, and its ttl counts from then.
+            Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
+                cancel.disarm();
+                Ok(None)
+            }
+            // An earlier copy may have been granted.
+            Err(failure @ RequestError::Refused(_)) if repeated => Err(self.error_of(failure.into_unknown())),
+            Err(failure) => {
+                if matches!(failure, RequestError::Refused(_) | RequestError::Unavailable(_)) {
+                    // The request had no effect.
+                    cancel.disarm();
+                }
+                Err(self.error_of(failure))
+            }
+        }
+    }
+
+    /// Keeps the time limit, also if the tasks of the queue don't run.
+    async fn reply_in_time(
+        &self,
+        mut reply: Reply,
+        has_to_wait: bool,
+    ) -> Result<Answer<Outcome>, AcquireError> {
+        // A first attempt that has its turn at once may use the time for the answer.
+        let wait = self.left_of(self.limit.wait).filter(|_| has_to_wait);
+        for is_last in [false, true] {
+            let rest = || self.left_of(self.limit.answer).map(|left| left.saturating_add(REPLY_DELAY_MAX));
+            let Some(time) = (if is_last { rest() } else { wait }) else { continue };
+            if let Ok(answer) = runtime::timeout(time, &mut reply).await {
+                return answer.map_err(|_| self.stop_error());
+            }
+            let mut progress = lock(&self.progress);
+            if let Progress::Waiting = *progress {
+                // Under the lock, so that it isn't sent after an error that promises no effect.
+                *progress = Progress::None;
+                drop(progress);
+                return Err(self.error_without_turn());
+            }
+        }
+        Err(self.error_of(RequestError::Unknown("the tasks of this agent or client were stalled".into())))
+    }
+
+    fn stop_error(&self) -> AcquireError {
+        let reason = self.context.requester.stop_reason();
+        self.error_of(RequestError::Stopped(
+            reason.unwrap_or_else(|| "it accepts no new requests".to_owned()),
+        ))
+    }
+
+    /// The time is over before the request was sent.
+    fn error_without_turn(&self) -> AcquireError {
+        let is_overloaded = self.context.requester.acquires_max() < ACQUIRES_IN_FLIGHT_MAX;
+        if is_overloaded {
+            self.error_of(RequestError::Unavailable(NO_TURN.into()))
+        } else {
+            self.timeout_error()
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! [`CommandQueue`]: the way of all acquires and releases to the cluster.
+//!
+//! A caller adds its command with a timeout, and waits for the reply. A task takes all commands that wait, and sends them in
+//! batches (`command_queue/batch.rs`). A lone command is a batch of one, and waits for nothing. Only tasks send, so a caller whose
+//! future is not polled holds nothing up. Concurrent acquires may reach the queue of a name in any order.
+//!
+//! Commands wait in three lanes, so that none waits behind another kind:
+//!
+//! | lane | in flight at a time | its tasks at a stop |
+//! | --- | --- | --- |
+//! | this process's acquires | [`Requester::acquires_max`]; the others wait here, before their ttl begins | are dropped |
+//! | this process's releases | all | get some time to end |
+//! | single commands that an agent has admitted from a client or over HTTP | all | are dropped |
+//!
+//! The limit for acquires is half of the requests that a connection accepts, so renewals, releases and reads always find room. An acquire
+//! counts only until it is answered, not while it waits in the queue of its name.
+
+mod batch;
+#[cfg(test)]
+#[path = "tests/command_queue.rs"]
+mod tests;
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
+
+pub(super) use self::batch::BATCH_TIME_MAX;
+use self::batch::Batch;
+use super::{
+    acquisition::Acquisition,
+    pending_releases::PendingRelease,
+    recent_index::RecentIndex,
+    requester::{Answer, FinalResponse, Requester},
+};
+use crate::{
+    rpc::{BatchedRequest, Request, RequestError, Response},
+    runtime::{self, BoxFuture, lock},
+    state_machine::Outcome,
+    types::{Deadline, Moment},
+};
+
+/// A task that has not begun after this time may be stuck behind a task of the program that blocks its thread.
+const TASK_DELAY_MAX: Duration = Duration::from_millis(1);
+
+/// Resolves when a command is answered or its time is over. It fails if the agent or client has stopped.
+pub(super) type Reply = oneshot::Receiver<Answer<Outcome>>;
+
+/// See the module's documentation.
+pub(crate) struct CommandQueue {
+    requester: Arc<dyn Requester>,
+    /// In the order of [`Lane`].
+    lanes: [Mutex<LaneState>; 3],
+    pub(super) index: RecentIndex,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Acquires,
+    Releases,
+    Admitted,
+}
+
+/// What a caller wants to be sent.
+pub(super) enum Command {
+    /// It gets its lease id when it is sent.
+    Acquire(Arc<Acquisition>),
+    /// With the exit code of its job. It is also sent if the reply is dropped.
+    Release(PendingRelease, Option<i32>),
+    Admitted(Box<BatchedRequest>),
+}
+
+struct Queued {
+    command: Command,
+    deadline: Deadline,
+    reply: oneshot::Sender<Answer<Outcome>>,
+}
+
+#[derive(Default)]
+struct LaneState {
+    waiting: VecDeque<Queued>,
+    /// At this length, the commands that were given up are removed.
+    sweep_at: usize,
+    in_flight: usize,
+    /// When a task was spawned that has not taken the waiting commands yet.
+    task_spawned: Option<Moment>,
+    /// Whether the last task has found other commands beside its first one.
+    is_busy: bool,
+}
+
+impl Queued {
+    fn is_given_up(&self) -> bool {
+        !matches!(self.command, Command::Release(..)) && self.reply.is_closed()
+    }
+}
+
+impl CommandQueue {
+    pub(crate) fn new(requester: Arc<dyn Requester>) -> Arc<Self> {
+        Arc::new(Self { requester, lanes: Default::default(), index: RecentIndex::default() })
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn requester(&self) -> &dyn Requester {
+        &*self.requester
+    }
+
+    /// Sends a request that the agent has admitted. A single acquire or release shares a message with others. Cancel-safe.
+    pub(crate) async fn ask(self: &Arc<Self>, request: &Request, timeout: Duration) -> FinalResponse {
+        let Some(command) = BatchedRequest::new(request) else {
+            return self.requester.ask(request, timeout).await;
+        };
+        let (reply, _) = self.push(Command::Admitted(Box::new(command)), timeout);
+        let Ok(Answer { result, repeated, is_for_old_cluster, .. }) = reply.await else {
+            let failure = RequestError::Stopped("it is shutting down".to_owned());
+            return FinalResponse::new(Response::Failed(failure), true);
+        };
+        FinalResponse {
+            response: result.map_or_else(Response::Failed, Response::Outcome),
+            repeated,
+            is_for_old_cluster,
+        }
+    }
+
+    /// Adds a command, which is sent until it is answered or the time is over. Also returns whether it has to wait for its turn.
+    pub(super) fn push(self: &Arc<Self>, command: Command, timeout: Duration) -> (Reply, bool) {
+        let lane = match command {
+            Command::Acquire(_) => Lane::Acquires,
+            Command::Release(..) => Lane::Releases,
+            Command::Admitted(_) => Lane::Admitted,
+        };
+        let (now, limit, (reply, receiver)) =
+            (self.requester.clock().now(), self.limit(lane), oneshot::channel());
+        let mut state = lock(&self.lanes[lane as usize]);
+        let mut given_up = Vec::new();
+        if state.waiting.len() >= state.sweep_at.max(limit) {
+            let (gone, waiting): (VecDeque<_>, _) = state.waiting.drain(..).partition(Queued::is_given_up);
+            given_up.extend(gone);
+            (state.sweep_at, state.waiting) = (2 * waiting.len(), waiting);
+        }
+        let has_to_wait = state.in_flight + state.waiting.len() >= limit;
+        state.waiting.push_back(Queued { command, deadline: Deadline::new(now, timeout), reply });
+        // The first caller may have spawned the task, and then have blocked its thread. So the second one spawns a task, too.
+        let needs_task = state.in_flight < limit
+            && (state.waiting.len() == 2
+                || state.task_spawned.is_none_or(|at| now.since(at) > TASK_DELAY_MAX));
+        if needs_task {
+            state.task_spawned = Some(now);
+            drop(state);
+            self.spawn_task(lane);
+        }
+        (receiver, has_to_wait)
+    }
+
+    fn limit(&self, lane: Lane) -> usize {
+        if lane == Lane::Acquires { self.requester.acquires_max() } else { usize::MAX }
+    }
+
+    fn spawn(&self, lane: Lane, task: BoxFuture<'static, ()>) {
+        if lane == Lane::Releases { self.requester.spawn(task) } else { self.requester.spawn_abortable(task) }
+    }
+
+    /// Spawns a task that sends the waiting commands.
+    fn spawn_task(self: &Arc<Self>, lane: Lane) {
+        let mut task = SpawnedTask { queue: self.clone(), lane, has_run: false };
+        let send = async move {
+            // Callers that were woken together add their commands one after the other.
+            if lock(&task.queue.lanes[lane as usize]).is_busy {
+                runtime::yield_now().await;
+            }
+            let mut batches = task.take_batches().into_iter();
+            let first = batches.next();
+            batches.for_each(|batch| task.queue.spawn(lane, Box::pin(batch.send())));
+            if let Some(batch) = first {
+                batch.send().await;
+            }
+        };
+        self.spawn(lane, Box::pin(send));
+    }
+
+    /// These commands are no longer in flight.
+    fn end_flight(self: &Arc<Self>, lane: Lane, commands: usize) {
+        let mut state = lock(&self.lanes[lane as usize]);
+        state.in_flight -= commands;
+        if !state.waiting.is_empty() && state.task_spawned.is_none() {
+            state.task_spawned = Some(self.requester.clock().now());
+            drop(state);
+            self.spawn_task(lane);
+        }
+    }
+}
+
+/// If the task is dropped before it has run, the agent or client has stopped. Then the waiting commands fail.
+struct SpawnedTask {
+    queue: Arc<CommandQueue>,
+    lane: Lane,
+    has_run: bool,
+}
+
+impl SpawnedTask {
+    fn take_batches(&mut self) -> Vec<Batch> {
+        let (queue, limit) = (&self.queue, self.queue.limit(self.lane));
+        let commands: Vec<_> = {
+            let mut state = lock(&queue.lanes[self.lane as usize]);
+            let count = state.waiting.len().min(limit.saturating_sub(state.in_flight));
+            state.in_flight += count;
+            (self.has_run, state.task_spawned, state.is_busy) = (true, None, state.in_flight > 1);
+            state.waiting.drain(..count).collect()
+        };
+        Batch::divide(queue, self.lane, commands)
+    }
+}
+
+impl Drop for SpawnedTask {
+    fn drop(&mut self) {
+        if !self.has_run {
+            let mut state = lock(&self.queue.lanes[self.lane as usize]);
+            state.task_spawned = None;
+            let _waiting = std::mem::take(&mut state.waiting);
+            drop(state);
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Tests of the queue, with a requester whose answers the test gives.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::{FutureExt as _, future::join_all};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::{
+    ClusterHandle, Lease, Timing,
+    error::AcquireError,
+    lease::{Renewer, UsualAnswers},
+    rpc::Cause,
+    runtime::{Host, Stopwatch, Tasks, clock::Clock},
+    state_machine::Acquire,
+    types::{AgentName, NodeId, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const GRANTED: Outcome = Outcome::Granted { token: Token::new(1) };
+
+/// A request that waits for its answer.
+struct Asked {
+    request: Request,
+    timeout: Duration,
+    answer: oneshot::Sender<FinalResponse>,
+}
+
+impl Asked {
+    fn acquires(&self) -> Vec<&Acquire> {
+        match &self.request {
+            Request::Acquire(acquire) => vec![acquire],
+            Request::Batch(requests) => Vec::from_iter(requests.iter().filter_map(|request| match request {
+                BatchedRequest::Acquire(acquire) => Some(acquire),
+                BatchedRequest::Release { .. } => None,
+            })),
+            _ => Vec::new(),
+        }
+    }
+
+    fn names(&self) -> String {
+        self.acquires().iter().map(|acquire| acquire.name.as_str()).collect()
+    }
+
+    fn respond(self, response: Response) {
+        self.answer.send(FinalResponse::new(response, false)).unwrap();
+    }
+
+    fn grant(self) {
+        let response = match &self.request {
+            Request::Batch(requests) => Response::Batch(vec![Ok(GRANTED); requests.len()]),
+            _ => Response::Outcome(GRANTED),
+        };
+        self.respond(response);
+    }
+}
+
+/// The paused time of the test.
+struct PausedClock(Stopwatch);
+
+impl Clock for PausedClock {
+    fn now(&self) -> Moment {
+        Moment::ZERO + SECOND + self.0.elapsed()
+    }
+}
+
+struct Scripted {
+    clock: Arc<dyn Clock>,
+    name: AgentName,
+    acquires_max: AtomicUsize,
+    asked: mpsc::Sender<Asked>,
+    tasks: Tasks,
+}
+
+impl Requester for Scripted {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    fn timing(&self) -> Timing {
+        Timing::default()
+    }
+
+    fn agent_name(&self) -> &AgentName {
+        &self.name
+    }
+
+    fn node_id(&self) -> NodeId {
+        NodeId::from_bits(1)
+    }
+
+    fn acquires_max(&self) -> usize {
+        self.acquires_max.load(Ordering::Relaxed)
+    }
+
+    fn usual_answers(&self) -> UsualAnswers {
+        UsualAnswers::default()
+    }
+
+    fn applied_index(&self, _: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
+        Box::pin(async { Ok(7) })
+    }
+
+    fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
+        let (answer, response) = oneshot::channel();
+        drop(self.asked.try_send(Asked { request: request.clone(), timeout, answer }));
+        Box::pin(async { response.await.unwrap_or_else(|_| FinalResponse::new(Response::Done, false)) })
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.tasks.spawn(task);
+    }
+
+    fn spawn_abortable(&self, task: BoxFuture<'static, ()>) {
+        self.tasks.spawn(task);
+    }
+}
+
+type Acquiring = BoxFuture<'static, Result<Lease, AcquireError>>;
+
+struct Harness {
+    requester: Arc<Scripted>,
+    handle: ClusterHandle,
+    asked: mpsc::Receiver<Asked>,
+}
+
+impl Harness {
+    fn new(acquires_max: usize) -> Self {
+        let (clock, (sender, asked)): (Arc<dyn Clock>, _) =
+            (Arc::new(PausedClock(Stopwatch::start())), mpsc::channel(64));
+        let (renewer, name) = (Renewer::new(clock.clone(), Host::default()), AgentName::literal("a"));
+        let acquires_max = acquires_max.into();
+        let requester = Arc::new(Scripted { clock, name, acquires_max, asked: sender, tasks: Tasks::new() });
+        Self { handle: ClusterHandle::new(requester.clone(), renewer), requester, asked }
+    }
+
+    /// Begins an acquire, and doesn't poll it again.
+    fn begin(&self, name: char, limit: Option<Duration>) -> Acquiring {
+        let request = self.handle.lease(&name.to_string()).ttl(3_600 * SECOND);
+        let mut acquire =
+            limit.into_iter().fold(request, |request, it| request.wait_at_most(it)).acquire().boxed();
+        assert!(acquire.as_mut().now_or_never().is_none());
+        acquire
+    }
+
+    fn begin_all(&self, names: &str) -> Vec<Acquiring> {
+        names.chars().map(|name| self.begin(name, None)).collect()
+    }
+
+    /// The requests that are sent until no task is ready any more.
+    async fn sent(&mut self) -> Vec<Asked> {
+        runtime::sleep(Duration::from_millis(1)).await;
+        std::iter::from_fn(|| self.asked.try_recv().ok()).collect()
+    }
+
+    async fn only(&mut self, names: &str) -> Asked {
+        let mut sent = self.sent().await;
+        assert_eq!(Vec::from_iter(sent.iter().map(Asked::names)), [names]);
+        sent.remove(0)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquires_beyond_the_limit_wait_in_their_order_although_no_caller_is_polled() {
+    let mut harness = Harness::new(3);
+    let acquires = harness.begin_all("abcdefg");
+    harness.only("abc").await.grant();
+    let second = harness.only("def").await;
+    harness.requester.acquires_max.store(1, Ordering::Relaxed);
+    let last = harness.begin('h', None);
+    second.grant();
+    harness.only("g").await.grant();
+    harness.only("h").await.grant();
+    assert!(join_all(acquires).await.iter().all(Result::is_ok) && last.await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquire_that_ends_before_its_turn_is_neither_sent_nor_cancelled_nor_kept() {
+    let mut harness = Harness::new(1);
+    let _first = harness.begin('a', None);
+    let first = harness.only("a").await;
+    (0..1_000).for_each(|_| drop(harness.begin('b', None)));
+    assert!(lock(&harness.handle.context.queue.lanes[Lane::Acquires as usize]).waiting.len() < 10);
+    let error = harness.begin('c', Some(60 * SECOND)).await.unwrap_err();
+    assert!(!error.has_unknown_effect(), "{error}");
+    first.grant();
+    assert!(harness.sent().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquire_that_is_dropped_in_a_batch_is_cancelled_and_left_out_of_the_next_one() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let mut acquires = harness.begin_all("abc");
+    let batch = harness.only("abc").await;
+    let lease_id = batch.acquires()[1].lease_id;
+    drop(acquires.remove(1));
+    assert_eq!(harness.only("").await.request, Request::Cancel { lease_id });
+    let first = batch.acquires()[0].clone();
+    runtime::sleep(batch.timeout).await;
+    batch.respond(Response::Failed(RequestError::Unknown("no answer".into())));
+    assert_eq!(harness.only("ac").await.acquires()[0], &first, "a copy is the same request");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_commands_with_the_same_time_share_a_batch() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let limits = [('a', None), ('b', Some(5 * SECOND)), ('c', Some(90 * SECOND))];
+    let _acquires = limits.map(|(name, limit)| harness.begin(name, limit));
+    let sent = harness.sent().await;
+    assert_eq!(Vec::from_iter(sent.iter().map(Asked::names)), ["ac", "b"]);
+    assert!(sent[0].timeout == BATCH_TIME_MAX / 2 && sent[1].timeout <= 6 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquire_keeps_its_limit_beside_one_without_a_limit_and_if_its_request_never_ends() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let (limited, _unlimited) = (harness.begin('a', Some(24 * SECOND)), harness.begin('b', None));
+    for _ in 0..2 {
+        let batch = harness.only("ab").await;
+        runtime::sleep(batch.timeout).await;
+        batch.respond(Response::Failed(RequestError::Unavailable("no leader".into())));
+    }
+    let last = harness.only("ab").await;
+    assert!(last.timeout <= 5 * SECOND, "{:?}", last.timeout);
+    assert!(runtime::timeout(6 * SECOND, limited).await.unwrap().unwrap_err().has_unknown_effect());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_command_of_a_batch_has_its_own_result_and_its_own_unknown_effect() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let acquires = harness.begin_all("abcd");
+    let refused = || Err(RequestError::Refused("no".to_owned()));
+    let (unknown, unavailable) =
+        (RequestError::Unknown("?".into()), RequestError::Unavailable("later".into()));
+    harness.only("abcd").await.respond(Response::Batch(vec![
+        Ok(GRANTED),
+        refused(),
+        Err(unknown),
+        Err(unavailable),
+    ]));
+    harness.only("cd").await.respond(Response::Batch(vec![refused(), refused()]));
+    let results = join_all(acquires).await;
+    assert!(
+        matches!(
+            results[..],
+            [
+                Ok(_),
+                Err(AcquireError::Refused { .. }),
+                Err(AcquireError::Unknown { .. }),
+                Err(AcquireError::Refused { .. })
+            ]
+        ),
+        "{results:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_are_sent_alone_if_an_older_agent_refuses_their_batch() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let acquires = harness.begin_all("ab");
+    harness.only("ab").await.respond(Response::Failed(RequestError::Refused("not for clients".to_owned())));
+    let sent = harness.sent().await;
+    assert_eq!(Vec::from_iter(sent.iter().map(Asked::names)), ["a", "b"]);
+    sent.into_iter().for_each(Asked::grant);
+    assert!(join_all(acquires).await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_attempt_has_another_id_and_it_is_that_of_a_retry_only_after_too_old() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let mut acquire = harness.begin('a', None);
+    let overloaded = Response::Failed(RequestError::Unavailable(Cause::Overloaded.with("busy")));
+    let mut ids = Vec::new();
+    for response in
+        [overloaded, Response::Outcome(Outcome::TooOld { horizon: 9 }), Response::Outcome(GRANTED)]
+    {
+        assert!(runtime::timeout(SECOND, acquire.as_mut()).await.is_err());
+        let asked = harness.only("a").await;
+        ids.push(asked.acquires()[0].lease_id);
+        asked.respond(response);
+    }
+    assert_eq!(acquire.await.unwrap().id(), ids[2]);
+    assert_eq!(Vec::from_iter(ids.iter().map(|id| id.is_retry())), [false, false, true]);
+    assert_ne!(ids[0], ids[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn releases_wait_for_no_acquire() {
+    let mut harness = Harness::new(2);
+    let acquires = harness.begin_all("ab");
+    harness.only("ab").await.grant();
+    let leases = join_all(acquires).await;
+    let _more = harness.begin_all("cde");
+    let _unanswered = harness.only("cd").await;
+    drop(leases);
+    assert!(matches!(&harness.only("").await.request, Request::Batch(releases) if releases.len() == 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_acquires_fail_when_the_process_stops_and_only_the_sent_ones_may_have_had_an_effect() {
+    let mut harness = Harness::new(2);
+    let acquires = harness.begin_all("abcd");
+    let _unanswered = harness.only("ab").await;
+    harness.requester.tasks.stop();
+    let errors = Vec::from_iter(join_all(acquires).await.into_iter().map(Result::unwrap_err));
+    assert!(errors.iter().all(|error| matches!(error, AcquireError::Stopped { .. })), "{errors:?}");
+    assert_eq!(
+        Vec::from_iter(errors.iter().map(AcquireError::has_unknown_effect)),
+        [true, true, false, false]
+    );
+}

@@ -4,6 +4,9 @@
 //! batches (`command_queue/batch.rs`). A lone command is a batch of one, and waits for nothing. Only tasks send, so a caller whose
 //! future is not polled holds nothing up. Concurrent acquires may reach the queue of a name in any order.
 //!
+//! The callers that one answer wakes usually add their next commands at once, on other threads. A task that took those as they come would
+//! send a few at a time. So it waits for a moment, until these callers have their replies ([`Wave`]) or a batch is full.
+//!
 //! Commands wait in three lanes, so that none waits behind another kind:
 //!
 //! | lane | in flight at a time | its tasks at a stop |
@@ -22,11 +25,13 @@ mod tests;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex},
+    pin::Pin,
+    sync::{Arc, Mutex, Weak},
+    task::{Context, Poll},
     time::Duration,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 pub(super) use self::batch::BATCH_TIME_MAX;
 use self::batch::Batch;
@@ -40,20 +45,51 @@ use crate::{
     rpc::{BatchedRequest, Request, RequestError, Response},
     runtime::{self, BoxFuture, lock},
     state_machine::Outcome,
-    types::{Deadline, Moment},
+    types::{Deadline, Moment, limits::BATCHED_REQUESTS_MAX},
 };
 
 /// A task that has not begun after this time may be stuck behind a task of the program that blocks its thread.
 const TASK_DELAY_MAX: Duration = Duration::from_millis(1);
 
+/// The longest wait for a [`Wave`]. Its callers may be busy, or not be polled.
+const WAVE_TIME_MAX: Duration = Duration::from_millis(1);
+
 /// Resolves when a command is answered or its time is over. It fails if the agent or client has stopped.
-pub(super) type Reply = oneshot::Receiver<Answer<Outcome>>;
+pub(super) struct Reply(oneshot::Receiver<(Answer<Outcome>, Option<Arc<Wave>>)>);
+
+impl Reply {
+    pub(super) fn failed(failure: RequestError) -> Self {
+        let (sender, receiver) = oneshot::channel();
+        let _ = sender.send((Answer::new(Err(failure), false), None));
+        Self(receiver)
+    }
+}
+
+impl Future for Reply {
+    type Output = Result<Answer<Outcome>, oneshot::error::RecvError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map_ok(|(answer, _wave)| answer)
+    }
+}
+
+/// The replies to one batch share it. So it is dropped when the last caller has its reply.
+struct Wave(Arc<Notify>);
+
+impl Drop for Wave {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
+}
 
 /// See the module's documentation.
 pub(crate) struct CommandQueue {
     requester: Arc<dyn Requester>,
     /// In the order of [`Lane`].
     lanes: [Mutex<LaneState>; 3],
+    last_wave: Mutex<Weak<Wave>>,
+    /// Notified when a wave has ended, or a batch is full.
+    may_send: Arc<Notify>,
     pub(super) index: RecentIndex,
 }
 
@@ -76,7 +112,7 @@ pub(super) enum Command {
 struct Queued {
     command: Command,
     deadline: Deadline,
-    reply: oneshot::Sender<Answer<Outcome>>,
+    reply: oneshot::Sender<(Answer<Outcome>, Option<Arc<Wave>>)>,
 }
 
 #[derive(Default)]
@@ -87,8 +123,6 @@ struct LaneState {
     in_flight: usize,
     /// When a task was spawned that has not taken the waiting commands yet.
     task_spawned: Option<Moment>,
-    /// Whether the last task has found other commands beside its first one.
-    is_busy: bool,
 }
 
 impl Queued {
@@ -99,7 +133,8 @@ impl Queued {
 
 impl CommandQueue {
     pub(crate) fn new(requester: Arc<dyn Requester>) -> Arc<Self> {
-        Arc::new(Self { requester, lanes: Default::default(), index: RecentIndex::default() })
+        let (lanes, last_wave, may_send, index) = Default::default();
+        Arc::new(Self { requester, lanes, last_wave, may_send, index })
     }
 
     #[cfg(feature = "http")]
@@ -146,12 +181,15 @@ impl CommandQueue {
         let needs_task = state.in_flight < limit
             && (state.waiting.len() == 2
                 || state.task_spawned.is_none_or(|at| now.since(at) > TASK_DELAY_MAX));
+        if state.waiting.len() == BATCHED_REQUESTS_MAX {
+            self.may_send.notify_waiters();
+        }
         if needs_task {
             state.task_spawned = Some(now);
             drop(state);
             self.spawn_task(lane);
         }
-        (receiver, has_to_wait)
+        (Reply(receiver), has_to_wait)
     }
 
     fn limit(&self, lane: Lane) -> usize {
@@ -166,10 +204,7 @@ impl CommandQueue {
     fn spawn_task(self: &Arc<Self>, lane: Lane) {
         let mut task = SpawnedTask { queue: self.clone(), lane, has_run: false };
         let send = async move {
-            // Callers that were woken together add their commands one after the other.
-            if lock(&task.queue.lanes[lane as usize]).is_busy {
-                runtime::yield_now().await;
-            }
+            task.queue.wait_for_wave(lane).await;
             let mut batches = task.take_batches().into_iter();
             let first = batches.next();
             batches.for_each(|batch| task.queue.spawn(lane, Box::pin(batch.send())));
@@ -178,6 +213,34 @@ impl CommandQueue {
             }
         };
         self.spawn(lane, Box::pin(send));
+    }
+
+    fn begin_wave(&self) -> Arc<Wave> {
+        let wave = Arc::new(Wave(self.may_send.clone()));
+        *lock(&self.last_wave) = Arc::downgrade(&wave);
+        wave
+    }
+
+    /// Lets the callers add their commands that are about to.
+    async fn wait_for_wave(&self, lane: Lane) {
+        let state = || lock(&self.lanes[lane as usize]);
+        if state().in_flight > 0 {
+            runtime::yield_now().await;
+        }
+        let is_over = async {
+            loop {
+                let may_send = self.may_send.notified();
+                if lock(&self.last_wave).strong_count() == 0
+                    || !(1..BATCHED_REQUESTS_MAX).contains(&state().waiting.len())
+                {
+                    return;
+                }
+                may_send.await;
+            }
+        };
+        if runtime::timeout(WAVE_TIME_MAX, is_over).await.is_err() {
+            *lock(&self.last_wave) = Weak::new();
+        }
     }
 
     /// These commands are no longer in flight.
@@ -206,7 +269,7 @@ impl SpawnedTask {
             let mut state = lock(&queue.lanes[self.lane as usize]);
             let count = state.waiting.len().min(limit.saturating_sub(state.in_flight));
             state.in_flight += count;
-            (self.has_run, state.task_spawned, state.is_busy) = (true, None, state.in_flight > 1);
+            (self.has_run, state.task_spawned) = (true, None);
             state.waiting.drain(..count).collect()
         };
         Batch::divide(queue, self.lane, commands)

@@ -421,10 +421,7 @@ impl Lease {
 
     fn request_release(&self, exit_code: Option<i32>) -> Reply {
         if let Err(stopped) = self.context.requester.check_running() {
-            let (sender, receiver) = tokio::sync::oneshot::channel();
-            let _ =
-                sender.send(requester::Answer::new(Err(RequestError::Refused(stopped.to_string())), false));
-            return receiver;
+            return Reply::failed(RequestError::Refused(stopped.to_string()));
         }
         let name = self.grant.set().is_none().then_some(self.name());
         let release = PendingRelease::begin(&self.context, name, self.grant.id);

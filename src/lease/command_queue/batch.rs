@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::{Command, CommandQueue, Lane, Queued};
+use super::{Command, CommandQueue, Lane, Queued, Wave};
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     lease::requester::Answer,
@@ -77,23 +77,23 @@ impl Queued {
             && other.fits_batch()
     }
 
-    fn finish(self, answer: Answer<Outcome>) {
+    fn finish(self, answer: Answer<Outcome>, wave: Option<Arc<Wave>>) {
         if let (Command::Release(release, _), Err(error)) = (&self.command, &answer.result) {
             let name = release.name().map(tracing::field::display);
             tracing::debug!(name, %error, "a lease was not released; it expires within its ttl");
         }
         // Before the caller goes on, and perhaps tries to acquire the name again.
         drop(self.command);
-        let _ = self.reply.send(answer);
+        let _ = self.reply.send((answer, wave));
     }
 }
 
 impl Sent {
-    fn finish(self, answer: Answer<Outcome>) {
+    fn finish(self, answer: Answer<Outcome>, wave: Option<Arc<Wave>>) {
         let mut answer = if self.may_have_effect { answer.after_unknown_attempt() } else { answer };
         // As between two attempts of one request: after the clock went back, no ttl may count from the first copy (rule L1).
         answer.repeated |= self.queued.deadline.clock_went_back();
-        self.queued.finish(answer);
+        self.queued.finish(answer, wave);
     }
 }
 
@@ -195,7 +195,7 @@ impl CommandQueue {
                 if has_timed_out && has_more_time && acquire.deadline.remaining(now).is_some() {
                     acquires.push(acquire);
                 } else {
-                    acquire.finish(Answer::new(Err(failure.clone()), false));
+                    acquire.finish(Answer::new(Err(failure.clone()), false), None);
                 }
             }
         }
@@ -252,7 +252,10 @@ impl CommandQueue {
                     sent.may_have_effect |= may_have_effect;
                     commands.push(sent);
                 } else {
-                    sent.finish(Answer { is_for_old_cluster, ..Answer::new(Err(failure.clone()), repeated) });
+                    sent.finish(
+                        Answer { is_for_old_cluster, ..Answer::new(Err(failure.clone()), repeated) },
+                        None,
+                    );
                 }
             }
         }
@@ -267,10 +270,11 @@ impl CommandQueue {
         repeated: bool,
     ) -> Vec<Sent> {
         let (now, mut again) = (self.requester.clock().now(), Vec::new());
+        let wave = (commands.len() > 1).then(|| self.begin_wave());
         for (mut sent, result) in commands.into_iter().zip(results) {
             sent.queued.deadline.remaining(now);
             if matches!(result, Ok(_) | Err(RequestError::Refused(_))) {
-                sent.finish(Answer::new(result, repeated));
+                sent.finish(Answer::new(result, repeated), wave.clone());
             } else {
                 sent.may_have_effect |=
                     repeated || matches!(result, Err(RequestError::Unknown(_) | RequestError::Stopped(_)));

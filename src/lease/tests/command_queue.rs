@@ -149,7 +149,7 @@ impl Harness {
 
     /// The requests that are sent until no task is ready any more.
     async fn sent(&mut self) -> Vec<Asked> {
-        runtime::sleep(Duration::from_millis(1)).await;
+        runtime::sleep(3 * WAVE_TIME_MAX).await;
         std::iter::from_fn(|| self.asked.try_recv().ok()).collect()
     }
 
@@ -282,6 +282,24 @@ async fn next_attempt_has_another_id_and_it_is_that_of_a_retry_only_after_too_ol
     assert_eq!(acquire.await.unwrap().id(), ids[2]);
     assert_eq!(Vec::from_iter(ids.iter().map(|id| id.is_retry())), [false, false, true]);
     assert_ne!(ids[0], ids[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_of_one_answer_share_their_next_request_and_the_last_one_waits_for_nothing() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let acquires = harness.begin_all("abc");
+    harness.only("abc").await.grant();
+    let began = Stopwatch::start();
+    for acquire in acquires {
+        drop(acquire.await.unwrap());
+        // As if the task of the queue had a thread of its own.
+        for _ in 0..5 {
+            tokio::task::yield_now().await;
+        }
+    }
+    let releases = harness.asked.recv().await.unwrap().request;
+    assert!(matches!(&releases, Request::Batch(all) if all.len() == 3), "{releases:?}");
+    assert_eq!(began.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]

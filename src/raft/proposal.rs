@@ -76,7 +76,7 @@ impl<'de> Deserialize<'de> for Proposal {
         let mut commands = Commands::deserialize(deserializer)?;
         match commands.encoded_others.len() {
             0 => {}
-            ..=ENTRY_BYTES_MAX => {
+            1..=ENTRY_BYTES_MAX => {
                 commands.others = codec::decode(&commands.encoded_others).map_err(D::Error::custom)?;
             }
             bytes => return Err(D::Error::custom(format!("its commands have {bytes} bytes"))),

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     config::Timing,
     raft::Member,
-    state_machine::{Acquire, HolderInfo, NameReport, Outcome, Revocation, TransferTo, WaiterInfo},
+    state_machine::{HolderInfo, NameReport, Outcome, Revocation, TransferTo, WaiterInfo},
     types::{AgentName, ClusterId, LeaseId, Name, NodeId, Token},
 };
 
@@ -60,7 +60,8 @@ impl Call<Outcome> {
         call!(request, Response::Outcome(outcome) => outcome)
     }
 
-    pub(crate) fn acquire(acquire: Acquire) -> Self {
+    #[cfg(feature = "http")]
+    pub(crate) fn acquire(acquire: crate::state_machine::Acquire) -> Self {
         Self::proposal(Request::Acquire(acquire))
     }
 

@@ -10,7 +10,8 @@ from processes import TIMEOUT_SECONDS, wait_for
 from progress import token_of
 
 LEASE_LOST = 76
-# No stop follows a cut. The connections that a healed member had opened are dead for a while, and its first election could fail.
+# No stop follows a cut. The connections that a healed member had opened are dead for a while,
+# and its first election could fail.
 FAULTS = ["killed", "stopped", "cut off"]
 # More than a repeated message has.
 ENTRIES_BEHIND = 300

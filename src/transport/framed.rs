@@ -133,16 +133,19 @@ impl FrameSender {
 
     /// Queues a frame. Waits while the queue is full; if it is dropped meanwhile, the frame is not queued.
     pub(super) async fn send(&self, frame: Frame) -> Result<(), ConnectionClosed> {
-        self.send_with_permit(frame, None).await
+        self.send_response(frame, None, ()).await
     }
 
-    /// As [`send`](Self::send). The permit is released when the frame is written or lost.
-    pub(super) async fn send_with_permit(
+    /// As [`send`](Self::send). A caller that has its response may send the next request at once. So all that the request has used
+    /// is free before: `request_permits` when the queue has room, and the quota before the last byte is written.
+    pub(super) async fn send_response(
         &self,
         frame: Frame,
         quota_permit: Option<QuotaPermit>,
+        request_permits: impl Send,
     ) -> Result<(), ConnectionClosed> {
         let permit = acquire_units(&self.limit, in_flight_units(frame.payload.len())).await?;
+        drop(request_permits);
         self.push(QueuedFrame { frame, _queue_permit: permit, _quota_permit: quota_permit })
     }
 
@@ -231,13 +234,16 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
                 buffer.clear();
             }
             frame.encode_header(&mut buffer);
+            let mut rest = &frame.payload[..];
             if frame.bytes() > SOCKET_BATCH_BYTES {
                 write_all(&mut writer, &buffer, write_timeout).await?;
                 buffer.clear();
-                write_all(&mut writer, &frame.payload, write_timeout).await?;
-            } else {
-                buffer.put_slice(&frame.payload);
+                // The last byte follows when the frame has released its permits.
+                let most;
+                (most, rest) = rest.split_at(rest.len() - 1);
+                write_all(&mut writer, most, write_timeout).await?;
             }
+            buffer.put_slice(rest);
         }
         write_all(&mut writer, &buffer, write_timeout).await?;
         buffer.clear();
@@ -465,4 +471,63 @@ pub(super) async fn read_handshake_message<R: AsyncRead + Unpin>(
     let mut body = vec![0; header.body_bytes];
     reader.read_exact(&mut body).await?;
     Ok((header, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Wake};
+
+    use futures_util::FutureExt as _;
+
+    use super::{super::frame_codec::FrameKind, *};
+
+    /// Notes the free permits whenever it is woken or written to. Then the peer could react on another thread.
+    #[derive(Clone)]
+    struct Observer(Arc<Semaphore>, Arc<Mutex<Vec<usize>>>);
+
+    impl Wake for Observer {
+        fn wake(self: Arc<Self>) {
+            lock(&self.1).push(self.0.available_permits());
+        }
+    }
+
+    impl AsyncWrite for Observer {
+        fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+            lock(&self.1).push(self.0.available_permits());
+            Poll::Ready(Ok(bytes.len()))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    fn response(bytes: usize) -> Frame {
+        Frame::new(FrameKind::Response, 1, vec![0; bytes].into())
+    }
+
+    #[tokio::test]
+    async fn request_is_no_longer_in_flight_when_the_writer_learns_of_its_response() {
+        let (in_flight, (frames, queue)) = (Arc::new(Semaphore::new(1)), FrameSender::new());
+        let observer = Arc::new(Observer(in_flight.clone(), Arc::default()));
+        lock(&queue.0).writer = Some(observer.clone().into());
+        frames.send_response(response(1), None, in_flight.try_acquire().unwrap()).await.unwrap();
+        assert_eq!(*lock(&observer.1), [1]);
+    }
+
+    #[tokio::test]
+    async fn frame_releases_its_permits_before_its_last_byte_is_written() {
+        for bytes in [1, SOCKET_BATCH_BYTES + 1] {
+            let (frames, queue) = FrameSender::new();
+            let observer = Observer(frames.limit.clone(), Arc::default());
+            frames.send(response(bytes)).await.unwrap();
+            let writing = write_frames(observer.clone(), queue, Buffers::Kept, Duration::from_secs(1));
+            assert!(writing.now_or_never().is_none());
+            assert_eq!(lock(&observer.1).last(), Some(&REQUESTS_IN_FLIGHT_MAX), "{bytes} bytes");
+        }
+    }
 }

@@ -353,13 +353,12 @@ impl ConnectionHandler {
         let (handler, caller) = (Arc::clone(&self.handler), Arc::clone(&self.caller));
         let mut request = request_future(handler, caller, frame.method, frame.payload, within);
         match start_request(&mut request).await {
-            Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome).await,
+            Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome, ()).await,
             Poll::Pending => {
                 let (frames, slot) = (self.frames.clone(), Arc::clone(&self.slot));
                 let rest = async move {
                     let outcome = request.await;
-                    let _ = respond(&frames, &slot, call_id, outcome).await;
-                    drop((in_flight_permit, bytes_permit));
+                    let _ = respond(&frames, &slot, call_id, outcome, (in_flight_permit, bytes_permit)).await;
                 };
                 // Heartbeats and log entries mostly come one at a time. A task for each would wake another thread before
                 // the entry goes to the disk.
@@ -386,12 +385,13 @@ async fn respond(
     slot: &ConnectionSlot,
     call_id: u64,
     outcome: Option<RequestOutcome>,
+    request_permits: impl Send,
 ) -> Result<(), ConnectionClosed> {
     let frame = match outcome {
         Some(RequestOutcome::Response(response)) => match slot.admit_response(response.len()) {
             Ok(permit) => {
                 let frame = Frame::new(FrameKind::Response, call_id, response);
-                return frames.send_with_permit(frame, permit).await;
+                return frames.send_response(frame, permit, request_permits).await;
             }
             // The response is dropped, because responses that clients have not read fill the quota.
             Err(QuotaExceeded) => Frame::new(FrameKind::Failed, call_id, RESPONSE_QUOTA_EXCEEDED.into()),
@@ -403,5 +403,5 @@ async fn respond(
         Some(RequestOutcome::Failed(detail)) => Frame::new(FrameKind::Failed, call_id, detail.into()),
         None => return Ok(()),
     };
-    frames.send(frame).await
+    frames.send_response(frame, None, request_permits).await
 }

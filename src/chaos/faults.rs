@@ -27,7 +27,8 @@
 //!
 //! In three quarters of the seeds, spare agents join, agents leave and join again, and agents lose their disks and come
 //! back as new members. These faults have their own random numbers, too. `churn.rs` limits them: a cluster that loses
-//! the disks of a majority of its voters has lost acknowledged data by definition.
+//! the disks of a majority of its voters has lost acknowledged data by definition. In an eighth of these seeds, a leader
+//! crashes in the middle of a change of voters. A crash at a random time would hardly ever hit those milliseconds.
 //!
 //! # Addresses
 //!
@@ -149,6 +150,8 @@ pub enum Fault {
     Throttle(Target, Duration),
     /// Each agent needs this time for each message that it gets, and as much again for each 64 bytes from a member. It takes one at a time.
     SlowProcessors(Duration),
+    /// The leader is killed when it has done half of its next change of voters, and restarted two seconds later.
+    CrashInChangeOfVoters,
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -191,6 +194,7 @@ impl Fault {
             | Self::AllDisks(_)
             | Self::SlowDns(_)
             | Self::SlowProcessors(_)
+            | Self::CrashInChangeOfVoters
             | Self::Failpoints(_) => None,
         }
     }
@@ -200,6 +204,7 @@ impl Fault {
     pub fn label(&self) -> &'static str {
         match self {
             Self::Crash(_) => "crash",
+            Self::CrashInChangeOfVoters => "crash in a change of voters",
             Self::PowerLoss(_) => "power loss",
             Self::PowerLossOfAll => "power loss of all",
             Self::ShutDown(_) => "shutdown",
@@ -481,7 +486,7 @@ mod tests {
     fn each_seed_has_some_kinds_of_faults_and_all_seeds_have_all() {
         let per_seed: Vec<_> = (0..200).map(|seed| labels(&FaultPlan::swarm(), seed)).collect();
         let all: BTreeSet<_> = per_seed.iter().flatten().copied().collect();
-        assert_eq!(all.len(), 36, "{all:?}");
+        assert_eq!(all.len(), 37, "{all:?}");
         assert!(!all.contains("clock forward"));
         // Nearly all seeds change the membership, so that is left out here.
         let fixed = FaultPlan::swarm().with_fixed_membership();

@@ -20,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const RESTART_DELAY_AFTER_FAILPOINT: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_secs(3));
 
+/// How long the leader stays stopped after [`Fault::CrashInChangeOfVoters`]. Others elect a new one meanwhile.
+const CRASH_IN_CHANGE_TIME: Duration = Duration::from_secs(2);
+
 /// For each agent, the number of faults that keep it stopped.
 type StoppedBy = Rc<[Cell<u32>]>;
 
@@ -39,7 +42,7 @@ pub(super) async fn run(
         sim.spawn(async move {
             task_sim.sleep(scheduled.start).await;
             // A fault that is left out has a task, too. So the run is exactly the same until then.
-            if is_included {
+            if is_included && let Some(scheduled) = wait_for_occasion(&task_sim, scheduled).await {
                 inject(&task_sim, number, &scheduled, &stopped_by, &churn).await;
             }
         });
@@ -51,6 +54,17 @@ pub(super) async fn run(
     heal_all(sim);
     let task_sim = sim.clone();
     sim.spawn(async move { restart_after_errors(&task_sim).await });
+}
+
+/// The fault to inject now. One that needs an occasion waits for it, and is `None` if there is none in its time.
+async fn wait_for_occasion(sim: &Sim, scheduled: ScheduledFault) -> Option<ScheduledFault> {
+    if scheduled.fault != Fault::CrashInChangeOfVoters {
+        return Some(scheduled);
+    }
+    let end = sim.now() + scheduled.duration;
+    runtime::timeout(scheduled.duration, sim.recorder().joint_applied.notified()).await.ok()?;
+    let duration = CRASH_IN_CHANGE_TIME.min(end.saturating_sub(sim.now()));
+    Some(ScheduledFault { duration, fault: Fault::Crash(Target::Leader), ..scheduled })
 }
 
 /// Restarts agents that refused to start, for example because the faults ended too late for them.
@@ -383,8 +397,8 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         Fault::Disk(_, fault) => sim.nemesis(NemesisOp::Disk { agent, fault: *fault }),
         Fault::Failpoints(rule) => sim.nemesis(NemesisOp::ArmFailpoints(*rule)),
         Fault::Join(_, learner_only) => sim.nemesis(NemesisOp::Join { agent, learner_only: *learner_only }),
-        // See `leave`.
-        Fault::Leave(_) => {}
+        // See `leave` and `wait_for_occasion`.
+        Fault::Leave(_) | Fault::CrashInChangeOfVoters => {}
         Fault::LoseDisk(_, joins) => sim.nemesis(NemesisOp::Wipe { agent, joins: *joins }),
         Fault::SwapAddresses(_) => {
             let [one, other] = swapped(sim, agent);

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use tokio::sync::Notify;
+
 use super::{
     history::{
         AppliedEntry, DiskOpened, DiskReplaced, History, LeaderRecord, LeaveAttempt, LoggedChange,
@@ -32,6 +34,8 @@ const TABLE_DIGEST_INTERVAL: u64 = 8;
 pub(crate) struct Recorder {
     tracer: Tracer,
     state: Arc<Mutex<RecorderState>>,
+    /// Notified when the first agent applies a joint configuration.
+    pub(super) joint_applied: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -51,7 +55,7 @@ impl Recorder {
     pub(crate) fn new(tracer: &Tracer, agents: usize, founders: usize, voters_max: Option<usize>) -> Self {
         let history = History { agents, founders, voters_max, keeps_drift_bound: true, ..History::default() };
         let state = RecorderState { history, ..RecorderState::default() };
-        Self { tracer: tracer.clone(), state: Arc::new(Mutex::new(state)) }
+        Self { tracer: tracer.clone(), state: Arc::new(Mutex::new(state)), joint_applied: Arc::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, RecorderState> {
@@ -174,6 +178,9 @@ impl Recorder {
         let at = self.now();
         let membership = || LoggedMembership { term, at, voters: voters.to_vec(), members: members.clone() };
         self.write(|history| {
+            if voters.len() > 1 && !history.memberships.contains_key(&index) {
+                self.joint_applied.notify_waiters();
+            }
             history.memberships.entry(index).or_insert_with(membership);
         });
     }

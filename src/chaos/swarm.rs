@@ -289,6 +289,10 @@ pub(super) fn random_churn(seed: u64, founders: usize, span: Duration) -> Vec<Sc
         let fault = if rng.below(4) < leaves { Fault::Leave(target) } else { Fault::LoseDisk(target, joins) };
         faults.push(ScheduledFault::new(at, duration, fault));
     }
+    if rng.below(8) == 0 {
+        let at = Duration::from_millis(rng.below(span_ms / 2));
+        faults.push(ScheduledFault::new(at, span - at, Fault::CrashInChangeOfVoters));
+    }
     faults.sort_by_key(|scheduled| scheduled.start);
     faults
 }

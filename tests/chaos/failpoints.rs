@@ -130,6 +130,7 @@ fn failpoints_and_churn_do_not_change_other_faults() {
         matches!(
             scheduled.fault,
             Fault::Join(..)
+                | Fault::CrashInChangeOfVoters
                 | Fault::JoinWithCopy(..)
                 | Fault::Leave(_)
                 | Fault::LoseDisk(..)

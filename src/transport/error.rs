@@ -192,21 +192,33 @@ impl NotSentReason {
     }
 }
 
-/// The end of a handshake whose caller has found another agent first, has ended, or only checks the port.
-pub(super) const CALLER_HAS_LEFT: &str = "the caller closed the connection in the handshake";
+/// Why this side has not accepted a connection. It is for the log.
+#[derive(Debug)]
+pub(crate) struct AcceptError {
+    pub(crate) reason: String,
+    /// Whether it is part of a healthy start, and so deserves no warning.
+    pub(super) is_ordinary: bool,
+}
 
-/// Describes a failure of the connection while this side accepts it.
-pub(super) fn describe_caller_error(error: &io::Error) -> String {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    match error.kind() {
-        UnexpectedEof | ConnectionReset | BrokenPipe => CALLER_HAS_LEFT.to_owned(),
-        _ => error.to_string(),
+impl<T: Into<String>> From<T> for AcceptError {
+    fn from(reason: T) -> Self {
+        Self { reason: reason.into(), is_ordinary: false }
     }
 }
 
-/// Whether a handshake that has failed for this reason is part of a healthy start, and so deserves no warning.
-pub(super) fn is_ordinary_refusal(reason: &str) -> bool {
-    reason == CALLER_HAS_LEFT || reason.ends_with(CLIENT_BEFORE_CLUSTER)
+impl AcceptError {
+    /// The caller has found another agent first, has ended, or only checks the port.
+    pub(super) fn caller_has_left() -> Self {
+        Self { reason: "the caller closed the connection in the handshake".to_owned(), is_ordinary: true }
+    }
+
+    pub(super) fn of_io(error: &io::Error) -> Self {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match error.kind() {
+            UnexpectedEof | ConnectionReset | BrokenPipe => Self::caller_has_left(),
+            _ => error.to_string().into(),
+        }
+    }
 }
 
 /// Why a client with [`ClusterId::NONE`] is refused.

@@ -287,6 +287,15 @@ fn check_cluster_name(
     Err(HandshakeRejection { code: RejectionCode::Cluster, text })
 }
 
+/// Whether this is the hello of a client that has started before its cluster, and has the right cluster name.
+pub(super) fn is_from_before_the_cluster(ours: &LocalIdentity, hello: &[u8]) -> bool {
+    Fields::decode(hello).is_ok_and(|fields| {
+        fields.cluster == Some(ClusterId::NONE)
+            && check_cluster_name((Role::Client, fields.cluster_name.as_ref()), ours.cluster_name.as_ref())
+                .is_ok()
+    })
+}
+
 /// Decodes a hello and decides whether to accept it.
 pub(super) fn check_hello(
     ours: &LocalIdentity,

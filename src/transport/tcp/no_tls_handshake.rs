@@ -1,7 +1,12 @@
 //! Replaces `tls_handshake` in a build without the feature `tls`. There is no [`Tls`] value, so none of this code runs.
 
 use super::{
-    super::{Role, error::NotSentReason, security::PeerIdentity, tls::Tls},
+    super::{
+        Role,
+        error::{AcceptError, NotSentReason},
+        security::PeerIdentity,
+        tls::Tls,
+    },
     stream::{PeerCertificate, Stream},
 };
 
@@ -21,12 +26,12 @@ impl VerifiedCertificate {
     }
 }
 
-pub(super) async fn accept(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), AcceptError> {
     match *tls {}
 }
 
 #[cfg(feature = "http")]
-pub(super) async fn accept_http(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept_http(tls: &Tls, _: Stream) -> Result<(Stream, PeerCertificate), AcceptError> {
     match *tls {}
 }
 

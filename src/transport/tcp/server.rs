@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{
         Caller, ConnectionClass, Handler, Role,
-        error::{CLIENT_BEFORE_CLUSTER, RejectionCode, describe_caller_error, is_ordinary_refusal},
+        error::{AcceptError, CLIENT_BEFORE_CLUSTER, RejectionCode},
         frame_codec::{Frame, FrameKind},
         framed::{
             self, Buffers, ConnectionClosed, FrameReader, FrameSender, HandshakeReadError, ReadError,
@@ -116,10 +116,10 @@ async fn admit(
     drop(handshake_slot);
     let (caller, slot, stream, certificate) = match handshake_result {
         Ok(Ok(accepted)) => accepted,
-        Ok(Err(reason)) if is_ordinary_refusal(&reason) => {
+        Ok(Err(AcceptError { reason, is_ordinary: true })) => {
             return tracing::debug!(%remote, reason, "refused a connection");
         }
-        Ok(Err(reason)) => return log_refusal(shared, &remote, &reason),
+        Ok(Err(AcceptError { reason, .. })) => return log_refusal(shared, &remote, &reason),
         Err(_) => return log_refusal(shared, &remote, &format!("its handshake took longer than {within:?}")),
     };
     tracing::debug!(%remote, peer = %caller.agent, node = ?caller.node, class = ?caller.class, "accepted");
@@ -175,11 +175,11 @@ async fn accept_handshake(
     shared: &TcpContext,
     Accepted { stream, remote, room }: Accepted,
     handler: &dyn Handler,
-) -> Result<(Caller, ConnectionSlot, Stream, PeerCertificate), String> {
+) -> Result<(Caller, ConnectionSlot, Stream, PeerCertificate), AcceptError> {
     let (mut stream, certificate) = stream::accept(&shared.settings.security, stream).await?;
     let (header, body) = framed::read_handshake_message(&mut stream).await.map_err(|error| match error {
-        HandshakeReadError::Io(error) => describe_caller_error(&error),
-        malformed @ HandshakeReadError::Malformed(_) => malformed.to_string(),
+        HandshakeReadError::Io(error) => AcceptError::of_io(&error),
+        malformed @ HandshakeReadError::Malformed(_) => malformed.to_string().into(),
     })?;
     let ours = shared.identity.borrow().clone();
     let accepted =
@@ -205,7 +205,7 @@ async fn accept_handshake(
                 stream.write_all(&handshake::encode_welcome(&ours, caller.version)).await?;
                 stream.flush().await
             };
-            reply.await.map_err(|error| describe_caller_error(&error))?;
+            reply.await.map_err(|error| AcceptError::of_io(&error))?;
             Ok((caller, slot, stream, certificate))
         }
         Err(rejection) => {
@@ -214,7 +214,9 @@ async fn accept_handshake(
                 stream.shutdown().await
             };
             let _ = reply.await;
-            Err(rejection.to_string())
+            let is_ordinary = rejection.code == RejectionCode::Cluster
+                && handshake::is_from_before_the_cluster(&ours, &body);
+            Err(AcceptError { reason: rejection.to_string(), is_ordinary })
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::{
     super::{
-        error::{CALLER_HAS_LEFT, NotSentReason, RejectionCode, describe_caller_error},
+        error::{AcceptError, NotSentReason, RejectionCode},
         framed,
         handshake::HandshakeRejection,
         security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, PeerIdentity, Security},
@@ -77,9 +77,9 @@ impl PeerCertificate {
 pub(super) async fn accept(
     security: &Security,
     mut stream: Box<dyn RawStream>,
-) -> Result<(Stream, PeerCertificate), String> {
-    let first = poll_fn(|cx| stream.poll_peek(cx)).await.map_err(|error| describe_caller_error(&error))?;
-    if first.ok_or(CALLER_HAS_LEFT)? != TLS_HANDSHAKE {
+) -> Result<(Stream, PeerCertificate), AcceptError> {
+    let first = poll_fn(|cx| stream.poll_peek(cx)).await.map_err(|error| AcceptError::of_io(&error))?;
+    if first.ok_or_else(AcceptError::caller_has_left)? != TLS_HANDSHAKE {
         if !security.is_tls() || security.also_speaks_plaintext() {
             return Ok((stream, PeerCertificate(None)));
         }
@@ -117,15 +117,15 @@ pub(crate) async fn accept_http(
         let _ = stream.shutdown().await;
         return Err("the caller speaks HTTP without TLS".to_owned());
     }
-    tls_handshake::accept_http(tls, Box::new(stream)).await
+    tls_handshake::accept_http(tls, Box::new(stream)).await.map_err(|error| error.reason)
 }
 
-async fn reject(stream: &mut Box<dyn RawStream>, text: &str) -> String {
+async fn reject(stream: &mut Box<dyn RawStream>, text: &str) -> AcceptError {
     let rejection = HandshakeRejection { code: RejectionCode::Tls, text: text.to_owned() };
     if stream.write_all(&rejection.encode()).await.is_ok() {
         let _ = stream.shutdown().await;
     }
-    rejection.to_string()
+    rejection.to_string().into()
 }
 
 /// Makes the TLS handshake as the caller, if this side uses TLS.

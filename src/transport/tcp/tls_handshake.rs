@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, server};
 use super::{
     super::{
         Role,
-        error::NotSentReason,
+        error::{AcceptError, NotSentReason},
         security::PeerIdentity,
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
     },
@@ -142,7 +142,7 @@ impl AsyncWrite for EncryptedStream {
 }
 
 /// Makes the handshake as the answering side. The error is for the log.
-pub(super) async fn accept(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), AcceptError> {
     let credentials = tls.credentials().ok_or(NOT_READ)?;
     let stream = accept_with(tls, &credentials.server_config, stream).await?;
     let connection = stream.get_ref().1;
@@ -153,7 +153,7 @@ pub(super) async fn accept(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCer
 
 /// The same for HTTP. The caller may have no certificate.
 #[cfg(feature = "http")]
-pub(super) async fn accept_http(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), String> {
+pub(super) async fn accept_http(tls: &Tls, stream: Stream) -> Result<(Stream, PeerCertificate), AcceptError> {
     let credentials = tls.credentials().ok_or(NOT_READ)?;
     let stream = accept_with(tls, &credentials.http_config, stream).await?;
     let connection = stream.get_ref().1;
@@ -168,7 +168,7 @@ async fn accept_with(
     tls: &Tls,
     config: &Arc<ServerConfig>,
     stream: Stream,
-) -> Result<server::TlsStream<Stream>, String> {
+) -> Result<server::TlsStream<Stream>, AcceptError> {
     match runtime::in_turns(TlsAcceptor::from(config.clone()).accept(stream).into_fallible()).await {
         Ok(stream) => Ok(stream),
         Err((error, stream)) => {

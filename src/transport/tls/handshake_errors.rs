@@ -5,7 +5,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use super::{
-    super::{error::describe_caller_error, security::ONLY_THIS_SIDE_USES_TLS},
+    super::{error::AcceptError, security::ONLY_THIS_SIDE_USES_TLS},
     Certificate,
 };
 
@@ -28,8 +28,8 @@ pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
 }
 
 /// Describes an error of the answering side.
-pub(in super::super) fn describe_accept_error(error: &io::Error) -> String {
-    match rustls_error(error) {
+pub(in super::super) fn describe_accept_error(error: &io::Error) -> AcceptError {
+    let reason = match rustls_error(error) {
         Some(Error::NoCertificatesPresented) => {
             "the caller has no certificate; give it the secret, a ticket, or --tls-cert and --tls-key"
                 .to_owned()
@@ -47,8 +47,9 @@ pub(in super::super) fn describe_accept_error(error: &io::Error) -> String {
             "the caller uses TLS, but not for leasehold (it has another ALPN protocol)".to_owned()
         }
         Some(other) => format!("TLS: {other}"),
-        None => describe_caller_error(error),
-    }
+        None => return AcceptError::of_io(error),
+    };
+    reason.into()
 }
 
 fn rustls_error(error: &io::Error) -> Option<&Error> {

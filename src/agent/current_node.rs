@@ -18,8 +18,8 @@ use crate::{
     admission::{Class, Tenant},
     config::Timing,
     error::StartError,
-    lease::{FinalResponse, Requester, UsualAnswers},
-    rpc::{Request, RequestError, Response, StatusReport},
+    lease::{Answer, Requester, UsualAnswers},
+    rpc::{Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, NodeId},
 };
@@ -247,33 +247,38 @@ impl Requester for CurrentNode {
         })
     }
 
-    fn ask<'a>(&'a self, request: &'a Request, within: Duration) -> BoxFuture<'a, FinalResponse> {
+    fn ask<'a>(
+        &'a self,
+        request: &'a Request,
+        within: Duration,
+        patience: Option<Duration>,
+    ) -> BoxFuture<'a, Answer> {
         Box::pin(async move {
             let start = self.settings.clock.now();
             let node = match self.node_within(within).await {
                 Ok(node) => node,
-                Err(error) => return FinalResponse::new(Response::Failed(error), false),
+                Err(error) => return Answer::new(Err(error), false),
             };
             let left = || within.saturating_sub(self.settings.clock.now().since(start));
             // Only tasks send acquires. Other requests may be in futures of the program, which could keep a turn without being polled.
             let _ticket = if Class::of(request) == Class::Acquire {
                 match self.settings.admission.admit(Tenant::Own, request, left()).await {
                     Ok(ticket) => Some(ticket),
-                    Err(overloaded) => return FinalResponse::new(Response::Failed(overloaded.into()), false),
+                    Err(overloaded) => return Answer::new(Err(overloaded.into()), false),
                 }
             } else {
                 None
             };
             // The lease id of an acquire, and its index, belong to one cluster.
             if request.has_acquire_of_other_than(node.id()) {
-                return FinalResponse::for_old_cluster(self.lost("ask again"), false);
+                return Answer::for_old_cluster(self.lost("ask again"), false);
             }
-            let answer = node.router().ask(request, left()).await;
-            let has_stopped = matches!(answer.response, Response::Failed(RequestError::Stopped(_)));
+            let answer = node.router().ask(request, left(), patience).await;
+            let has_stopped = matches!(answer.result, Err(RequestError::Stopped(_)));
             if !has_stopped || !node.lifecycle().has_lost_cluster() || self.is_stopping() {
                 return answer;
             }
-            FinalResponse::for_old_cluster(self.lost("ask again"), false)
+            Answer::for_old_cluster(self.lost("ask again"), false)
         })
     }
 

@@ -47,10 +47,7 @@ use crate::{
     admission::{Class, ConcurrencyLimit, ReservedCapacity},
     config::{Timing, timers::ANSWER_TIME_MAX},
     expiry::holder::LossReason,
-    lease::{
-        AnswerTimes, Attempts, FinalResponse, Renewer, Requester, RetryState, UsualAnswers, Waited,
-        try_ask_once,
-    },
+    lease::{Answer, AnswerTimes, Attempts, Renewer, Requester, UsualAnswers, Waited, try_ask_once},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
@@ -59,6 +56,7 @@ use crate::{
 };
 
 const CLOSED: &str = "the client was closed";
+const CLUSTER_REPLACED: &str = "another cluster has replaced the one that the request was for; ask again";
 /// How long a closing client tries to release its leases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for one agent, if there are others and answers are usually quick. That agent has to find the leader itself.
@@ -277,34 +275,33 @@ impl FailoverClient {
         request: &Request,
         timeout: Duration,
         patience: Option<Duration>,
-    ) -> FinalResponse {
-        let (mut retries, mut attempts) = (RetryState::new(self.clock.now(), timeout), Attempts::default());
+    ) -> Answer {
+        let mut attempts = Attempts::new(self.clock.now(), timeout);
         // The agent before the next one, while an earlier copy has no answer.
         let mut missed_at: Option<String> = None;
         // Each open attempt owns its address.
         let mut sent_to: Vec<(Weak<str>, Option<AgentChanges>, Stopwatch)> = Vec::new();
         let mut failures = 0;
         let mut connection = self.connection();
-        if request.has_acquire_of_other_than(connection.node) {
-            return retries.finish_for_old_cluster();
-        }
         loop {
-            if self.connection.borrow().node != connection.node {
-                if attempts.has_open() {
-                    retries.note_open_copy();
-                }
-                if belongs_to_cluster(request) {
-                    return retries.finish_for_old_cluster();
-                }
-                (connection, attempts) = (self.connection(), Attempts::default());
+            let is_replaced = self.connection.borrow().node != connection.node;
+            if (is_replaced && belongs_to_cluster(request))
+                || request.has_acquire_of_other_than(connection.node)
+            {
+                let failure = RequestError::Unavailable(CLUSTER_REPLACED.into());
+                return Answer::for_old_cluster(failure, attempts.may_have_effect());
             }
-            let Some(left) = retries.remaining(self.clock.now()) else {
+            if is_replaced {
+                connection = self.connection();
+                attempts.drop_open();
+            }
+            let Some(left) = attempts.remaining(self.clock.now()) else {
                 let asked = format!("no agent at {}", self.connector.described_addresses().join(", "));
-                return Box::pin(attempts.time_out(retries, &asked)).await;
+                return Box::pin(attempts.time_out(&asked)).await;
             };
             if request.wait_time().is_some() {
                 // It has no effect, and would keep a place at the agent that this client has left.
-                attempts = Attempts::default();
+                attempts.drop_open();
             }
             let (at, current, seen) = {
                 let hosts = self.hosts.borrow();
@@ -322,7 +319,7 @@ impl FailoverClient {
                 *then == seen && address.upgrade().is_some_and(|address| *address == *at)
             };
             if !request.changes_log() || !sent_to.iter().any(is_there) {
-                let (updated, over) = (retries.updated(request), connection.clone());
+                let (updated, over) = (attempts.updated(request), connection.clone());
                 let (address, current) = (Arc::<str>::from(at.as_str()), current.clone());
                 sent_to.push((Arc::downgrade(&address), seen, Stopwatch::start()));
                 attempts.start(async move {
@@ -339,58 +336,33 @@ impl FailoverClient {
             let other_agent = self.wait_for_other_agent(request, &at, seen, patience.min(left / 4));
             let missed = self.wait_until_missed(request, (&at, &current), hedge_delay);
             let missed = runtime::select2(missed, other_agent);
-            let mut waited = attempts.wait(&mut retries, missed).await;
+            let mut waited = attempts.wait(missed).await;
             let is_overtaken = at == current && self.hosts.borrow().is_overtaken(&at);
             if request.wait_time().is_none() && attempts.has_open() && !is_overtaken {
                 missed_at = Some(at);
             }
-            if matches!(waited, Waited::Failed)
-                && retries.is_overloaded()
+            if let Waited::Failed(refusal) = &waited
+                && refusal.is_overload()
                 && Class::of(request) == Class::Acquire
             {
-                let pause = self.limit.pause().min(retries.remaining(self.clock.now()).unwrap_or_default());
-                waited = attempts.wait(&mut retries, runtime::sleep(pause)).await;
-                if let Some(refusal) =
-                    retries.refusal().filter(|_| matches!(waited, Waited::Due) && !attempts.has_open())
-                {
-                    return FinalResponse::new(Response::Failed(refusal), false);
-                }
+                let pause = self.limit.pause().min(attempts.remaining(self.clock.now()).unwrap_or_default());
+                waited = match attempts.wait(runtime::sleep(pause)).await {
+                    Waited::Due if !attempts.may_have_effect() => {
+                        return Answer::new(Err(refusal.clone()), false);
+                    }
+                    waited => waited,
+                };
             }
-            failures += usize::from(matches!(waited, Waited::Failed));
+            failures += usize::from(matches!(waited, Waited::Failed(_)));
             // Pause only after each address was tried once.
             let agents = self.hosts.borrow().count();
-            if matches!(waited, Waited::Failed) && failures % agents == 0 {
-                let pause = runtime::sleep(retries.pause(failures / agents));
-                waited = attempts.wait(&mut retries, pause).await;
+            if matches!(waited, Waited::Failed(_)) && failures % agents == 0 {
+                let pause = runtime::sleep(attempts.pause(failures / agents));
+                waited = attempts.wait(pause).await;
             }
-            if let Waited::Answered(response) = waited {
-                return retries.finish(response);
+            if let Waited::Answered(answer) = waited {
+                return answer;
             }
-        }
-    }
-
-    async fn ask_unless_closed(
-        &self,
-        request: &Request,
-        timeout: Duration,
-        patience: Option<Duration>,
-    ) -> FinalResponse {
-        let stopped = || {
-            let failure = RequestError::Stopped(self.stop_reason().unwrap_or_else(|| CLOSED.to_owned()));
-            FinalResponse::new(Response::Failed(failure), true)
-        };
-        // A closing client still releases its leases.
-        let is_release =
-            matches!(request, Request::Release { .. } | Request::Cancel { .. } | Request::Batch(_))
-                && Class::of(request) == Class::Ending;
-        if self.closing.load(Ordering::Acquire) && !is_release {
-            return stopped();
-        }
-        match runtime::select2(self.tasks.stopping(), self.ask_with_failover(request, timeout, patience))
-            .await
-        {
-            Either::First(()) => stopped(),
-            Either::Second(response) => response,
         }
     }
 
@@ -503,17 +475,29 @@ impl Requester for FailoverClient {
         Box::pin(async move { Call::applied_index().send(self, timeout).await.result })
     }
 
-    fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
-        Box::pin(self.ask_unless_closed(request, timeout, None))
-    }
-
-    fn ask_urgently<'a>(
+    fn ask<'a>(
         &'a self,
         request: &'a Request,
         timeout: Duration,
-        patience: Duration,
-    ) -> BoxFuture<'a, FinalResponse> {
-        Box::pin(self.ask_unless_closed(request, timeout, Some(patience)))
+        patience: Option<Duration>,
+    ) -> BoxFuture<'a, Answer> {
+        Box::pin(async move {
+            // A closing client still releases its leases.
+            let is_release =
+                matches!(request, Request::Release { .. } | Request::Cancel { .. } | Request::Batch(_))
+                    && Class::of(request) == Class::Ending;
+            if (is_release || !self.closing.load(Ordering::Acquire))
+                && let Either::Second(answer) = runtime::select2(
+                    self.tasks.stopping(),
+                    self.ask_with_failover(request, timeout, patience),
+                )
+                .await
+            {
+                return answer;
+            }
+            let reason = self.stop_reason().unwrap_or_else(|| CLOSED.to_owned());
+            Answer::new(Err(RequestError::Stopped(reason)), true)
+        })
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::no_effect::was_stopped_before;
 use crate::{
     config::TtlError,
     expiry::holder::LeaseLost,
+    rpc::words::was_stopped_before,
     state_machine::{HolderInfo, RunInfo},
     types::{
         AgentName, Mode, Name, NameError, SetError,

@@ -1,6 +1,9 @@
 //! Errors of changing the cluster.
 
-use crate::rpc::{Cause, LEASES_ARE_RELEASED, RequestError};
+use crate::rpc::{
+    Cause, RequestError,
+    words::{LEASES_ARE_RELEASED, was_stopped_before},
+};
 
 /// Why the members or the memory budget of the cluster were not changed. A retry is always harmless.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,7 +60,7 @@ impl MemberError {
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
         match self {
-            Self::Stopped { detail } => !super::no_effect::was_stopped_before(detail),
+            Self::Stopped { detail } => !was_stopped_before(detail),
             _ => matches!(self, Self::Unknown { .. } | Self::Partial { .. }),
         }
     }

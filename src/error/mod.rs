@@ -7,7 +7,6 @@ mod access;
 mod init;
 mod lease;
 mod members;
-mod no_effect;
 mod readable;
 mod recover;
 mod retryable;
@@ -26,7 +25,6 @@ pub use self::{
     store::StoreError,
 };
 pub(crate) use self::{
-    no_effect::stopped_before,
     readable::{readable_debug, write_message},
-    start::{STILL_STARTING, THE_LAN},
+    start::THE_LAN,
 };

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use crate::{
     config::ConfigError,
-    rpc::Cause,
+    rpc::{
+        Cause,
+        words::{cause_in, waiting_for},
+    },
     storage::StorageError,
     transport::BindError,
     types::{ClusterId, NodeId},
@@ -12,13 +15,6 @@ use crate::{
 
 /// Stands for the addresses of agents that mDNS hasn't found.
 pub(crate) const THE_LAN: &str = "the LAN";
-/// The start of the refusal of an agent that has no cluster yet. The rest says what it waits for.
-pub(crate) const STILL_STARTING: &str = "this agent is still starting: ";
-
-/// What an agent waits for, if this text of an error has its refusal. Only the text is left in a public type.
-fn waiting_for(detail: &str) -> Option<&str> {
-    detail.split_once(STILL_STARTING).map(|(_, wait)| wait)
-}
 
 impl super::ReadError {
     /// What the agent waits for, if it has answered that it is still starting. Only for the `leasehold` program.
@@ -191,7 +187,7 @@ pub enum ConnectError {
 }
 
 fn describe_unreachable(addresses: &[String], detail: &str) -> String {
-    if matches!(Cause::in_text(detail), Cause::Overloaded | Cause::TooManyConnections) {
+    if matches!(cause_in(detail), Cause::Overloaded | Cause::TooManyConnections) {
         return format!("no agent at {addresses:?} admitted this client: {detail}");
     }
     if let Some(wait) = waiting_for(detail) {

@@ -283,7 +283,7 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
     let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let _work = shared.admit_work(Class::Ending, 1).await?;
     let call = Call::release(lease_id, Some(body.exit_code));
-    call.answer(queue.ask(call.request(), LEADER_TIMEOUT).await).result?;
+    call.reply(queue.ask(call.request(), LEADER_TIMEOUT).await.result?)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -301,8 +301,8 @@ impl Shared {
             .map_or(Tenant::Http, |name| Tenant::Client(Role::Client, name.clone()));
         let admitted = self.agent.admission().admit(tenant, call.request(), LEADER_TIMEOUT).await;
         let _work = admitted.map_err(RequestError::from)?;
-        let answer = call.answer(queue.ask(call.request(), LEADER_TIMEOUT).await);
-        let problem = match answer.result {
+        let answer = queue.ask(call.request(), LEADER_TIMEOUT).await;
+        let problem = match answer.result.and_then(|response| call.reply(response)) {
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
                 return Ok(());
             }

@@ -9,7 +9,7 @@
 //! | `acquisition.rs` | requests the lease with a new id, waits in the queue if necessary, returns a [`Lease`] |
 //! | `command_queue.rs` | limits the acquires in flight, and lets them share a request |
 //! | `requester.rs` | the interface for sending the request |
-//! | `retry.rs` | what happens if there is no response |
+//! | `attempts.rs` | what happens if there is no response |
 //! | `src/agent/current_node.rs`, `requests/` | an agent sends the request to the leader |
 //! | `src/client/failover.rs` | instead of that, a client sends it to an agent |
 //!
@@ -29,7 +29,6 @@ use super::{
     renewer::{RenewalPolicy, Renewer},
     requested_names::RequestedNames,
     requester::Requester,
-    single_renewals::SingleRenewals,
     time_limit::TimeLimit,
 };
 use crate::{
@@ -376,14 +375,13 @@ pub(crate) struct LeaseContext {
     pub(super) pending_releases: PendingReleases,
     pub(super) queue: Arc<CommandQueue>,
     pub(super) grant_polls: GrantPolls,
-    pub(super) renewals: SingleRenewals,
 }
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let (pending_releases, grant_polls, renewals) = Default::default();
+        let (pending_releases, grant_polls) = Default::default();
         let queue = CommandQueue::new(requester.clone());
-        Arc::new(Self { requester, renewer, pending_releases, queue, grant_polls, renewals })
+        Arc::new(Self { requester, renewer, pending_releases, queue, grant_polls })
     }
 }
 

@@ -32,7 +32,7 @@
 //!
 //! # Why a run counts for its own tick
 //!
-//! The request of a job that runs once per period says how late it is (`src/state_machine/runs.rs`), and `retry.rs` adds the
+//! The request of a job that runs once per period says how late it is (`src/state_machine/runs.rs`), and `attempts.rs` adds the
 //! time that has passed to each copy. But a copy that lay in a socket says too little, and could pass for the next tick. So a
 //! slow answer doesn't count: the next attempt asks with the present lateness.
 //!
@@ -62,9 +62,9 @@ use super::{
     time_limit::TimeLimit,
 };
 use crate::{
-    error::{AcquireError, stopped_before},
+    error::AcquireError,
     expiry::holder::HolderExpiry,
-    rpc::{Call, RenewResult, RequestError},
+    rpc::{RenewResult, RequestError, words::stopped_before},
     runtime::{self, BoxFuture, Either, injected_bug::injected, lock},
     state_machine::{CommandError, LockDelayInfo, Outcome},
     types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token},
@@ -119,7 +119,6 @@ pub(super) struct Acquisition {
 
 /// The cluster's answer for a lease id.
 struct AcquireReply {
-    id: LeaseId,
     outcome: Outcome,
     /// The clock before the first copy of the request was sent.
     sent: Moment,
@@ -156,12 +155,7 @@ impl Acquisition {
         on_wait: &mut Option<OnWait>,
     ) -> Result<Lease, AcquireError> {
         match runtime::select2(self.context.renewer.wait_for_recall(), self.clone().acquire(on_wait)).await {
-            Either::First(()) => {
-                let reason = self.context.requester.stop_reason();
-                Err(self.error_of(RequestError::Stopped(
-                    reason.unwrap_or_else(|| "it is being stopped".to_owned()),
-                )))
-            }
+            Either::First(()) => Err(self.stop_error()),
             Either::Second(result) => result,
         }
     }
@@ -246,11 +240,11 @@ impl Acquisition {
         on_wait: &mut Option<OnWait>,
         tick_error_max: &mut Duration,
     ) -> Result<Attempt, AcquireError> {
-        let Some(AcquireReply { id, outcome, sent, repeated, mut cancel }) = self.request_lease().await?
-        else {
+        let Some(AcquireReply { outcome, sent, repeated, mut cancel }) = self.request_lease().await? else {
             runtime::sleep(NOT_YET_PAUSE).await;
             return Ok(Attempt::Retry);
         };
+        let id = cancel.id;
         match outcome {
             Outcome::Granted { .. } | Outcome::Queued { .. } | Outcome::AlreadyRan(_)
                 if self.period_ms > 0 && self.now().since(sent) > *tick_error_max =>
@@ -394,7 +388,7 @@ impl Acquisition {
     /// Renews the granted lease once. The deadline of the holder counts from this renewal.
     async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
         injected!(NoConfirmingRenewal => return Ok(self.create_lease(grant, self.now(), cancel)));
-        let (mut late_answers, mut age_max, mut has_failed) = (0, self.ttl / 3, false);
+        let (mut late_answers, mut age_max) = (0, self.ttl / 3);
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -404,15 +398,7 @@ impl Acquisition {
                 Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
             };
             let sent = self.now();
-            // Many grants can be late at once, so they share a message. Only a request of its own tells all kinds of failure apart.
-            let (result, is_unexpected) = if has_failed {
-                let answer = Call::renew_one(grant.id).send(&*self.context.requester, timeout).await;
-                (answer.result, answer.is_unexpected)
-            } else {
-                (self.context.renew(grant.id, timeout).await, false)
-            };
-            has_failed = result.is_err();
-            match result {
+            match self.context.queue.renew(grant.id, timeout).await {
                 Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => {
                     return Ok(self.create_lease(grant, sent, cancel));
                 }
@@ -432,7 +418,7 @@ impl Acquisition {
                     }
                 }
                 Ok(RenewResult::Rejected(_)) => return Ok(Attempt::Retry),
-                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail)) if !is_unexpected => {
+                Err(detail) if detail.is_transient() => {
                     tracing::debug!(name = %self.name, %detail, "could not confirm a granted lease; trying again");
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
@@ -481,6 +467,10 @@ impl Acquisition {
                 within: self.limit.wait.unwrap_or_default(),
             },
         }
+    }
+
+    fn stop_error(&self) -> AcquireError {
+        self.error_of(self.context.requester.stop_error())
     }
 
     /// The caller's error for a request that failed for good.

@@ -1,90 +1,98 @@
-//! [`Attempts`]: the copies of one request that are on their way, and [`AnswerTimes`]: when the next one is due.
+//! [`Attempts`]: the copies of one request, from the first one to the answer.
 //!
-//! A sender that misses an answer sends another copy, perhaps to another agent. It doesn't give the earlier ones up, because a slow
-//! answer looks like a lost one. The first answer counts.
+//! An agent sends them to the leader (`src/agent/requests/leader_route.rs`), a client sends them to an agent
+//! (`src/client/failover.rs`). To follow an acquire, read one of these next; the leader's side begins in `src/agent/requests/server.rs`.
+//!
+//! Every request is harmless to repeat (rule L7): commands are idempotent by lease id, a renewal only extends, and an
+//! applied index only grows. So a sender that misses an answer sends another copy, perhaps to another agent. It doesn't give the earlier
+//! ones up, because a slow answer looks like a lost one. The first answer counts. If the time is over before, the result is one of two errors:
+//!
+//! - [`RequestError::Unavailable`]: no attempt had an effect.
+//! - [`RequestError::Unknown`]: at least one attempt may have had an effect.
+//!
+//! The difference matters. After `Unavailable`, a caller can start again with another lease id. After `Unknown`, the
+//! first id may have been granted, and must be cancelled.
 
 use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
-use super::{requester::FinalResponse, retry::RetryState};
+use super::requester::Answer;
 use crate::{
-    rpc::{Request, RequestError, Response},
-    runtime::{self, BoxFuture, Either, RecentDelay, Stopwatch},
-    types::backoff,
+    rpc::{Cause, Detail, Request, RequestError, Response, words::CHECK_THE_MAJORITY},
+    runtime::{self, BoxFuture, Either},
+    state_machine::Acquire,
+    types::{Deadline, Moment, backoff, floor_ms, round_to_ms},
 };
 
-/// The longest time between two copies.
-const HEDGE_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(40));
+const PAUSE_DOUBLINGS_MAX: usize = 3;
+
+/// An attempt with less time may fail only for that. The error then names the failure of an attempt before.
+pub(crate) const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
+
 /// At the end of a request's time, its attempts end, too. They get this long to say whether they were sent.
 const LAST_RESULTS_TIME: Duration = Duration::from_millis(50);
 
 type AttemptResult = Result<Response, RequestError>;
 
-/// How long the answers to a sender have taken lately.
-#[derive(Default)]
-pub(crate) struct AnswerTimes {
-    /// These wait for disks, too.
-    changes: RecentDelay,
-    others: RecentDelay,
-}
-
-impl AnswerTimes {
-    fn of(&self, request: &Request) -> &RecentDelay {
-        if request.changes_log() { &self.changes } else { &self.others }
-    }
-
-    /// The usual time for a change of a lease, and for a renewal or a read.
-    pub(crate) fn usual(&self) -> UsualAnswers {
-        let others = self.others.get().min(HEDGE_DELAY_MAX);
-        UsualAnswers { change: self.changes.get().clamp(others, HEDGE_DELAY_MAX), other: others }
-    }
-
-    /// The time after which an answer to this request is missed: twice the usual one, but at least `least`. It doubles with each
-    /// copy that was missed before.
-    pub(crate) fn hedge_delay(&self, request: &Request, least: Duration, missed: u32) -> Duration {
-        backoff(least.max(2 * self.of(request).get()), missed, HEDGE_DELAY_MAX.max(least))
-    }
-
-    /// Makes an attempt, and measures its answer.
-    pub(crate) async fn measure(
-        &self,
-        request: &Request,
-        attempt: impl Future<Output = AttemptResult>,
-    ) -> AttemptResult {
-        let began = Stopwatch::start();
-        let result = attempt.await;
-        if result.is_ok() && request.wait_time().is_none() {
-            self.of(request).note(began.elapsed());
-        }
-        result
-    }
-}
-
-/// See [`AnswerTimes::usual`].
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct UsualAnswers {
-    pub(crate) change: Duration,
-    pub(crate) other: Duration,
-}
-
 /// The end of [`Attempts::wait`].
 pub(crate) enum Waited {
-    /// This is the result of the request.
-    Answered(Response),
+    Answered(Answer),
     /// The newest attempt has failed, and another one may succeed.
-    Failed,
+    Failed(RequestError),
     /// The caller's future has resolved.
     Due,
 }
 
 /// See the module's documentation.
-#[derive(Default)]
 pub(crate) struct Attempts<'a> {
+    timeout: Duration,
+    deadline: Deadline,
     /// The oldest first, each with its number.
     open: Vec<(u32, BoxFuture<'a, AttemptResult>)>,
     started: u32,
+    /// Whether a copy that has ended may have taken effect, or the clock went back. Then the caller must not count a ttl from its
+    /// own reading of the clock.
+    repeated: bool,
+    last_failure: Option<Detail>,
+    /// Whether an agent has answered that it finds no majority.
+    has_heard_of_no_majority: bool,
 }
 
 impl<'a> Attempts<'a> {
+    /// A request that is sent for the first time now, and for this long at most.
+    pub(crate) fn new(now: Moment, timeout: Duration) -> Self {
+        let (open, started, repeated, last_failure, has_heard_of_no_majority) = Default::default();
+        let deadline = Deadline::new(now, timeout);
+        Self { timeout, deadline, open, started, repeated, last_failure, has_heard_of_no_majority }
+    }
+
+    /// The remaining time, or `None` if the time is over. If the clock goes back, the time that had passed stays
+    /// passed.
+    pub(crate) fn remaining(&mut self, now: Moment) -> Option<Duration> {
+        let remaining = self.deadline.remaining(now);
+        self.repeated |= self.deadline.clock_went_back();
+        remaining
+    }
+
+    /// The request for the next attempt, if it differs from the first: the acquire of a run has become later since.
+    pub(crate) fn updated(&self, request: &Request) -> Option<Box<Request>> {
+        let Request::Acquire(acquire) = request else { return None };
+        let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.deadline.last_remaining()));
+        (acquire.period_ms > 0 && elapsed_ms > 0).then(|| {
+            let late_ms = acquire.late_ms.saturating_add(elapsed_ms);
+            Box::new(Request::Acquire(Acquire { late_ms, ..acquire.clone() }))
+        })
+    }
+
+    /// The pause before the next attempt, after every agent was tried this many times. Each round doubles it.
+    pub(crate) fn pause(&self, rounds: usize) -> Duration {
+        let (remaining, first) = (self.deadline.last_remaining(), runtime::random_between(PAUSE.0, PAUSE.1));
+        let doublings = rounds.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) as u32;
+        // A long pause leaves time for another attempt.
+        backoff(first, doublings, (remaining / 2).max(PAUSE.1).min(remaining))
+    }
+
     /// Adds an attempt, which must end by itself. It is sent at the next [`wait`](Self::wait).
     pub(crate) fn start(&mut self, attempt: impl Future<Output = AttemptResult> + Send + 'a) {
         self.started += 1;
@@ -105,49 +113,74 @@ impl<'a> Attempts<'a> {
     }
 
     /// Waits for the attempts, at most until `due` resolves.
-    pub(crate) async fn wait(&mut self, retries: &mut RetryState, due: impl Future<Output: Sized>) -> Waited {
+    pub(crate) async fn wait(&mut self, due: impl Future<Output: Sized>) -> Waited {
         let mut due = pin!(due);
         loop {
             let Either::First((result, is_newest)) = runtime::select2(self.next(), due.as_mut()).await else {
                 return Waited::Due;
             };
-            let response = match result {
-                Ok(response) => response,
-                Err(error @ (RequestError::Stopped(_) | RequestError::Refused(_))) => Response::Failed(error),
-                Err(error) => {
-                    retries.note_failure(&error);
-                    if is_newest {
-                        return Waited::Failed;
-                    }
-                    continue;
+            match result {
+                Ok(_) | Err(RequestError::Stopped(_) | RequestError::Refused(_)) => {
+                    return Waited::Answered(Answer::new(result, self.may_have_effect()));
                 }
-            };
-            if !self.open.is_empty() {
-                retries.note_open_copy();
+                Err(failure) => {
+                    self.note_failure(&failure);
+                    if is_newest {
+                        return Waited::Failed(failure);
+                    }
+                }
             }
-            return Waited::Answered(response);
         }
     }
 
-    /// Gives the open attempts up, because the request's time is over. `asked` begins the error text.
-    pub(crate) async fn time_out(mut self, mut retries: RetryState, asked: &str) -> FinalResponse {
+    fn note_failure(&mut self, failure: &RequestError) {
+        self.repeated |= matches!(failure, RequestError::Unknown(_));
+        if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
+            self.last_failure = Some(failure.cause().with(failure));
+            self.has_heard_of_no_majority |= failure.cause() == Cause::NoMajority;
+        }
+    }
+
+    pub(crate) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Whether a copy may have taken effect, or still may.
+    pub(crate) fn may_have_effect(&self) -> bool {
+        self.repeated || self.has_open()
+    }
+
+    /// Gives the open attempts up. Only for a request that changes nothing.
+    pub(crate) fn drop_open(&mut self) {
+        self.open.clear();
+    }
+
+    /// Gives the open attempts up, because the request's time is over. `asked` begins the error text: `no leader`, for example.
+    pub(crate) async fn time_out(mut self, asked: &str) -> Answer {
         let mut end = pin!(runtime::sleep(LAST_RESULTS_TIME));
-        while !self.open.is_empty() {
-            match self.wait(&mut retries, end.as_mut()).await {
-                Waited::Answered(response) => return retries.finish(response),
-                Waited::Failed => {}
+        while self.has_open() {
+            match self.wait(end.as_mut()).await {
+                Waited::Answered(answer) => return answer,
+                Waited::Failed(_) => {}
                 Waited::Due => {
-                    retries.note_failure(&RequestError::Unknown("no answer has arrived".into()));
+                    self.note_failure(&RequestError::Unknown("no answer has arrived".into()));
                     break;
                 }
             }
         }
-        retries.time_out(asked)
+        Answer::new(Err(self.timeout_error(asked)), self.repeated)
     }
 
-    /// Whether a copy may still take effect.
-    pub(crate) fn has_open(&self) -> bool {
-        !self.open.is_empty()
+    fn timeout_error(&self, asked: &str) -> RequestError {
+        let last_failure = self.last_failure.clone().unwrap_or_else(|| "there was no agent to ask".into());
+        let verb = if self.has_heard_of_no_majority { "reached a majority" } else { "answered" };
+        let text = format!("{asked} {verb} within {:?} ({last_failure})", round_to_ms(self.timeout));
+        // The text of a known cause has its own advice.
+        let detail = match last_failure.cause {
+            Cause::Other => Cause::NoMajority.with(format_args!("{text}; {CHECK_THE_MAJORITY}")),
+            cause => cause.with(text),
+        };
+        if self.repeated { RequestError::Unknown(detail) } else { RequestError::Unavailable(detail) }
     }
 }
 
@@ -158,31 +191,103 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::types::Moment;
+    use crate::transport::{CallError, error::NotSentReason};
 
-    fn retries() -> RetryState {
-        RetryState::new(Moment::ZERO, Duration::from_secs(1))
+    fn error_after(failures: &[RequestError]) -> RequestError {
+        let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
+        for failure in failures {
+            attempts.note_failure(failure);
+        }
+        attempts.timeout_error("no agent")
+    }
+
+    #[test]
+    fn timeout_is_unavailable_only_if_no_attempt_can_have_had_an_effect() {
+        let unavailable = || RequestError::Unavailable("not reachable".into());
+        let unknown = || RequestError::Unknown("no response".into());
+        assert!(matches!(error_after(&[]), RequestError::Unavailable(_)));
+        assert!(matches!(
+            error_after(&[unavailable(), RequestError::NotLeader { leader: None }]),
+            RequestError::Unavailable(_)
+        ));
+        assert!(matches!(error_after(&[unknown(), unavailable(), unavailable()]), RequestError::Unknown(_)));
+    }
+
+    #[test]
+    fn full_agent_names_its_quota_and_no_majority() {
+        let text_after = |reason| {
+            let error = CallError::NotSent { address: "a:1".to_owned(), reason };
+            error_after(&[RequestError::from(&error)]).to_string()
+        };
+        let busy = text_after(NotSentReason::Busy);
+        assert!(busy.contains("`requests_per_peer`") && !busy.contains(CHECK_THE_MAJORITY), "{busy}");
+        assert!(
+            text_after(NotSentReason::Unreachable { detail: String::new() }).contains(CHECK_THE_MAJORITY)
+        );
+    }
+
+    #[test]
+    fn error_names_the_last_attempt_that_had_enough_time() {
+        let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
+        attempts.note_failure(&RequestError::Unavailable("not permitted".into()));
+        attempts.remaining(Moment::from_nanos(999_000_000));
+        attempts.note_failure(&RequestError::Unavailable("not connected in time".into()));
+        let failure = attempts.timeout_error("no agent");
+        assert!(failure.to_string().contains("not permitted"), "{failure}");
+    }
+
+    #[test]
+    fn agent_that_finds_no_majority_is_not_called_silent() {
+        let silence = || RequestError::Unavailable("not reachable".into());
+        let own = error_after(&[silence()]);
+        assert!(own.to_string().starts_with("no agent answered within"), "{own}");
+        let error = error_after(&[silence(), own, silence()]);
+        assert!(error.to_string().starts_with("no agent reached a majority within"), "{error}");
+    }
+
+    #[test]
+    fn advice_is_given_once() {
+        let own = error_after(&[]);
+        let text = error_after(&[own]).to_string();
+        assert_eq!(text.matches(CHECK_THE_MAJORITY).count(), 1, "{text}");
+    }
+
+    #[test]
+    fn remaining_time_ends_at_the_timeout() {
+        let mut attempts = Attempts::new(Moment::from_nanos(10), Duration::from_nanos(5));
+        assert_eq!(attempts.remaining(Moment::from_nanos(12)), Some(Duration::from_nanos(3)));
+        assert_eq!(attempts.remaining(Moment::from_nanos(14)), Some(Duration::from_nanos(1)));
+        assert_eq!(attempts.remaining(Moment::from_nanos(15)), None);
+    }
+
+    #[test]
+    fn remaining_time_does_not_grow_when_the_clock_goes_back() {
+        let mut attempts = Attempts::new(Moment::from_nanos(10), Duration::from_nanos(5));
+        assert_eq!(attempts.remaining(Moment::from_nanos(13)), Some(Duration::from_nanos(2)));
+        assert_eq!(attempts.remaining(Moment::from_nanos(1)), Some(Duration::from_nanos(2)));
+        assert_eq!(attempts.remaining(Moment::from_nanos(2)), Some(Duration::from_nanos(1)));
+        assert_eq!(attempts.remaining(Moment::from_nanos(3)), None);
     }
 
     #[tokio::test]
     async fn late_answer_counts_and_says_that_another_copy_may_take_effect() {
-        let (mut attempts, mut retries) = (Attempts::default(), retries());
+        let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
         let (answer, first) = oneshot::channel();
         attempts.start(async { Ok(first.await.unwrap()) });
-        assert!(matches!(attempts.wait(&mut retries, ready(())).await, Waited::Due));
+        assert!(matches!(attempts.wait(ready(())).await, Waited::Due));
         attempts.start(pending());
         answer.send(Response::Done).unwrap();
-        let Waited::Answered(response) = attempts.wait(&mut retries, pending::<()>()).await else { panic!() };
-        assert!(retries.finish(response).repeated);
+        assert!(matches!(attempts.wait(pending::<()>()).await, Waited::Answered(answer) if answer.repeated));
     }
 
     #[tokio::test]
     async fn refusal_beside_an_open_copy_leaves_the_effect_unknown() {
-        let (mut attempts, mut retries) = (Attempts::default(), retries());
+        let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
         attempts.start(pending());
         attempts.start(ready(Err(RequestError::Unavailable("not sent".into()))));
-        assert!(matches!(attempts.wait(&mut retries, pending::<()>()).await, Waited::Failed));
-        let end = attempts.time_out(retries, "no leader").await;
-        assert!(matches!(end.response, Response::Failed(RequestError::Unknown(_))), "{end:?}");
+        assert!(matches!(attempts.wait(pending::<()>()).await, Waited::Failed(_)));
+        assert!(attempts.may_have_effect());
+        let end = attempts.time_out("no leader").await;
+        assert!(matches!(end.result, Err(RequestError::Unknown(_))), "{end:?}");
     }
 }

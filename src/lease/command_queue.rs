@@ -1,4 +1,4 @@
-//! [`CommandQueue`]: the way of all acquires and releases to the cluster.
+//! [`CommandQueue`]: the way of all acquires and releases to the cluster, and of the renewals that a caller waits for.
 //!
 //! A caller adds its command with a timeout, and waits for the reply. A task takes all commands that wait, and sends them in
 //! batches (`command_queue/batch.rs`). A lone command is a batch of one, and waits for nothing. Only tasks send, so a caller whose
@@ -7,12 +7,13 @@
 //! The callers that one answer wakes usually add their next commands at once, on other threads. A task that took those as they come would
 //! send a few at a time. So it waits for a moment, until these callers have their replies ([`Wave`]) or a batch is full.
 //!
-//! Commands wait in three lanes, so that none waits behind another kind:
+//! Commands wait in four lanes, so that none waits behind another kind:
 //!
 //! | lane | in flight at a time | its tasks at a stop |
 //! | --- | --- | --- |
 //! | this process's acquires | [`Requester::acquires_max`]; the others wait here, before their ttl begins | are dropped |
 //! | this process's releases | all | get some time to end |
+//! | `Lease::renew`, and renewals that confirm a grant; all others are in `renewer.rs` | all | are dropped |
 //! | single commands that an agent has admitted from a client or over HTTP | all | are dropped |
 //!
 //! The limit for acquires is half of the requests that a connection accepts, so renewals, releases and reads always find room. An acquire
@@ -39,13 +40,12 @@ use super::{
     acquisition::Acquisition,
     pending_releases::PendingRelease,
     recent_index::RecentIndex,
-    requester::{Answer, FinalResponse, Requester},
+    requester::{Answer, Requester},
 };
 use crate::{
-    rpc::{BatchedRequest, Request, RequestError, Response},
+    rpc::{BatchedRequest, Call, RenewResult, Request, RequestError},
     runtime::{self, BoxFuture, lock},
-    state_machine::Outcome,
-    types::{Deadline, Moment, limits::BATCHED_REQUESTS_MAX},
+    types::{Deadline, LeaseId, Moment, limits::BATCHED_REQUESTS_MAX},
 };
 
 /// A task that has not begun after this time may be stuck behind a task of the program that blocks its thread.
@@ -54,8 +54,13 @@ const TASK_DELAY_MAX: Duration = Duration::from_millis(1);
 /// The longest wait for a [`Wave`]. Its callers may be busy, or not be polled.
 const WAVE_TIME_MAX: Duration = Duration::from_millis(1);
 
+/// A caller with a time limit waits this much longer than its request, whose own timeout gives a better reason.
+pub(super) const REPLY_DELAY_MAX: Duration = Duration::from_millis(250);
+/// Why there is no reply even then.
+pub(super) const STALLED: &str = "the tasks of this agent or client were stalled";
+
 /// Resolves when a command is answered or its time is over. It fails if the agent or client has stopped.
-pub(super) struct Reply(oneshot::Receiver<(Answer<Outcome>, Option<Arc<Wave>>)>);
+pub(super) struct Reply(oneshot::Receiver<(Answer, Option<Arc<Wave>>)>);
 
 impl Reply {
     pub(super) fn failed(failure: RequestError) -> Self {
@@ -66,7 +71,7 @@ impl Reply {
 }
 
 impl Future for Reply {
-    type Output = Result<Answer<Outcome>, oneshot::error::RecvError>;
+    type Output = Result<Answer, oneshot::error::RecvError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(cx).map_ok(|(answer, _wave)| answer)
@@ -86,7 +91,7 @@ impl Drop for Wave {
 pub(crate) struct CommandQueue {
     requester: Arc<dyn Requester>,
     /// In the order of [`Lane`].
-    lanes: [Mutex<LaneState>; 3],
+    lanes: [Mutex<LaneState>; 4],
     last_wave: Mutex<Weak<Wave>>,
     /// Notified when a wave has ended, or a batch is full.
     may_send: Arc<Notify>,
@@ -97,6 +102,7 @@ pub(crate) struct CommandQueue {
 enum Lane {
     Acquires,
     Releases,
+    Renewals,
     Admitted,
 }
 
@@ -106,13 +112,17 @@ pub(super) enum Command {
     Acquire(Arc<Acquisition>),
     /// With the exit code of its job. It is also sent if the reply is dropped.
     Release(PendingRelease, Option<i32>),
-    Admitted(Box<BatchedRequest>),
+    Renew(LeaseId),
+    /// A command that the agent has admitted, or an acquire that has its lease id.
+    Ready(Box<BatchedRequest>),
 }
 
 struct Queued {
     command: Command,
     deadline: Deadline,
-    reply: oneshot::Sender<(Answer<Outcome>, Option<Arc<Wave>>)>,
+    /// Whether a copy that was sent may have had an effect.
+    may_have_effect: bool,
+    reply: oneshot::Sender<(Answer, Option<Arc<Wave>>)>,
 }
 
 #[derive(Default)]
@@ -143,20 +153,24 @@ impl CommandQueue {
     }
 
     /// Sends a request that the agent has admitted. A single acquire or release shares a message with others. Cancel-safe.
-    pub(crate) async fn ask(self: &Arc<Self>, request: &Request, timeout: Duration) -> FinalResponse {
+    pub(crate) async fn ask(self: &Arc<Self>, request: &Request, timeout: Duration) -> Answer {
         let Some(command) = BatchedRequest::new(request) else {
-            return self.requester.ask(request, timeout).await;
+            return self.requester.ask(request, timeout, None).await;
         };
-        let (reply, _) = self.push(Command::Admitted(Box::new(command)), timeout);
-        let Ok(Answer { result, repeated, is_for_old_cluster, .. }) = reply.await else {
-            let failure = RequestError::Stopped("it is shutting down".to_owned());
-            return FinalResponse::new(Response::Failed(failure), true);
-        };
-        FinalResponse {
-            response: result.map_or_else(Response::Failed, Response::Outcome),
-            repeated,
-            is_for_old_cluster,
-        }
+        let (reply, _) = self.push(Command::Ready(Box::new(command)), timeout);
+        reply.await.unwrap_or_else(|_| Answer::new(Err(self.requester.stop_error()), true))
+    }
+
+    /// Renews one lease id. The message is sent after this call has begun (rule L1). Cancel-safe.
+    pub(super) async fn renew(
+        self: &Arc<Self>,
+        id: LeaseId,
+        timeout: Duration,
+    ) -> Result<RenewResult, RequestError> {
+        let (reply, _) = self.push(Command::Renew(id), timeout);
+        let reply = runtime::timeout(timeout + REPLY_DELAY_MAX, reply).await;
+        let reply = reply.map_err(|runtime::TimedOut| RequestError::Unknown(STALLED.into()))?;
+        Call::renew_one(id).reply(reply.map_err(|_| self.requester.stop_error())?.result?)
     }
 
     /// Adds a command, which is sent until it is answered or the time is over. Also returns whether it has to wait for its turn.
@@ -164,7 +178,8 @@ impl CommandQueue {
         let lane = match command {
             Command::Acquire(_) => Lane::Acquires,
             Command::Release(..) => Lane::Releases,
-            Command::Admitted(_) => Lane::Admitted,
+            Command::Renew(_) => Lane::Renewals,
+            Command::Ready(_) => Lane::Admitted,
         };
         let (now, limit, (reply, receiver)) =
             (self.requester.clock().now(), self.limit(lane), oneshot::channel());
@@ -176,7 +191,12 @@ impl CommandQueue {
             (state.sweep_at, state.waiting) = (2 * waiting.len(), waiting);
         }
         let has_to_wait = state.in_flight + state.waiting.len() >= limit;
-        state.waiting.push_back(Queued { command, deadline: Deadline::new(now, timeout), reply });
+        state.waiting.push_back(Queued {
+            command,
+            deadline: Deadline::new(now, timeout),
+            may_have_effect: false,
+            reply,
+        });
         // The first caller may have spawned the task, and then have blocked its thread. So the second one spawns a task, too.
         let needs_task = state.in_flight < limit
             && (state.waiting.len() == 2

@@ -4,9 +4,9 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
-//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `single_renewals.rs` |
+//! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
-//! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `retry.rs` |
+//! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
 //! | How does a resource reject old holders? | `fence.rs` |
@@ -14,6 +14,7 @@
 mod acquire;
 mod acquisition;
 mod admin;
+mod answer_times;
 mod attempts;
 mod cancel_on_drop;
 mod cluster;
@@ -29,9 +30,8 @@ mod renewal_schedule;
 mod renewer;
 mod requested_names;
 mod requester;
-mod retry;
 mod shards;
-mod single_renewals;
+mod single_call;
 mod state;
 pub(crate) mod time_limit;
 mod transfer;
@@ -51,13 +51,12 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     acquire::LeaseContext,
-    attempts::{AnswerTimes, Attempts, UsualAnswers, Waited},
+    answer_times::{AnswerTimes, UsualAnswers},
+    attempts::{Attempts, SHORT_ATTEMPT, Waited},
     command_queue::CommandQueue,
     renewer::Renewer,
-    requester::{FinalResponse, Requester},
-    retry::{
-        RetryState, SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once,
-    },
+    requester::{Answer, Requester},
+    single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     state::LeaseState,
 };
 pub use self::{
@@ -298,7 +297,7 @@ impl Lease {
             };
             self.context.requester.check_running().map_err(unavailable)?;
             let sent = self.context.requester.clock().now();
-            match self.context.renew(self.grant.id, self.ttl() / 3).await {
+            match self.context.queue.renew(self.grant.id, self.ttl() / 3).await {
                 Ok(RenewResult::Extended) => {
                     Ok(self.state.handle_renewal(sent).map_err(|reason| self.loss(reason))?)
                 }

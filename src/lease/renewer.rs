@@ -23,7 +23,7 @@ use super::{
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
-    rpc::{Call, RenewRejection, RenewResult, Response},
+    rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::{LeaseId, Moment, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
@@ -503,7 +503,7 @@ impl Renewer {
         // A slow answer may be too late for the shortest lease, and still save the others.
         let timeout = (longest_ttl - longest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(hedge_delay);
         let (call, sent) = (Call::renew(ids.clone()), self.clock.now());
-        let mut answer = requester.ask_urgently(call.request(), timeout, least / 2);
+        let mut answer = requester.ask(call.request(), timeout, Some(least / 2));
         let (answer, is_late) = match runtime::timeout(hedge_delay, answer.as_mut()).await {
             Ok(answer) => (answer, false),
             Err(runtime::TimedOut) => {
@@ -512,12 +512,11 @@ impl Renewer {
             }
         };
         injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + hedge_delay } else { sent });
-        match call.reply(answer.response) {
-            Ok(results) if results.len() == ids.len() => self.handle_results(message, &ids, results, sent),
+        match answer.result.and_then(|response| call.reply(response)) {
+            Ok(results) => self.handle_results(message, &ids, results, sent),
             _ if is_late => {}
-            other => {
-                let response = other.map_or_else(Response::Failed, Response::Renewed);
-                tracing::debug!(leases = ids.len(), ?response, "a renewal has failed; sending it again");
+            Err(error) => {
+                tracing::debug!(leases = ids.len(), %error, "a renewal has failed; sending it again");
                 self.handle_silence(message, &ids);
             }
         }

@@ -6,80 +6,48 @@
 //! - `src/agent/current_node.rs`: the same for `Agent`, whose node may be replaced by a new one.
 //! - `src/client/failover.rs`: a client sends the request to an agent, which forwards it to the leader.
 //!
-//! All send it again until it is answered. Next: `retry.rs`, the code for retries that they share.
+//! All send it again until it is answered. Next: `attempts.rs`, the code for retries that they share.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use super::attempts::UsualAnswers;
+use super::answer_times::UsualAnswers;
 use crate::{
     config::Timing,
-    error::stopped_before,
-    rpc::{Call, Request, RequestError, Response},
+    rpc::{Call, Request, RequestError, Response, words::stopped_before},
     runtime::{BoxFuture, clock::Clock},
     types::{AgentName, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
-/// The response to a request, after all attempts.
+/// The result of a request, after all attempts.
 #[derive(Debug)]
-pub(crate) struct FinalResponse {
-    pub(crate) response: Response,
-    /// Whether an earlier copy of the request may have taken effect. Then the response may be about that copy.
+pub(crate) struct Answer<R = Response> {
+    pub(crate) result: Result<R, RequestError>,
+    /// Whether an earlier copy of the request may have taken effect. Then the result may be about that copy.
     pub(crate) repeated: bool,
     /// Whether the request failed because it was for a cluster that this process has left for another one.
     pub(crate) is_for_old_cluster: bool,
 }
 
-impl FinalResponse {
-    pub(crate) fn new(response: Response, repeated: bool) -> Self {
-        Self { response, repeated, is_for_old_cluster: false }
+impl<R> Answer<R> {
+    pub(crate) fn new(result: Result<R, RequestError>, repeated: bool) -> Self {
+        Self { result, repeated, is_for_old_cluster: false }
     }
 
     /// The failure of a request that was for an earlier cluster.
     pub(crate) fn for_old_cluster(failure: RequestError, repeated: bool) -> Self {
-        Self { response: Response::Failed(failure), repeated, is_for_old_cluster: true }
-    }
-}
-
-/// The result of a [`Call`], after all attempts.
-pub(crate) struct Answer<R> {
-    pub(crate) result: Result<R, RequestError>,
-    /// See [`FinalResponse::repeated`].
-    pub(crate) repeated: bool,
-    /// See [`FinalResponse::is_for_old_cluster`].
-    pub(crate) is_for_old_cluster: bool,
-    /// Whether the call failed because the response belongs to another kind of request. Asking again won't help.
-    pub(crate) is_unexpected: bool,
-}
-
-impl<R> Answer<R> {
-    pub(super) fn new(result: Result<R, RequestError>, repeated: bool) -> Self {
-        Self { result, repeated, is_for_old_cluster: false, is_unexpected: false }
+        Self { result: Err(failure), repeated, is_for_old_cluster: true }
     }
 
-    /// The answer if an attempt before all of its own may have had an effect.
-    pub(super) fn after_unknown_attempt(self) -> Self {
-        let result = self.result.map_err(|failure| match failure {
-            RequestError::Unavailable(detail) if !self.is_for_old_cluster => RequestError::Unknown(detail),
-            failure => failure,
-        });
-        Self { result, repeated: true, ..self }
+    pub(crate) fn and_then<T>(self, convert: impl FnOnce(R) -> Result<T, RequestError>) -> Answer<T> {
+        let Self { result, repeated, is_for_old_cluster } = self;
+        Answer { result: result.and_then(convert), repeated, is_for_old_cluster }
     }
 }
 
 impl<R> Call<R> {
     /// Sends the call with [`Requester::ask`].
     pub(crate) async fn send(&self, requester: &dyn Requester, timeout: Duration) -> Answer<R> {
-        self.answer(requester.ask(self.request(), timeout).await)
-    }
-
-    /// The answer in the response to this call.
-    pub(crate) fn answer(
-        &self,
-        FinalResponse { response, repeated, is_for_old_cluster }: FinalResponse,
-    ) -> Answer<R> {
-        let has_failed = matches!(response, Response::Failed(_));
-        let result = self.reply(response);
-        Answer { is_unexpected: result.is_err() && !has_failed, result, repeated, is_for_old_cluster }
+        requester.ask(self.request(), timeout, None).await.and_then(|response| self.reply(response))
     }
 }
 
@@ -100,6 +68,11 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// Why the agent or client sends nothing any more. `None` while it runs, and while it releases its leases.
     fn stop_reason(&self) -> Option<String> {
         None
+    }
+
+    /// The error of a request that a stop has ended.
+    fn stop_error(&self) -> RequestError {
+        RequestError::Stopped(self.stop_reason().unwrap_or_else(|| "it is being stopped".to_owned()))
     }
 
     /// Fails after a stop, with an error that promises no effect. So call it only before the first request of a public call.
@@ -134,19 +107,15 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// [overloaded](RequestError::is_overload).
     ///
     /// After dropping the future, it is not sent again. A copy that is on its way may still take effect.
-    fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse>;
-
-    /// The same for a request that is urgent long before its timeout. Where several agents can be asked, the next one is after
-    /// `patience`.
-    fn ask_urgently<'a>(
+    ///
+    /// `patience` is for a request that is urgent long before its timeout. Where several agents can be asked, the next one is after
+    /// that time.
+    fn ask<'a>(
         &'a self,
         request: &'a Request,
         timeout: Duration,
-        patience: Duration,
-    ) -> BoxFuture<'a, FinalResponse> {
-        let _ = patience;
-        self.ask(request, timeout)
-    }
+        patience: Option<Duration>,
+    ) -> BoxFuture<'a, Answer>;
 
     /// Spawns a task. When the requester stops, it first waits a limited time for this task.
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>);

@@ -25,12 +25,10 @@
 
 use std::{
     collections::BTreeMap,
-    ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
 use openraft::{OptionalSend, errors::ClientWriteError, raft::ClientWriteResult};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -38,13 +36,13 @@ use super::{
     Consensus, ConsensusError, LeadershipWatch, not_leader,
     pending_acquires::PendingAcquires,
     proposal::Proposal,
-    types::{self, ApplyResult, Handle, Types},
+    types::{self, Handle, Types},
 };
 use crate::{
     config::Quotas,
     raft::Replica,
     runtime::{self, Either, Tasks, injected_bug::injected, lock},
-    state_machine::{Acquire, BATCHES_VERSION, Command, Entry, Outcome},
+    state_machine::{BATCHES_VERSION, Command, Entry, Outcome},
     types::{
         AgentName,
         limits::{BATCHED_REQUESTS_MAX, ENTRY_BYTES_MAX, PROPOSALS_IN_FLIGHT_MAX},
@@ -63,30 +61,7 @@ const _: () = assert!(BATCHED_REQUESTS_MAX <= BATCH_MAX);
 
 type WriteResult = ClientWriteResult<Types>;
 
-type CommandResult = Result<Outcome, ConsensusError>;
-
-/// The results of the commands of one request. They are sent when the last of its entries is done with them.
-struct Results {
-    /// `None` where there is no result.
-    results: Mutex<Vec<Option<CommandResult>>>,
-    sender: Option<oneshot::Sender<Vec<Option<CommandResult>>>>,
-}
-
-impl Results {
-    fn new(count: usize) -> (Arc<Self>, oneshot::Receiver<Vec<Option<CommandResult>>>) {
-        let (sender, receiver) = oneshot::channel();
-        (Arc::new(Self { results: Mutex::new(vec![None; count]), sender: Some(sender) }), receiver)
-    }
-}
-
-impl Drop for Results {
-    fn drop(&mut self) {
-        if let Some(sender) = self.sender.take() {
-            // This fails if the client has given up.
-            let _ = sender.send(std::mem::take(&mut lock(&self.results)));
-        }
-    }
-}
+type Outcomes = Result<Vec<Outcome>, ConsensusError>;
 
 /// Receives the result of an entry from openraft. openraft drops it if there will be no result.
 pub(crate) struct Responder<T>(Box<dyn FnOnce(T) + Send>);
@@ -97,68 +72,61 @@ impl<T: OptionalSend + 'static> openraft::raft::responder::Responder<Types, T> f
     }
 }
 
-/// The commands of one request.
-struct PendingRequest {
+/// Commands of one request that fit into one log entry.
+struct Part {
     commands: Vec<Entry>,
-    results: Arc<Results>,
+    outcomes: oneshot::Sender<Outcomes>,
 }
 
-/// A log entry that is not proposed yet.
-struct PendingEntry {
-    first: Entry,
-    others: Vec<Entry>,
-    bytes: usize,
-    /// The places for the outcomes, in the order of the commands.
-    places: Vec<(Arc<Results>, Range<usize>)>,
-    /// Only the last entry of a batch has it. Released when the entry is applied or rejected.
-    slot: Option<OwnedSemaphorePermit>,
+impl Part {
+    /// The receiver fails if the node stops before there is a result.
+    fn new(commands: Vec<Entry>) -> (Self, oneshot::Receiver<Outcomes>) {
+        let (outcomes, receiver) = oneshot::channel();
+        (Self { commands, outcomes }, receiver)
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.commands.iter().map(Entry::bytes_max).sum()
+    }
 }
 
-impl PendingEntry {
-    /// Puts the commands into as few entries as they fit into, in their order. Each entry has at least one.
-    fn pack(requests: impl IntoIterator<Item = PendingRequest>, bytes_max: usize) -> Vec<Self> {
-        let mut entries = Vec::<Self>::new();
-        for PendingRequest { commands, results } in requests {
-            let count = commands.len();
-            for (position, command) in commands.into_iter().enumerate() {
-                let (bytes, place) = (command.bytes_max(), || (results.clone(), position..position + 1));
-                let Some(entry) = entries.last_mut().filter(|entry| entry.bytes + bytes <= bytes_max) else {
-                    let places = vec![place()];
-                    entries.push(Self { first: command, others: Vec::new(), bytes, places, slot: None });
-                    continue;
-                };
-                entry.others.reserve(count - position);
-                entry.others.push(command);
-                entry.bytes += bytes;
-                match entry.places.last_mut().filter(|_| position > 0) {
-                    Some((_, positions)) => positions.end += 1,
-                    None => entry.places.push(place()),
-                }
+/// Puts the items into as few groups as they fit into, in their order. Each group has at least one.
+fn pack<T>(items: impl IntoIterator<Item = T>, bytes_of: fn(&T) -> usize, bytes_max: usize) -> Vec<Vec<T>> {
+    let (mut groups, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        bytes += bytes_of(&item);
+        match groups.last_mut().filter(|_| bytes <= bytes_max) {
+            Some(group) => group.push(item),
+            None => {
+                bytes = bytes_of(&item);
+                groups.push(vec![item]);
             }
         }
-        entries
     }
+    groups
+}
 
-    fn into_proposal(self) -> (Proposal, Responder<WriteResult>) {
-        let Self { first, others, places, slot, .. } = self;
-        let respond = move |result: WriteResult| {
-            drop(slot);
-            let (outcomes, failure) = match result {
-                Ok(response) => (response.data, None),
-                Err(ClientWriteError::ForwardToLeader(to)) => {
-                    (ApplyResult(Vec::new()), Some(not_leader(&to)))
-                }
-                Err(error) => (ApplyResult(Vec::new()), Some(ConsensusError::Unknown(error.to_string()))),
-            };
-            injected!(AnswersSwapped => let outcomes = ApplyResult(outcomes.0.into_iter().rev().collect()));
-            let mut outcomes = outcomes.0.into_iter();
-            for (request, positions) in places {
-                lock(&request.results)[positions]
-                    .fill_with(|| outcomes.next().map(Ok).or_else(|| failure.clone().map(Err)));
-            }
-        };
-        (Proposal::new(first, others), Responder(Box::new(respond)))
+/// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
+fn entry_of(parts: Vec<Part>, slot: Option<OwnedSemaphorePermit>) -> (Proposal, Responder<WriteResult>) {
+    let (mut commands, mut senders) = (Vec::new(), Vec::new());
+    for mut part in parts {
+        senders.push((part.outcomes, part.commands.len()));
+        commands.append(&mut part.commands);
     }
+    let respond = move |result: WriteResult| {
+        drop(slot);
+        let mut outcomes = result.map(|response| response.data.0.into_iter()).map_err(|error| match error {
+            ClientWriteError::ForwardToLeader(to) => not_leader(&to),
+            error => ConsensusError::Unknown(error.to_string()),
+        });
+        injected!(AnswersSwapped => outcomes.iter_mut().for_each(|all| all.as_mut_slice().reverse()));
+        for (sender, count) in senders {
+            // This fails if the client has given up.
+            let _ = sender
+                .send(outcomes.as_mut().map(|all| all.take(count).collect()).map_err(|error| error.clone()));
+        }
+    };
+    (Proposal::new(commands.remove(0), commands), Responder(Box::new(respond)))
 }
 
 /// See the module's documentation.
@@ -169,7 +137,7 @@ pub(super) struct ProposalQueue {
     quotas: Quotas,
     pending_acquires: Mutex<PendingAcquires>,
     slots: Arc<Semaphore>,
-    queue: Mutex<WaitingProposals<PendingRequest>>,
+    queue: Mutex<WaitingProposals<Vec<Part>>>,
     entry_queued: Notify,
     tasks: Tasks,
 }
@@ -197,15 +165,13 @@ impl ProposalQueue {
         proposals
     }
 
-    /// Takes out the commands that exceed a quota, and adds their positions to `refusals`. The other acquires count as pending until
-    /// the returned guard is dropped.
-    fn check_quotas(
+    /// Refuses the commands that exceed a quota. The other acquires count as pending until the returned guard is dropped.
+    fn check_quotas<E: From<ConsensusError>>(
         &self,
-        commands: &mut Vec<Entry>,
-        refusals: &mut Vec<(usize, String)>,
+        commands: &mut [Result<Entry, E>],
     ) -> PendingAcquireGuard<'_> {
         let mut guard = PendingAcquireGuard { pending_acquires: &self.pending_acquires, counted: Vec::new() };
-        if !commands.iter().any(is_acquire) {
+        if !commands.iter().flatten().any(is_acquire) {
             return guard;
         }
         let leadership = self.leadership.now();
@@ -213,28 +179,62 @@ impl ProposalQueue {
         // A leader that has applied an entry of its own term knows every earlier release.
         let is_ready = leadership.is_leader && leadership.term == replica.term();
         let mut pending = lock(&self.pending_acquires);
-        let mut count = 0;
-        commands.retain(|entry| {
-            count += 1;
-            let Command::Acquire(acquire) = &entry.command else { return true };
+        for command in commands {
+            let Ok(Entry { command: Command::Acquire(acquire), .. }) = command else { continue };
             match pending.add(acquire, replica.table(), is_ready, &self.quotas) {
-                Ok(true) => guard.add(acquire),
+                Ok(true) => guard.counted.push((acquire.owner.agent.clone(), acquire.names().count())),
                 Ok(false) => {}
-                Err(quota) => {
-                    refusals.push((count - 1, quota));
-                    return false;
-                }
+                Err(quota) => *command = Err(ConsensusError::Refused(quota).into()),
             }
-            true
-        });
+        }
         drop(pending);
         guard
+    }
+
+    /// Commands share an entry up to this size. While a member has an older release, they don't.
+    fn entry_bytes_max(&self) -> usize {
+        if self.replica.read().table().version() >= BATCHES_VERSION { ENTRY_BYTES_MAX } else { 0 }
     }
 
     /// Whether this is an acquire that will wait behind other waiters.
     fn can_wait(&self, entry: &Entry) -> bool {
         matches!(&entry.command, Command::Acquire(acquire)
             if acquire.wait && acquire.set.is_none() && self.replica.read().table().waiter_count(&acquire.name) > 0)
+    }
+
+    /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
+    async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
+        let (count, has_acquire) = (commands.len(), commands.iter().any(is_acquire));
+        let can_wait = commands.iter().all(|command| self.can_wait(command));
+        let parts = pack(commands, Entry::bytes_max, self.entry_bytes_max()).into_iter();
+        let (request, receivers): (Vec<_>, Vec<_>) = parts.map(Part::new).unzip();
+        let counts: Vec<_> = request.iter().map(|part| part.commands.len()).collect();
+        let request = match count {
+            0 => None,
+            1 if !can_wait => self.propose_if_idle(request),
+            _ => Some(request),
+        };
+        let queued = request.map(|request| WaitingProposals::push(&self.queue, has_acquire, count, request));
+        let start_batch = async {
+            if can_wait {
+                runtime::sleep(WAITER_DELAY).await;
+            }
+            if queued.is_some() {
+                self.entry_queued.notify_one();
+            }
+            self.tasks.stopping().await;
+        };
+        let mut results = Vec::with_capacity(count);
+        let receive = async {
+            for (outcomes, count) in receivers.into_iter().zip(counts) {
+                match outcomes.await.unwrap_or_else(|_| Err(stopped())) {
+                    Ok(outcomes) if outcomes.len() == count => results.extend(outcomes.into_iter().map(Ok)),
+                    failure => results.extend(vec![Err(failure.err().unwrap_or_else(stopped)); count]),
+                }
+            }
+        };
+        runtime::select2(receive, start_batch).await;
+        results
     }
 
     /// The task that proposes the commands in the queue.
@@ -268,7 +268,7 @@ impl ProposalQueue {
 
     /// Proposes a request without the queue, if nothing waits and nothing is being committed. That saves a switch of tasks.
     /// Otherwise returns the request.
-    fn propose_if_idle(&self, request: PendingRequest) -> Option<PendingRequest> {
+    fn propose_if_idle(&self, request: Vec<Part>) -> Option<Vec<Part>> {
         let is_idle = lock(&self.queue).entries.is_empty();
         let slots = is_idle.then(|| self.slots.clone().try_acquire_many_owned(SLOTS as u32));
         let Some(Ok(slots)) = slots else { return Some(request) };
@@ -283,17 +283,14 @@ impl ProposalQueue {
     /// The future that proposes a batch.
     fn proposal_of(
         &self,
-        batch: Vec<PendingRequest>,
-        slot: Option<OwnedSemaphorePermit>,
+        batch: Vec<Vec<Part>>,
+        mut slot: Option<OwnedSemaphorePermit>,
     ) -> impl Future<Output = ()> + use<> {
-        let all_read_batches = self.replica.read().table().version() >= BATCHES_VERSION;
-        let mut entries = PendingEntry::pack(batch, if all_read_batches { ENTRY_BYTES_MAX } else { 0 });
-        if let Some(last) = entries.last_mut() {
-            last.slot = slot;
-        }
-        let raft = self.raft.clone();
+        let entries = pack(batch.into_iter().flatten(), Part::bytes_max, self.entry_bytes_max());
+        let (raft, count) = (self.raft.clone(), entries.len());
         async move {
-            for (proposal, responder) in entries.into_iter().map(PendingEntry::into_proposal) {
+            for (number, parts) in (1..).zip(entries) {
+                let (proposal, responder) = entry_of(parts, slot.take_if(|_| number == count));
                 if let Err(error) = raft.write(proposal).responder(responder).await {
                     // openraft has dropped the responder, so the client gets an error, too.
                     tracing::debug!(%error, "an entry could not be proposed, because the Raft node has stopped");
@@ -322,69 +319,46 @@ fn is_acquire(entry: &Entry) -> bool {
 
 impl Consensus {
     /// Proposes the commands of one request, at most [`BATCHED_REQUESTS_MAX`]. Returns a result for each, when they are committed and
-    /// applied. If the future is dropped earlier, they may still be committed.
+    /// applied. An error in place of a command is its result. If the future is dropped earlier, they may still be committed.
     ///
     /// # Errors
     /// [`ConsensusError::Refused`] names the quota that is used up.
-    pub(crate) async fn propose_all(&self, mut commands: Vec<Entry>) -> Vec<CommandResult> {
-        let (proposals, mut refusals) = (&self.proposals, Vec::new());
+    pub(crate) async fn propose_all<E: From<ConsensusError>>(
+        &self,
+        mut commands: Vec<Result<Entry, E>>,
+    ) -> Vec<Result<Outcome, E>> {
         // openraft would accept them, and their effect would be unknown.
         let is_silenced = self.elections.lock().peers.is_silenced();
         if is_silenced && !self.has_recent_quorum_ack() {
-            return vec![Err(ConsensusError::NotLeader { leader: None }); commands.len()];
+            let not_leader = |_| Err(ConsensusError::NotLeader { leader: None }.into());
+            return commands.into_iter().map(|command| command.and_then(not_leader)).collect();
         }
-        let _pending = proposals.check_quotas(&mut commands, &mut refusals);
-        let (count, has_acquire) = (commands.len(), commands.iter().any(is_acquire));
-        let can_wait = commands.iter().all(|command| proposals.can_wait(command));
-        let (results, receiver) = Results::new(count);
-        let request = Some(PendingRequest { commands, results }).filter(|_| count > 0);
-        let is_urgent = count == 1 && !can_wait;
-        let request = if is_urgent { request.and_then(|it| proposals.propose_if_idle(it)) } else { request };
-        let queued =
-            request.map(|request| WaitingProposals::push(&proposals.queue, has_acquire, count, request));
-        let start_batch = async {
-            if can_wait {
-                runtime::sleep(WAITER_DELAY).await;
-            }
-            if queued.is_some() {
-                proposals.entry_queued.notify_one();
-            }
-        };
-        let results =
-            match runtime::select2(receiver, start_batch.then(|()| proposals.tasks.stopping())).await {
-                Either::First(results) => results.unwrap_or_default(),
-                Either::Second(()) => Vec::new(),
-            };
-        let mut results: Vec<_> = results.into_iter().map(or_stopped).collect();
-        results.resize_with(count, || or_stopped(None));
-        for (position, quota) in refusals {
-            results.insert(position, Err(ConsensusError::Refused(quota)));
-        }
-        results
+        let _pending = self.proposals.check_quotas(&mut commands);
+        let mut allowed = Vec::with_capacity(commands.len());
+        let checks: Vec<_> = commands.into_iter().map(|command| command.map(|it| allowed.push(it))).collect();
+        let mut results = self.proposals.propose(allowed).await.into_iter();
+        let mut next = |()| results.next().unwrap_or_else(|| Err(stopped())).map_err(E::from);
+        checks.into_iter().map(|check| check.and_then(&mut next)).collect()
     }
 
     /// The same for one command.
-    pub(crate) async fn propose(&self, command: Entry) -> CommandResult {
-        or_stopped(self.propose_all(vec![command]).await.pop())
+    #[cfg(any(test, feature = "chaos"))]
+    pub(crate) async fn propose(&self, command: Entry) -> Result<Outcome, ConsensusError> {
+        self.propose_all(vec![Ok(command)]).await.remove(0)
     }
 
     /// Proposes a command of the leader itself. It is added to the log only if this node is the leader of `term`.
-    pub(crate) async fn propose_in(&self, term: u64, first: Entry) -> CommandResult {
-        let (results, receiver) = Results::new(1);
-        let entry =
-            PendingEntry { first, others: Vec::new(), bytes: 0, places: vec![(results, 0..1)], slot: None };
-        let (proposal, responder) = entry.into_proposal();
+    pub(crate) async fn propose_in(&self, term: u64, command: Entry) -> Result<Outcome, ConsensusError> {
+        let (part, outcomes) = Part::new(vec![command]);
+        let (proposal, responder) = entry_of(vec![part], None);
         let sent = self.raft.write(proposal).with_leader(types::leader_of(term)).responder(responder).await;
         sent.map_err(|error| ConsensusError::Stopped(error.to_string()))?;
-        or_stopped(receiver.await.unwrap_or_default().pop().flatten())
+        outcomes.await.map_err(|_| stopped())??.pop().ok_or_else(stopped)
     }
 }
 
-/// `None` means that the node stopped before there was a result.
-fn or_stopped(result: Option<CommandResult>) -> CommandResult {
-    result.unwrap_or_else(|| {
-        Err(ConsensusError::Unknown("the node stopped before the entry was committed".to_owned()))
-    })
+fn stopped() -> ConsensusError {
+    ConsensusError::Unknown("the node stopped before the entry was committed".to_owned())
 }
 
 /// Requests that wait for a slot, in the order of arrival, but those with acquires after all others. Its length needs no limit,
@@ -440,25 +414,14 @@ impl<T> Drop for QueueGuard<'_, T> {
 /// Counts acquires as pending until it is dropped.
 struct PendingAcquireGuard<'a> {
     pending_acquires: &'a Mutex<PendingAcquires>,
-    /// Agents, and their numbers of names.
+    /// The agent of each, and its number of names.
     counted: Vec<(AgentName, usize)>,
-}
-
-impl PendingAcquireGuard<'_> {
-    fn add(&mut self, acquire: &Acquire) {
-        let (agent, names) = (&acquire.owner.agent, acquire.names().count());
-        match self.counted.last_mut().filter(|(last, _)| last == agent) {
-            Some((_, count)) => *count += names,
-            None => self.counted.push((agent.clone(), names)),
-        }
-    }
 }
 
 impl Drop for PendingAcquireGuard<'_> {
     fn drop(&mut self) {
-        for (agent, names) in &self.counted {
-            lock(self.pending_acquires).remove(agent, *names);
-        }
+        let mut pending = lock(self.pending_acquires);
+        self.counted.iter().for_each(|(agent, names)| pending.remove(agent, *names));
     }
 }
 
@@ -489,18 +452,8 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_filled_across_requests_and_each_command_has_its_own_place() {
-        let command = Command::Cancel { lease_id: crate::LeaseId::from_bits(1) };
-        let command = Entry { wall_unix_ms: 0, command };
-        let request =
-            |count| PendingRequest { commands: vec![command.clone(); count], results: Results::new(count).0 };
-        let places = |bytes_max| -> Vec<Vec<_>> {
-            let entries = PendingEntry::pack([2, 3, 1].map(request), bytes_max).into_iter();
-            entries
-                .map(|entry| entry.places.into_iter().map(|(_, at)| (at.start, at.end)).collect())
-                .collect()
-        };
-        assert_eq!(places(4 * command.bytes_max()), [[(0, 2), (0, 2)], [(2, 3), (0, 1)]]);
-        assert_eq!(places(0), [[(0, 1)], [(1, 2)], [(0, 1)], [(1, 2)], [(2, 3)], [(0, 1)]]);
+    fn groups_are_filled_in_order_and_none_is_empty() {
+        assert_eq!(pack([2, 2, 1, 5, 3, 1], |it| *it, 4), [vec![2, 2], vec![1], vec![5], vec![3, 1]]);
+        assert_eq!(pack([1, 1], |it| *it, 0), [[1], [1]]);
     }
 }

@@ -4,7 +4,7 @@
 //! response belongs to which request. So a caller gets the value that it has asked for, or a [`RequestError`].
 
 use super::{
-    BatchedRequest, Changes, DirectoryEvidence, DirectoryState, Filter, InitReply, Introduction,
+    BatchedRequest, Cause, Changes, DirectoryEvidence, DirectoryState, Filter, InitReply, Introduction,
     MemberReport, OlderLeases, PastEvent, QueueStatus, RenewResult, Request, RequestError, Response,
     StatusReport,
 };
@@ -24,11 +24,11 @@ pub(crate) struct Call<R> {
 
 /// A [`Call`] whose reply is in the responses that match the pattern.
 macro_rules! call {
-    ($request:expr, $($response:pat $(if $guard:expr)? => $reply:expr),+) => {
+    ($request:expr, $($response:pat => $reply:expr),+) => {
         Call {
             request: $request,
             take_reply: |response| match response {
-                $($response $(if $guard)? => Ok($reply),)+
+                $($response => Ok($reply),)+
                 other => Err(failure_of(other)),
             },
         }
@@ -39,7 +39,15 @@ macro_rules! call {
 fn failure_of(response: Response) -> RequestError {
     match response {
         Response::Failed(failure) => failure,
-        other => RequestError::Unknown(format!("unexpected response: {other:?}").into()),
+        other => RequestError::Unknown(
+            Cause::UnexpectedResponse.with(format_args!("unexpected response: {other:?}")),
+        ),
+    }
+}
+
+impl Response {
+    pub(crate) fn into_outcome(self) -> Result<Outcome, RequestError> {
+        if let Self::Outcome(outcome) = self { Ok(outcome) } else { Err(failure_of(self)) }
     }
 }
 
@@ -48,16 +56,21 @@ impl<R> Call<R> {
         &self.request
     }
 
-    /// The reply in a response to this call.
+    /// The reply in a response to this call. For several commands or renewals, it has one result for each.
     pub(crate) fn reply(&self, response: Response) -> Result<R, RequestError> {
-        (self.take_reply)(response)
+        let is_complete = match (&self.request, &response) {
+            (Request::Batch(requests), Response::Batch(results)) => results.len() == requests.len(),
+            (Request::Renew { leases }, Response::Renewed(results)) => results.len() == leases.len(),
+            _ => true,
+        };
+        if is_complete { (self.take_reply)(response) } else { Err(failure_of(response)) }
     }
 }
 
 /// Calls that propose a log entry.
 impl Call<Outcome> {
     fn proposal(request: Request) -> Self {
-        call!(request, Response::Outcome(outcome) => outcome)
+        Self { request, take_reply: Response::into_outcome }
     }
 
     #[cfg(feature = "http")]
@@ -89,13 +102,17 @@ impl Call<Outcome> {
 
 /// All other calls. Each names its reply.
 impl Call<()> {
-    pub(crate) fn batch(requests: Vec<BatchedRequest>) -> Call<Vec<Result<Outcome, RequestError>>> {
-        call!(Request::Batch(requests), Response::Batch(results) => results)
+    /// Several commands in one request. One alone is the request that every release knows.
+    pub(crate) fn commands(mut requests: Vec<BatchedRequest>) -> Call<Responses> {
+        if requests.len() == 1 {
+            return call!(requests.remove(0).into(), only @ Response::Outcome(_) => vec![Ok(only)]);
+        }
+        call!(Request::Batch(requests), Response::Batch(all) => all.into_iter().map(|it| it.map(Response::Outcome)).collect())
     }
 
-    /// A batch of one, as the request that every release knows.
-    pub(crate) fn single(request: BatchedRequest) -> Call<Vec<Result<Outcome, RequestError>>> {
-        call!(request.into(), Response::Outcome(outcome) => vec![Ok(outcome)])
+    /// The same for renewals.
+    pub(crate) fn renewals(leases: Vec<LeaseId>) -> Call<Responses> {
+        call!(Request::Renew { leases }, Response::Renewed(all) => all.into_iter().map(|it| Ok(Response::Renewed(vec![it]))).collect())
     }
 
     pub(crate) fn renew(leases: Vec<LeaseId>) -> Call<Vec<RenewResult>> {
@@ -103,8 +120,7 @@ impl Call<()> {
     }
 
     pub(crate) fn renew_one(lease_id: LeaseId) -> Call<RenewResult> {
-        let request = Request::Renew { leases: vec![lease_id] };
-        call!(request, Response::Renewed(mut results) if results.len() == 1 => results.remove(0))
+        call!(Request::Renew { leases: vec![lease_id] }, Response::Renewed(mut results) => results.remove(0))
     }
 
     pub(crate) fn await_grant(lease_id: LeaseId, timeout_ms: u64) -> Call<QueueStatus> {
@@ -223,6 +239,9 @@ impl Call<()> {
     }
 }
 
+/// For each part of a request, the response that it would have got alone.
+pub(crate) type Responses = Vec<Result<Response, RequestError>>;
+
 /// As many items as fit into a response, and whether there are more.
 pub(crate) type Page<T> = (Vec<T>, bool);
 
@@ -252,7 +271,7 @@ mod tests {
 
     #[test]
     fn response_to_another_request_leaves_the_effect_unknown() {
-        let unknown = RequestError::Unknown("unexpected response: Done".into());
+        let unknown = RequestError::Unknown(Cause::UnexpectedResponse.with("unexpected response: Done"));
         assert_eq!(Call::cancel(LeaseId::from_bits(1)).reply(Response::Done), Err(unknown));
     }
 

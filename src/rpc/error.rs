@@ -1,26 +1,19 @@
 //! [`RequestError`]: why a request failed. It is part of the wire format.
 //!
-//! A decision depends on the variant and on the [`Cause`], never on the text. Releases before format version 5 send no cause, and
-//! search the text themselves. So the texts keep the words below, and [`Cause::in_text`] is the one place that looks for them.
+//! A decision depends on the variant and on the [`Cause`], never on the text. For releases before format version 5, which send no
+//! cause, see `words.rs`.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::words;
 use crate::{
     codec::{self, Since},
     state_machine::BATCHES_VERSION,
-    transport::{
-        CallError, NotSentReason,
-        error::{BUSY, RejectionCode, TOO_MANY_CONNECTIONS},
-    },
+    transport::{CallError, NotSentReason, error::RejectionCode},
     types::NodeId,
 };
-
-/// The words of [`Cause::NoMajority`].
-pub(crate) const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
-/// The words of [`Cause::LeasesReleased`].
-pub(crate) const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";
 
 /// Why a request failed. Each variant says whether it may have had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -70,22 +63,18 @@ pub(crate) enum Cause {
     NoMajority = 4,
     /// An agent has given up its leases in order to leave, and then could not.
     LeasesReleased = 5,
+    /// The response belongs to another kind of request, so asking again won't help. Whoever gets it over the wire reads `Other`.
+    UnexpectedResponse = 255,
 }
 
 impl Cause {
-    /// Each cause, with its words. A text can have several, and the first counts.
-    const WORDS: [(Self, &str); 5] = [
-        (Self::LeasesReleased, LEASES_ARE_RELEASED),
-        (Self::Overloaded, BUSY),
-        (Self::TooManyConnections, TOO_MANY_CONNECTIONS),
-        (Self::NoMajority, CHECK_THE_MAJORITY),
-        (Self::Certificate, "no TLS connection: "),
+    const ON_THE_WIRE: [Self; 5] = [
+        Self::LeasesReleased,
+        Self::Overloaded,
+        Self::TooManyConnections,
+        Self::NoMajority,
+        Self::Certificate,
     ];
-
-    /// The cause of a failure that has only a text, because its type is that of an older release.
-    pub(crate) fn in_text(text: &str) -> Self {
-        Self::WORDS.iter().find(|(_, words)| text.contains(words)).map_or(Self::Other, |(cause, _)| *cause)
-    }
 
     fn of_call(error: &CallError) -> Self {
         match error {
@@ -99,7 +88,7 @@ impl Cause {
         }
     }
 
-    /// A failure with this cause. The text must have the cause's words.
+    /// A failure with this cause. The text must have the cause's [`words`].
     pub(crate) fn with(self, text: impl fmt::Display) -> Detail {
         Detail { text: text.to_string(), cause: self }
     }
@@ -107,7 +96,7 @@ impl Cause {
 
 impl From<u8> for Cause {
     fn from(number: u8) -> Self {
-        Self::WORDS.iter().map(|(cause, _)| *cause).find(|cause| *cause as u8 == number).unwrap_or_default()
+        Self::ON_THE_WIRE.into_iter().find(|cause| *cause as u8 == number).unwrap_or_default()
     }
 }
 
@@ -122,7 +111,7 @@ impl<'de> Deserialize<'de> for Detail {
         #[derive(Deserialize)]
         struct Sent(String, #[serde(with = "Since::<BATCHES_VERSION>")] Cause);
         let Sent(text, cause) = Sent::deserialize(deserializer)?;
-        let cause = if codec::present_version() < BATCHES_VERSION { Cause::in_text(&text) } else { cause };
+        let cause = if codec::present_version() < BATCHES_VERSION { words::cause_in(&text) } else { cause };
         Ok(Self { text, cause })
     }
 }
@@ -172,6 +161,16 @@ impl RequestError {
         matches!(self, Self::Unavailable(Detail { cause: Cause::Overloaded, .. }))
     }
 
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Unknown(_)) && self.cause() != Cause::UnexpectedResponse
+    }
+
+    /// The same failure, if the request was only a read, which has no effect.
+    pub(crate) fn of_read(self) -> Self {
+        if let Self::Unknown(detail) = self { Self::Unavailable(detail) } else { self }
+    }
+
     /// The same failure, if an earlier copy of the request may have had an effect.
     pub(crate) fn into_unknown(self) -> Self {
         Self::Unknown(self.cause().with(&self))
@@ -181,7 +180,7 @@ impl RequestError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::golden;
+    use crate::{testing::golden, transport::error::BUSY};
 
     fn sent_in(version: u8, error: &RequestError) -> RequestError {
         codec::decode(&codec::encode_for(version, error)).unwrap()
@@ -216,7 +215,7 @@ mod tests {
 
     #[test]
     fn causes_match_their_golden_file_and_an_unknown_one_is_no_error() {
-        golden::check("rpc/causes", &Cause::WORDS.map(|(cause, _)| RequestError::Unknown(cause.with("x"))));
+        golden::check("rpc/causes", &Cause::ON_THE_WIRE.map(|cause| RequestError::Unknown(cause.with("x"))));
         assert_eq!(codec::decode(&[5, 1, b'x', 200]), Ok(Detail::from("x")));
     }
 }

@@ -14,11 +14,12 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod watch_event;
+pub(crate) mod words;
 
 pub(crate) use self::{
-    call::{Call, JoinReply, Page, first_page},
+    call::{Call, JoinReply, Page, Responses, first_page},
     cluster_history::ClusterHistory,
-    error::{CHECK_THE_MAJORITY, Cause, Detail, LEASES_ARE_RELEASED, RequestError},
+    error::{Cause, Detail, RequestError},
     fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
     member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{

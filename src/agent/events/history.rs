@@ -120,11 +120,13 @@ impl HistoryLog {
     }
 
     /// Notes the acquires in a request that got no lease.
-    pub(crate) fn note_response(&self, request: &Request, response: &Response) {
+    pub(crate) fn note_response(&self, request: &Request, response: Result<&Response, &RequestError>) {
         match (request, response) {
-            (Request::Acquire(acquire), Response::Outcome(outcome)) => self.note_result(acquire, Ok(outcome)),
-            (Request::Acquire(acquire), Response::Failed(error)) => self.note_result(acquire, Err(error)),
-            (Request::Batch(requests), Response::Batch(results)) => {
+            (Request::Acquire(acquire), Ok(Response::Outcome(outcome))) => {
+                self.note_result(acquire, Ok(outcome))
+            }
+            (Request::Acquire(acquire), Err(error)) => self.note_result(acquire, Err(error)),
+            (Request::Batch(requests), Ok(Response::Batch(results))) => {
                 for answered in requests.iter().zip(results) {
                     // What may succeed at another attempt is asked again, and noted then.
                     if let (
@@ -136,7 +138,7 @@ impl HistoryLog {
                     }
                 }
             }
-            (Request::Batch(requests), Response::Failed(error)) => {
+            (Request::Batch(requests), Err(error)) => {
                 for request in requests {
                     if let BatchedRequest::Acquire(acquire) = request {
                         self.note_result(acquire, Err(error));

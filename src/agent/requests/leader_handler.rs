@@ -10,7 +10,7 @@ use crate::{
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{BatchedRequest, Request, RequestError, Response, Slowdown},
+    rpc::{Request, RequestError, Response, Slowdown},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -113,7 +113,9 @@ impl LeaderHandler {
                     requests.len()
                 )));
             }
-            Request::Batch(requests) => return Ok(Response::Batch(self.propose_all(requests).await)),
+            Request::Batch(requests) => {
+                return Ok(Response::Batch(self.propose(requests.into_iter().map(Command::from)).await));
+            }
             Request::Acquire(acquire) => Command::Acquire(acquire),
             Request::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
             Request::Cancel { lease_id } => Command::Cancel { lease_id },
@@ -130,35 +132,23 @@ impl LeaderHandler {
             Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
             other => return Err(RequestError::Refused(format!("{other:?} is not a request to the leader"))),
         };
-        self.propose(command).await.map(Response::Outcome)
+        self.propose([command]).await.remove(0).map(Response::Outcome)
     }
 
-    /// Proposes the command of a request, and waits until it is applied.
-    async fn propose(&self, command: Command) -> Result<Outcome, RequestError> {
-        let proposed_at = self.clock.now();
-        self.check(&command, proposed_at, &mut None)?;
-        let outcome = self.consensus.propose(self.entry(command, clock::wall_unix_ms())).await?;
-        crate::metrics::record_commit(self.clock.now().since(proposed_at));
-        Ok(outcome)
-    }
-
-    /// The same for the requests of a batch.
-    async fn propose_all(&self, requests: Vec<BatchedRequest>) -> Vec<Result<Outcome, RequestError>> {
-        let (proposed_at, wall_unix_ms) = (self.clock.now(), clock::wall_unix_ms());
-        let (mut refusals, mut allowed_ttl_ms) = (Vec::new(), None);
-        let allowed =
-            requests.into_iter().map(Command::from).enumerate().filter_map(|(position, command)| {
-                let checked = self.check(&command, proposed_at, &mut allowed_ttl_ms);
-                checked.map_err(|refusal| refusals.push((position, refusal))).ok()?;
-                Some(self.entry(command, wall_unix_ms))
-            });
-        let results = self.consensus.propose_all(allowed.collect()).await;
+    /// Proposes the commands of a request, and waits until they are applied. Returns a result for each.
+    async fn propose(
+        &self,
+        commands: impl IntoIterator<Item = Command>,
+    ) -> Vec<Result<Outcome, RequestError>> {
+        let (proposed_at, wall_unix_ms, mut allowed_ttl_ms) = (self.clock.now(), clock::wall_unix_ms(), None);
+        let check = |command: Command| {
+            self.check(&command, proposed_at, &mut allowed_ttl_ms)?;
+            Ok(Entry { wall_unix_ms, command: command.for_version(|| self.lessor.cluster_version()) })
+        };
+        let commands = commands.into_iter().map(check).collect();
+        let results = self.consensus.propose_all(commands).await;
         let duration = self.clock.now().since(proposed_at);
         results.iter().flatten().for_each(|_| crate::metrics::record_commit(duration));
-        let mut results: Vec<_> = results.into_iter().map(|result| Ok(result?)).collect();
-        for (position, refusal) in refusals {
-            results.insert(position, Err(refusal));
-        }
         results
     }
 
@@ -190,10 +180,6 @@ impl LeaderHandler {
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
-    }
-
-    fn entry(&self, command: Command, wall_unix_ms: u64) -> Entry {
-        Entry { wall_unix_ms, command: command.for_version(|| self.lessor.cluster_version()) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`LeaderRoute`]: sends a request to the leader until it is answered. If this node leads, `leader_handler.rs` is next;
 //! otherwise `forwarder.rs`.
 //!
-//! A request to the leader can be repeated without harm. [`RetryState`] explains why, and decides what is known about
+//! A request to the leader can be repeated without harm. [`Attempts`] explains why, and decides what is known about
 //! the request if the timeout passes without a response.
 
 use std::{future::pending, sync::Arc, time::Duration};
@@ -10,7 +10,7 @@ use super::{forwarder::Forwarder, leader_handler::LeaderHandler};
 use crate::{
     agent::context::NodeContext,
     config::{Timing, timers::ANSWER_TIME_MAX},
-    lease::{AnswerTimes, Attempts, FinalResponse, RetryState, UsualAnswers, Waited},
+    lease::{Answer, AnswerTimes, Attempts, UsualAnswers, Waited},
     raft::{Consensus, LeaderInfo, Replica},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, clock::Clock},
@@ -61,40 +61,38 @@ impl LeaderRoute {
 
     /// [Asks the leader](Self::ask), and returns its reply.
     pub(crate) async fn call<R>(&self, call: &Call<R>, timeout: Duration) -> Result<R, RequestError> {
-        call.reply(self.ask(call.request(), timeout).await.response)
+        call.reply(self.ask(call.request(), timeout).await.result?)
     }
 
     /// Asks the leader until it answers or the timeout passes. If the future is dropped, it is not sent again, but a
     /// request that is on its way may still take effect.
-    pub(super) async fn ask(&self, request: &Request, timeout: Duration) -> FinalResponse {
+    pub(super) async fn ask(&self, request: &Request, timeout: Duration) -> Answer {
         let mut now = self.clock.now();
-        let (mut retries, mut attempts) = (RetryState::new(now, timeout), Attempts::default());
-        let mut missed = 0;
-        while let Some(left) = retries.remaining(now) {
-            let (leader, updated) = (self.consensus.leadership().leader, retries.updated(request));
+        let (mut attempts, mut missed) = (Attempts::new(now, timeout), 0);
+        while let Some(left) = attempts.remaining(now) {
+            let (leader, updated) = (self.consensus.leadership().leader, attempts.updated(request));
             let within = left.min(ANSWER_TIME_MAX);
             attempts.start(async move {
                 let attempt = self.ask_once(updated.as_deref().unwrap_or(request), leader, within);
                 self.answer_times.measure(request, attempt).await
             });
-            let mut waited =
-                attempts.wait(&mut retries, self.wait_until_missed(request, leader, missed)).await;
+            let mut waited = attempts.wait(self.wait_until_missed(request, leader, missed)).await;
             missed += u32::from(matches!(waited, Waited::Due));
-            if matches!(waited, Waited::Failed) {
-                let longest = retries.pause(1);
+            if matches!(waited, Waited::Failed(_)) {
+                let longest = attempts.pause(1);
                 let pause = async {
                     runtime::sleep(PAUSE_MIN).await;
                     runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await
                 };
-                waited = attempts.wait(&mut retries, pause).await;
+                waited = attempts.wait(pause).await;
             }
-            if let Waited::Answered(response) = waited {
-                return retries.finish(response);
+            if let Waited::Answered(answer) = waited {
+                return answer;
             }
             now = self.clock.now();
         }
         // Boxed, because it is rare, and would make the futures of all requests larger.
-        Box::pin(attempts.time_out(retries, "no leader")).await
+        Box::pin(attempts.time_out("no leader")).await
     }
 
     /// How long the leader's answers have taken lately.

@@ -12,9 +12,9 @@ use crate::{
         settings::AgentSettings,
     },
     config::Timing,
-    lease::{FinalResponse, Requester, UsualAnswers},
+    lease::{Answer, Requester, UsualAnswers},
     raft::Replica,
-    rpc::{Request, RequestError, Response, StatusReport},
+    rpc::{Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
     state_machine::{CommandError, HolderInfo, SETS_VERSION},
     types::{AgentName, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
@@ -127,12 +127,7 @@ impl Router {
     /// Catches up with the leader before a request is sent, which has no effect if this fails.
     fn catch_up(&self, timeout: Duration) -> BoxFuture<'_, Result<(), RequestError>> {
         // Boxed, because it is rare, and would make the futures of all requests larger.
-        Box::pin(async move {
-            self.leader.catch_up(timeout).await.map(drop).map_err(|error| match error {
-                RequestError::Unknown(detail) => RequestError::Unavailable(detail),
-                error => error,
-            })
-        })
+        Box::pin(async move { self.leader.catch_up(timeout).await.map_err(RequestError::of_read) })
     }
 
     /// The history of all members, also without a majority. Cancel-safe.
@@ -179,27 +174,28 @@ impl Requester for Router {
         })
     }
 
-    fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
+    fn ask<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Duration,
+        _: Option<Duration>,
+    ) -> BoxFuture<'a, Answer> {
         Box::pin(async move {
-            if request.needs_leader() {
-                if let Err(error) = self.check_version(request, timeout).await {
-                    return FinalResponse::new(Response::Failed(error), false);
-                }
-                match runtime::select2(self.leader.ask(request, timeout), self.lifecycle.wait_until_stopped())
-                    .await
-                {
-                    Either::First(answer) => {
-                        self.history.note_response(request, &answer.response);
-                        answer
-                    }
-                    Either::Second(reason) => {
-                        FinalResponse::new(Response::Failed(RequestError::Stopped(reason)), true)
-                    }
-                }
-            } else {
+            if !request.needs_leader() {
                 // Boxed, so that the futures of requests to the leader stay small.
-                let response = Box::pin(self.local.handle(request, timeout)).await;
-                FinalResponse::new(response.unwrap_or_else(Response::Failed), false)
+                return Answer::new(Box::pin(self.local.handle(request, timeout)).await, false);
+            }
+            if let Err(error) = self.check_version(request, timeout).await {
+                return Answer::new(Err(error), false);
+            }
+            match runtime::select2(self.leader.ask(request, timeout), self.lifecycle.wait_until_stopped())
+                .await
+            {
+                Either::First(answer) => {
+                    self.history.note_response(request, answer.result.as_ref());
+                    answer
+                }
+                Either::Second(reason) => Answer::new(Err(RequestError::Stopped(reason)), true),
             }
         })
     }

@@ -26,7 +26,7 @@ use crate::{
         startup::StartHandle,
     },
     codec,
-    lease::{FinalResponse, Requester as _},
+    lease::{Answer, Requester as _},
     raft,
     rpc::{
         BOOTSTRAP, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST, MEMBER_REQUEST,
@@ -104,17 +104,17 @@ fn respond<T: Serialize>(caller: &Caller, response: &T) -> Result<Bytes, Request
 
 /// The caller doesn't know that this agent may have sent the request several times, so it would take these responses for
 /// proofs that the request had no effect. After a failure it asks again, and expects an effect of earlier copies.
-fn response_for_caller(result: FinalResponse) -> Response {
+fn response_for_caller(Answer { result, repeated, .. }: Answer) -> Response {
     let unknown = |detail: String| Response::Failed(RequestError::Unknown(detail.into()));
-    match result.response {
-        Response::Failed(RequestError::Refused(detail)) if result.repeated => unknown(detail),
-        Response::Outcome(Outcome::AlreadyRevoked) if result.repeated => {
+    match result {
+        Err(RequestError::Refused(detail)) if repeated => unknown(detail),
+        Ok(Response::Outcome(Outcome::AlreadyRevoked)) if repeated => {
             unknown("the lease has been revoked, perhaps by an earlier copy of this request".to_owned())
         }
-        Response::Batch(results) if result.repeated => Response::Batch(
+        Ok(Response::Batch(results)) if repeated => Response::Batch(
             results.into_iter().map(|result| result.map_err(RequestError::into_unknown)).collect(),
         ),
-        response => response,
+        result => result.unwrap_or_else(Response::Failed),
     }
 }
 

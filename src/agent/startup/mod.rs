@@ -37,9 +37,9 @@ use super::{
     settings::AgentSettings,
 };
 use crate::{
-    error::{STILL_STARTING, StartError},
+    error::StartError,
     raft::Consensus,
-    rpc::{InitReply, RequestError},
+    rpc::{InitReply, RequestError, words::STILL_STARTING},
     runtime::{self, Either, Tasks, watch},
     storage::{IdentityStore, Journal, RecoveredState},
     transport::{LocalIdentity, Transport},

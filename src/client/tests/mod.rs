@@ -153,8 +153,8 @@ async fn client_sends_the_same_request_to_the_next_agent_after_each_kind_of_fail
         ok(),
     ]);
     let request = Request::Release { lease_id: crate::LeaseId::from_bits(5), exit_code: None };
-    let answer = client.ask(&request, LONG).await;
-    assert_eq!(answer.response, Response::Index(7));
+    let answer = client.ask(&request, LONG, None).await;
+    assert_eq!(answer.result, Ok(Response::Index(7)));
     assert!(answer.repeated);
     assert_eq!(called(&transport), ["a:1", "b:1", "c:1", "a:1", "b:1", "c:1"]);
     assert!(transport.calls.lock().unwrap().iter().all(|(_, sent)| *sent == request));
@@ -164,10 +164,10 @@ async fn client_sends_the_same_request_to_the_next_agent_after_each_kind_of_fail
 async fn error_says_whether_the_request_may_have_had_an_effect() {
     let error = async |result| {
         let (client, _) = new_client([result]);
-        match client.ask(&Request::AppliedIndex, SHORT).await.response {
-            Response::Failed(RequestError::Unavailable(_)) => "no effect",
-            Response::Failed(RequestError::Unknown(_)) => "unknown effect",
-            Response::Failed(RequestError::Refused(_)) => "refused",
+        match client.ask(&Request::AppliedIndex, SHORT, None).await.result {
+            Err(RequestError::Unavailable(_)) => "no effect",
+            Err(RequestError::Unknown(_)) => "unknown effect",
+            Err(RequestError::Refused(_)) => "refused",
             other => panic!("{other:?}"),
         }
     };
@@ -217,7 +217,7 @@ async fn waiting_request_moves_on_when_another_request_does() {
     let wait = Request::AwaitGrant { lease_id: crate::LeaseId::from_bits(5), timeout_ms: 60_000 };
     let waiting = runtime::spawn({
         let client = client.clone();
-        async move { client.ask(&wait, Duration::from_secs(120)).await.response }
+        async move { client.ask(&wait, Duration::from_secs(120), None).await.result.unwrap() }
     });
     while called(&transport).is_empty() {
         tokio::task::yield_now().await;

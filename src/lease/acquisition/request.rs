@@ -1,30 +1,24 @@
 //! The part of an [`Acquisition`] that gets the cluster's first answer, through the [queue](crate::lease::command_queue).
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use super::{AcquireReply, Acquisition, NO_TIMEOUT};
 use crate::{
     error::AcquireError,
     lease::{
         cancel_on_drop::CancelOnDrop,
-        command_queue::{Command, Reply},
+        command_queue::{Command, REPLY_DELAY_MAX, Reply, STALLED},
         requester::Answer,
     },
-    rpc::{BatchedRequest, RequestError},
+    rpc::{BatchedRequest, RequestError, Response},
     runtime::{self, lock},
-    state_machine::{Acquire, Outcome, Owner},
+    state_machine::{Acquire, Owner},
     types::{LeaseId, Moment, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
 /// Why an acquire was not sent in time, after agents have refused others.
 const NO_TURN: &str = "the cluster is overloaded, and this process's earlier acquires took all the time; send fewer at a time, or allow \
                        more time";
-
-/// The caller waits this much longer than its request, whose own timeout gives a better reason.
-const REPLY_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// How far the queue has come with the present attempt.
 #[derive(Default)]
@@ -108,8 +102,8 @@ impl Acquisition {
                 .err()
                 .map_or_else(|| self.timeout_error(), |failure| self.error_of(failure)));
         };
-        match answer.result {
-            Ok(outcome) => Ok(Some(AcquireReply { id: cancel.id, outcome, sent, repeated, cancel })),
+        match answer.result.and_then(Response::into_outcome) {
+            Ok(outcome) => Ok(Some(AcquireReply { outcome, sent, repeated, cancel })),
             // The next attempt waits for its turn again, and its ttl counts from then.
             Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
                 cancel.disarm();
@@ -128,16 +122,11 @@ impl Acquisition {
     }
 
     /// Keeps the time limit, also if the tasks of the queue don't run.
-    async fn reply_in_time(
-        &self,
-        mut reply: Reply,
-        has_to_wait: bool,
-    ) -> Result<Answer<Outcome>, AcquireError> {
+    async fn reply_in_time(&self, mut reply: Reply, has_to_wait: bool) -> Result<Answer, AcquireError> {
         // A first attempt that has its turn at once may use the time for the answer.
-        let wait = self.left_of(self.limit.wait).filter(|_| has_to_wait);
-        for is_last in [false, true] {
-            let rest = || self.left_of(self.limit.answer).map(|left| left.saturating_add(REPLY_DELAY_MAX));
-            let Some(time) = (if is_last { rest() } else { wait }) else { continue };
+        let for_turn = self.limit.wait.filter(|_| has_to_wait);
+        for limit in [for_turn, self.limit.answer.map(|limit| limit.saturating_add(REPLY_DELAY_MAX))] {
+            let Some(time) = self.left_of(limit) else { continue };
             if let Ok(answer) = runtime::timeout(time, &mut reply).await {
                 return answer.map_err(|_| self.stop_error());
             }
@@ -149,14 +138,7 @@ impl Acquisition {
                 return Err(self.error_without_turn());
             }
         }
-        Err(self.error_of(RequestError::Unknown("the tasks of this agent or client were stalled".into())))
-    }
-
-    fn stop_error(&self) -> AcquireError {
-        let reason = self.context.requester.stop_reason();
-        self.error_of(RequestError::Stopped(
-            reason.unwrap_or_else(|| "it accepts no new requests".to_owned()),
-        ))
+        Err(self.error_of(RequestError::Unknown(STALLED.into())))
     }
 
     /// The time is over before the request was sent.

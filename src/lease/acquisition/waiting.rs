@@ -6,7 +6,7 @@ use super::{Acquisition, Attempt, OnWait, SHORT_WAIT};
 use crate::{
     error::AcquireError,
     lease::cancel_on_drop::CancelOnDrop,
-    rpc::{Call, QueueStatus, RequestError},
+    rpc::{Call, QueueStatus},
     runtime::{self, Either},
     types::{LeaseId, Moment, floor_ms},
 };
@@ -75,9 +75,7 @@ impl Acquisition {
                     continue;
                 }
                 Ok(QueueStatus::Unknown) => continue,
-                Err(RequestError::Unavailable(detail) | RequestError::Unknown(detail))
-                    if !answer.is_unexpected =>
-                {
+                Err(detail) if detail.is_transient() => {
                     tracing::debug!(name = %self.name, %detail, "could not ask for the position in the queue; trying again");
                     continue;
                 }

@@ -15,10 +15,10 @@ use super::{Command, CommandQueue, Lane, Queued, Wave};
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     lease::requester::Answer,
-    rpc::{BatchedRequest, Call, RequestError},
-    runtime::{self, BoxFuture, Stopwatch},
-    state_machine::{Outcome, Owner},
-    types::limits::BATCHED_REQUESTS_MAX,
+    rpc::{BatchedRequest, Call, RequestError, Responses},
+    runtime::{self, BoxFuture, Either, Stopwatch},
+    state_machine::Owner,
+    types::limits::{BATCHED_REQUESTS_MAX, RENEW_MAX},
 };
 
 /// The longest time for which a batch goes on after one of its callers has given up.
@@ -28,28 +28,17 @@ const TIME_DIFFERENCE_MAX: Duration = Duration::from_millis(10);
 
 /// See the module's documentation.
 pub(super) struct Batch {
-    flight: Flight,
-    commands: Vec<Queued>,
-}
-
-/// Counts commands as in flight, until it is dropped.
-struct Flight {
     queue: Arc<CommandQueue>,
     lane: Lane,
-    commands: usize,
+    commands: Vec<Queued>,
+    /// This many commands count as in flight, until the batch is dropped.
+    in_flight: usize,
 }
 
-impl Drop for Flight {
+impl Drop for Batch {
     fn drop(&mut self) {
-        self.queue.end_flight(self.lane, self.commands);
+        self.queue.end_flight(self.lane, self.in_flight);
     }
-}
-
-/// A command that has its request.
-struct Sent {
-    queued: Queued,
-    request: BatchedRequest,
-    may_have_effect: bool,
 }
 
 impl Queued {
@@ -65,7 +54,7 @@ impl Queued {
     /// Releases have a class of their own in the admission, so they share no request with acquires.
     fn is_release(&self) -> bool {
         match &self.command {
-            Command::Admitted(request) => matches!(**request, BatchedRequest::Release { .. }),
+            Command::Ready(request) => matches!(**request, BatchedRequest::Release { .. }),
             command => matches!(command, Command::Release(..)),
         }
     }
@@ -77,7 +66,15 @@ impl Queued {
             && other.fits_batch()
     }
 
-    fn finish(self, answer: Answer<Outcome>, wave: Option<Arc<Wave>>) {
+    fn finish(self, mut answer: Answer, wave: Option<Arc<Wave>>) {
+        if self.may_have_effect && !answer.is_for_old_cluster {
+            answer.result = answer.result.map_err(|failure| match failure {
+                RequestError::Unavailable(detail) => RequestError::Unknown(detail),
+                failure => failure,
+            });
+        }
+        // As between two attempts of one request: after the clock went back, no ttl may count from the first copy (rule L1).
+        answer.repeated |= self.may_have_effect || self.deadline.clock_went_back();
         if let (Command::Release(release, _), Err(error)) = (&self.command, &answer.result) {
             let name = release.name().map(tracing::field::display);
             tracing::debug!(name, %error, "a lease was not released; it expires within its ttl");
@@ -88,28 +85,18 @@ impl Queued {
     }
 }
 
-impl Sent {
-    fn finish(self, answer: Answer<Outcome>, wave: Option<Arc<Wave>>) {
-        let mut answer = if self.may_have_effect { answer.after_unknown_attempt() } else { answer };
-        // As between two attempts of one request: after the clock went back, no ttl may count from the first copy (rule L1).
-        answer.repeated |= self.queued.deadline.clock_went_back();
-        self.queued.finish(answer, wave);
-    }
-}
-
 /// How long to send these commands in one request. One alone has all its time, because it ends when its caller gives up.
-fn timeout_of<'a>(commands: impl ExactSizeIterator<Item = &'a Queued>) -> Duration {
-    let is_alone = commands.len() == 1;
-    let times = commands.map(|command| command.deadline.last_remaining());
+fn timeout_of(commands: &[Queued]) -> Duration {
+    let times = commands.iter().map(|command| command.deadline.last_remaining());
     let (shortest, longest) =
         times.fold((Duration::MAX, Duration::ZERO), |(least, most), time| (least.min(time), most.max(time)));
     let end_together =
         longest < BATCH_TIME_MAX && longest.saturating_sub(shortest) <= 2 * TIME_DIFFERENCE_MAX;
-    if is_alone || end_together { longest } else { shortest.min(ANSWER_TIME_MAX) }
+    if commands.len() == 1 || end_together { longest } else { shortest.min(ANSWER_TIME_MAX) }
 }
 
 /// Resolves when no caller waits for these commands any more.
-async fn all_given_up(commands: impl Iterator<Item = &mut Queued>) {
+async fn all_given_up(commands: &mut [Queued]) {
     for queued in commands {
         if matches!(queued.command, Command::Release(..)) {
             std::future::pending::<()>().await;
@@ -122,172 +109,144 @@ impl Batch {
     /// Divides commands that count as in flight into batches.
     pub(super) fn divide(queue: &Arc<CommandQueue>, lane: Lane, commands: Vec<Queued>) -> Vec<Self> {
         let now = queue.requester.clock().now();
-        let size_max = if queue.requester.takes_batches() { BATCHED_REQUESTS_MAX } else { 1 };
-        let (mut batches, capacity) = (Vec::<Self>::new(), commands.len().min(size_max));
+        let size_max = match lane {
+            Lane::Renewals => RENEW_MAX,
+            _ if queue.requester.takes_batches() => BATCHED_REQUESTS_MAX,
+            _ => 1,
+        };
+        let (mut batches, capacity) = (Vec::<Self>::new(), commands.len().min(BATCHED_REQUESTS_MAX));
         for mut command in commands {
             command.deadline.remaining(now);
             let has_room = |batch: &&mut Self| {
                 batch.commands.len() < size_max && batch.commands[0].can_share_with(&command)
             };
             if let Some(batch) = batches.iter_mut().rev().take(BATCHED_REQUESTS_MAX).find(has_room) {
-                batch.flight.commands += 1;
+                batch.in_flight += 1;
                 batch.commands.push(command);
             } else {
                 let mut commands = Vec::with_capacity(capacity);
                 commands.push(command);
-                batches.push(Self { flight: Flight { queue: queue.clone(), lane, commands: 1 }, commands });
+                batches.push(Self { queue: queue.clone(), lane, commands, in_flight: 1 });
             }
         }
         batches
     }
 
     /// Sends the commands until each is answered, given up, or out of time.
-    pub(super) async fn send(self) {
-        let Self { flight, mut commands } = self;
-        let queue = &flight.queue;
-        let mut origin = None;
-        if flight.lane == Lane::Acquires {
-            origin = queue.read_origin(&mut commands).await;
-        }
-        let now = queue.requester.clock().now();
-        let begin = |queued: Queued| {
-            let request = match &queued.command {
-                Command::Acquire(acquisition) => {
-                    let (owner, seen) = origin.clone()?;
-                    BatchedRequest::Acquire(acquisition.begin_request(owner, seen, now)?)
-                }
-                Command::Release(release, exit_code) => {
-                    BatchedRequest::Release { lease_id: release.lease_id(), exit_code: *exit_code }
-                }
-                Command::Admitted(request) => (**request).clone(),
-            };
-            Some(Sent { queued, request, may_have_effect: false })
-        };
-        let commands = commands.into_iter().filter_map(begin).collect();
-        queue.send_until_answered(commands).await;
+    pub(super) async fn send(mut self) {
+        self.queue.send_until_answered(std::mem::take(&mut self.commands)).await;
     }
 }
 
 impl CommandQueue {
-    /// The owner and the index `seen` for these acquires. If it returns `None`, they have their errors.
-    async fn read_origin(&self, acquires: &mut Vec<Queued>) -> Option<(Owner, u64)> {
-        let requester = &*self.requester;
-        while !acquires.is_empty() {
-            // Read before the index. So an index of one cluster never comes with a node id of the next one.
-            let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
-            let (timeout, began, began_at) =
-                (timeout_of(acquires.iter()), Stopwatch::start(), requester.clock().now());
-            let index = self.index.read(requester, owner.node, timeout);
-            let failure = match runtime::select2(index, all_given_up(acquires.iter_mut())).await {
-                runtime::Either::First(Ok(seen)) => return Some((owner, seen)),
-                // Reading the index has no effect.
-                runtime::Either::First(Err(RequestError::Unknown(detail))) => {
-                    RequestError::Unavailable(detail)
-                }
-                runtime::Either::First(Err(failure)) => failure,
-                runtime::Either::Second(()) => return None,
+    async fn send_until_answered(&self, mut commands: Vec<Queued>) {
+        loop {
+            let (began, began_at) = (Stopwatch::start(), self.requester.clock().now());
+            commands.retain_mut(|queued| {
+                queued.deadline.remaining(began_at);
+                !queued.is_given_up()
+            });
+            if commands.is_empty() {
+                return;
+            }
+            let (timeout, count) = (timeout_of(&commands), commands.len());
+            let Some(Answer { result, repeated, is_for_old_cluster }) =
+                self.send_once(&mut commands, timeout).await
+            else {
+                continue;
             };
+            let now = self.requester.clock().now();
             // The stopwatch misses a suspend, and the clock may have gone back.
-            let now = requester.clock().now();
             let has_timed_out = began.elapsed().max(now.since(began_at)) >= timeout / 2;
-            for mut acquire in std::mem::take(acquires) {
-                let has_more_time = acquire.deadline.last_remaining() > timeout;
-                if has_timed_out && has_more_time && acquire.deadline.remaining(now).is_some() {
-                    acquires.push(acquire);
+            let (is_answered, mut goes_alone) = (result.is_ok(), false);
+            let wave = (is_answered && count > 1).then(|| self.begin_wave());
+            let results = result.unwrap_or_else(|failure| vec![Err(failure); count]);
+            for (mut queued, result) in std::mem::take(&mut commands).into_iter().zip(results) {
+                let has_more_time = queued.deadline.last_remaining() > timeout;
+                let has_time = queued.deadline.remaining(now).is_some();
+                let goes_on = match &result {
+                    Ok(_) => false,
+                    // Never all of them, because that is a failure of the request (`Response::into_result`).
+                    Err(failure) if is_answered => !matches!(failure, RequestError::Refused(_)),
+                    Err(failure) if is_for_old_cluster || matches!(failure, RequestError::Stopped(_)) => {
+                        false
+                    }
+                    // The caller begins again with another lease id, unless this one may have been granted.
+                    Err(failure) if failure.is_overload() => has_time && queued.may_have_effect,
+                    Err(failure) if has_timed_out && !matches!(failure, RequestError::Refused(_)) => {
+                        has_time && has_more_time
+                    }
+                    // An agent of an older release refuses a whole batch for one command, or every batch of a client.
+                    Err(_) => {
+                        goes_alone = count > 1;
+                        goes_alone
+                    }
+                };
+                if goes_on {
+                    queued.may_have_effect |= repeated
+                        || matches!(result, Err(RequestError::Unknown(_) | RequestError::Stopped(_)));
+                    commands.push(queued);
                 } else {
-                    acquire.finish(Answer::new(Err(failure.clone()), false), None);
+                    queued.finish(Answer { result, repeated, is_for_old_cluster }, wave.clone());
                 }
             }
-        }
-        None
-    }
-
-    async fn send_until_answered(&self, mut commands: Vec<Sent>) {
-        while !commands.is_empty() {
-            let now = self.requester.clock().now();
-            commands.retain_mut(|sent| {
-                sent.queued.deadline.remaining(now);
-                !sent.queued.is_given_up()
-            });
-            let (timeout, began) = (timeout_of(commands.iter().map(|sent| &sent.queued)), Stopwatch::start());
-            let call = match commands.as_slice() {
-                [] => return,
-                [only] => Call::single(only.request.clone()),
-                all => Call::batch(all.iter().map(|sent| sent.request.clone()).collect()),
-            };
-            let given_up = all_given_up(commands.iter_mut().map(|sent| &mut sent.queued));
-            let runtime::Either::First(answer) =
-                runtime::select2(call.send(&*self.requester, timeout), given_up).await
-            else {
-                return;
-            };
-            let (count, Answer { result, repeated, is_for_old_cluster, .. }) = (commands.len(), answer);
-            let failure = match result {
-                Ok(results) if results.len() == count => {
-                    commands = self.finish_answered(commands, results, repeated);
-                    continue;
-                }
-                Ok(results) => {
-                    RequestError::Unknown(format!("{} results for {count} requests", results.len()).into())
-                }
-                Err(failure) => failure,
-            };
-            let may_have_effect = repeated || matches!(failure, RequestError::Unknown(_));
-            let is_final = is_for_old_cluster || matches!(failure, RequestError::Stopped(_));
-            let has_timed_out =
-                began.elapsed() >= timeout / 2 && !matches!(failure, RequestError::Refused(_));
-            if count > 1 && !is_final && !has_timed_out && !failure.is_overload() {
-                commands.iter_mut().for_each(|sent| sent.may_have_effect |= may_have_effect);
+            if goes_alone {
                 return self.send_each_alone(commands).await;
             }
-            let now = self.requester.clock().now();
-            for mut sent in std::mem::take(&mut commands) {
-                let deadline = &mut sent.queued.deadline;
-                // After an overload, the caller begins again with another lease id, unless this one may have been granted.
-                let goes_on = match failure.is_overload() {
-                    true => sent.may_have_effect,
-                    false => has_timed_out && deadline.last_remaining() > timeout,
-                };
-                if !is_final && goes_on && deadline.remaining(now).is_some() {
-                    sent.may_have_effect |= may_have_effect;
-                    commands.push(sent);
-                } else {
-                    sent.finish(
-                        Answer { is_for_old_cluster, ..Answer::new(Err(failure.clone()), repeated) },
-                        None,
-                    );
+        }
+    }
+
+    /// Sends one request for the commands, which are of one lane. Acquires first need their lease ids. Returns `None` if it has drawn those, or if all
+    /// callers have given up.
+    async fn send_once(&self, commands: &mut Vec<Queued>, timeout: Duration) -> Option<Answer<Responses>> {
+        let (mut requests, mut renewals) = (Vec::with_capacity(commands.len()), Vec::new());
+        for queued in commands.iter() {
+            match queued.command {
+                Command::Acquire(_) => {
+                    let failure = self.draw_lease_ids(commands, timeout).await.err();
+                    return failure.map(|failure| Answer::new(Err(failure), false));
                 }
+                Command::Release(ref release, exit_code) => {
+                    requests.push(BatchedRequest::Release { lease_id: release.lease_id(), exit_code });
+                }
+                Command::Renew(id) => renewals.push(id),
+                Command::Ready(ref request) => requests.push((**request).clone()),
             }
+        }
+        let call = if renewals.is_empty() { Call::commands(requests) } else { Call::renewals(renewals) };
+        match runtime::select2(call.send(&*self.requester, timeout), all_given_up(commands)).await {
+            Either::First(answer) => Some(answer),
+            Either::Second(()) => None,
         }
     }
 
-    /// Passes the results on. Returns the commands that may succeed at another attempt: never all, because that is a
-    /// [failure](crate::rpc::Response::into_result) of the request.
-    fn finish_answered(
+    /// Reads the index `seen` and the clock, and makes these acquires ready. Takes out those that were given up.
+    async fn draw_lease_ids(
         &self,
-        commands: Vec<Sent>,
-        results: Vec<Result<Outcome, RequestError>>,
-        repeated: bool,
-    ) -> Vec<Sent> {
-        let (now, mut again) = (self.requester.clock().now(), Vec::new());
-        let wave = (commands.len() > 1).then(|| self.begin_wave());
-        for (mut sent, result) in commands.into_iter().zip(results) {
-            sent.queued.deadline.remaining(now);
-            if matches!(result, Ok(_) | Err(RequestError::Refused(_))) {
-                sent.finish(Answer::new(result, repeated), wave.clone());
-            } else {
-                sent.may_have_effect |=
-                    repeated || matches!(result, Err(RequestError::Unknown(_) | RequestError::Stopped(_)));
-                again.push(sent);
-            }
-        }
-        again
+        acquires: &mut Vec<Queued>,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let requester = &*self.requester;
+        // Read before the index. So an index of one cluster never comes with a node id of the next one.
+        let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
+        let index = self.index.read(requester, owner.node, timeout);
+        let Either::First(seen) = runtime::select2(index, all_given_up(acquires)).await else {
+            return Ok(());
+        };
+        let seen = seen.map_err(RequestError::of_read)?;
+        let now = requester.clock().now();
+        acquires.retain_mut(|queued| {
+            let Command::Acquire(acquisition) = &queued.command else { return true };
+            let Some(acquire) = acquisition.begin_request(owner.clone(), seen, now) else { return false };
+            queued.command = Command::Ready(Box::new(BatchedRequest::Acquire(acquire)));
+            true
+        });
+        Ok(())
     }
 
-    /// An agent of an older release refuses a whole batch for one command, or every batch of a client.
-    fn send_each_alone(&self, commands: Vec<Sent>) -> BoxFuture<'_, ()> {
+    fn send_each_alone(&self, commands: Vec<Queued>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            join_all(commands.into_iter().map(|sent| self.send_until_answered(vec![sent]))).await;
+            join_all(commands.into_iter().map(|queued| self.send_until_answered(vec![queued]))).await;
         })
     }
 }

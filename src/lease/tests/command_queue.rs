@@ -10,9 +10,9 @@ use crate::{
     ClusterHandle, Lease, Timing,
     error::AcquireError,
     lease::{Renewer, UsualAnswers},
-    rpc::Cause,
+    rpc::{Cause, RenewRejection, Response},
     runtime::{Host, Stopwatch, Tasks, clock::Clock},
-    state_machine::Acquire,
+    state_machine::{Acquire, Outcome},
     types::{AgentName, NodeId, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
@@ -23,7 +23,7 @@ const GRANTED: Outcome = Outcome::Granted { token: Token::new(1) };
 struct Asked {
     request: Request,
     timeout: Duration,
-    answer: oneshot::Sender<FinalResponse>,
+    answer: oneshot::Sender<Answer>,
 }
 
 impl Asked {
@@ -43,7 +43,7 @@ impl Asked {
     }
 
     fn respond(self, response: Response) {
-        self.answer.send(FinalResponse::new(response, false)).unwrap();
+        self.answer.send(Answer::new(response.into_result(), false)).unwrap();
     }
 
     fn grant(self) {
@@ -101,10 +101,15 @@ impl Requester for Scripted {
         Box::pin(async { Ok(7) })
     }
 
-    fn ask<'a>(&'a self, request: &'a Request, timeout: Duration) -> BoxFuture<'a, FinalResponse> {
+    fn ask<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Duration,
+        _: Option<Duration>,
+    ) -> BoxFuture<'a, Answer> {
         let (answer, response) = oneshot::channel();
         drop(self.asked.try_send(Asked { request: request.clone(), timeout, answer }));
-        Box::pin(async { response.await.unwrap_or_else(|_| FinalResponse::new(Response::Done, false)) })
+        Box::pin(async { response.await.unwrap_or_else(|_| Answer::new(Ok(Response::Done), false)) })
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
@@ -326,4 +331,26 @@ async fn all_acquires_fail_when_the_process_stops_and_only_the_sent_ones_may_hav
         Vec::from_iter(errors.iter().map(AcquireError::has_unknown_effect)),
         [true, true, false, false]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_share_a_message_that_is_sent_after_their_calls_and_wait_for_no_other_one() {
+    let mut harness = Harness::new(1);
+    let _unanswered = (harness.begin('a', None), harness.only("a").await);
+    let queue = harness.handle.context.queue.clone();
+    let ids = Vec::from_iter((0..100).map(LeaseId::from_bits));
+    let mut renewals = Box::pin(join_all(ids.iter().map(|id| queue.renew(*id, SECOND))));
+    assert!(runtime::timeout(WAVE_TIME_MAX, renewals.as_mut()).await.is_err());
+    let first = harness.only("").await;
+    assert_eq!(first.request, Request::Renew { leases: ids.clone() });
+
+    let mut later = Box::pin(queue.renew(ids[0], SECOND));
+    assert!(later.as_mut().now_or_never().is_none());
+    harness.only("").await.respond(Response::Renewed(Vec::new()));
+    assert!(!later.await.unwrap_err().is_transient(), "the response lacks its result");
+
+    let mut results = vec![RenewResult::Extended; 100];
+    results[7] = RenewResult::Rejected(RenewRejection::Expiring);
+    first.respond(Response::Renewed(results.clone()));
+    assert_eq!(renewals.await, Vec::from_iter(results.into_iter().map(Ok)));
 }

@@ -300,7 +300,12 @@ async fn log_with_many_commands_in_few_entries_is_compacted_and_keeps_its_indexe
     let cancel =
         Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: crate::LeaseId::from_bits(1) } };
     for _ in 0..10 {
-        assert!(within_10_s(consensus.propose_all(vec![cancel.clone(); 50])).await.iter().all(Result::is_ok));
+        assert!(
+            within_10_s(consensus.propose_all::<ConsensusError>(vec![Ok(cancel.clone()); 50]))
+                .await
+                .iter()
+                .all(Result::is_ok)
+        );
     }
     let last_entry = replica.read().entry();
     assert_eq!((last_entry, consensus.index_of(last_entry)), (first + 10, first + 500));
@@ -456,7 +461,11 @@ async fn one_more_batch_starts_beside_a_large_one() {
     form_cluster(&consensus).await;
     assert_eq!(within_10_s(consensus.propose(bootstrap(7))).await, Ok(Outcome::Bootstrapped));
 
-    let large = || consensus.propose_all(vec![bootstrap(9); 64]).map(|mut results| results.remove(0));
+    let large = || {
+        consensus
+            .propose_all::<ConsensusError>(vec![Ok(bootstrap(9)); 64])
+            .map(|mut results| results.remove(0))
+    };
     let entries = journal.appended.load(Ordering::Relaxed);
     journal.stall_with(large()).await;
     journal.stall_with(large()).await;

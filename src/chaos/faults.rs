@@ -150,7 +150,8 @@ pub enum Fault {
     Throttle(Target, Duration),
     /// Each agent needs this time for each message that it gets, and as much again for each 64 bytes from a member. It takes one at a time.
     SlowProcessors(Duration),
-    /// The leader is killed when it has done half of its next change of voters, and restarted two seconds later.
+    /// The leader is killed when it has done half of its next change of voters, and restarted two seconds later. Both happen within
+    /// the fault's duration: without a change in that time, it does nothing.
     CrashInChangeOfVoters,
 }
 

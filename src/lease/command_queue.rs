@@ -5,7 +5,7 @@
 //! future is not polled holds nothing up. Concurrent acquires may reach the queue of a name in any order.
 //!
 //! The callers that one answer wakes usually add their next commands at once, on other threads. A task that took those as they come would
-//! send a few at a time. So it waits for a moment, until these callers have their replies ([`Wave`]) or a batch is full.
+//! send a few at a time. So it waits for a moment, until these callers have their replies ([`Wave`]) or a batch is full. Renewals don't wait for that.
 //!
 //! Commands wait in four lanes, so that none waits behind another kind:
 //!
@@ -244,6 +244,9 @@ impl CommandQueue {
     /// Lets the callers add their commands that are about to.
     async fn wait_for_wave(&self, lane: Lane) {
         let state = || lock(&self.lanes[lane as usize]);
+        if lane == Lane::Renewals {
+            return runtime::yield_now().await;
+        }
         if state().in_flight > 0 {
             runtime::yield_now().await;
         }

@@ -1,6 +1,9 @@
 //! The part of an [`Acquisition`] that gets the cluster's first answer, through the [queue](crate::lease::command_queue).
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use super::{AcquireReply, Acquisition, NO_TIMEOUT};
 use crate::{
@@ -125,8 +128,8 @@ impl Acquisition {
     async fn reply_in_time(&self, mut reply: Reply, has_to_wait: bool) -> Result<Answer, AcquireError> {
         // A first attempt that has its turn at once may use the time for the answer.
         let for_turn = self.limit.wait.filter(|_| has_to_wait);
-        for limit in [for_turn, self.limit.answer.map(|limit| limit.saturating_add(REPLY_DELAY_MAX))] {
-            let Some(time) = self.left_of(limit) else { continue };
+        for (limit, delay) in [(for_turn, Duration::ZERO), (self.limit.answer, REPLY_DELAY_MAX)] {
+            let Some(time) = self.left_of(limit).map(|left| left.saturating_add(delay)) else { continue };
             if let Ok(answer) = runtime::timeout(time, &mut reply).await {
                 return answer.map_err(|_| self.stop_error());
             }

@@ -134,14 +134,13 @@ impl Batch {
 
     /// Sends the commands until each is answered, given up, or out of time.
     pub(super) async fn send(mut self) {
-        self.queue.send_until_answered(std::mem::take(&mut self.commands)).await;
+        let commands = std::mem::take(&mut self.commands);
+        self.send_until_answered(commands).await;
     }
-}
 
-impl CommandQueue {
     async fn send_until_answered(&self, mut commands: Vec<Queued>) {
         loop {
-            let (began, began_at) = (Stopwatch::start(), self.requester.clock().now());
+            let (began, began_at) = (Stopwatch::start(), self.queue.requester.clock().now());
             commands.retain_mut(|queued| {
                 queued.deadline.remaining(began_at);
                 !queued.is_given_up()
@@ -155,15 +154,17 @@ impl CommandQueue {
             else {
                 continue;
             };
-            let now = self.requester.clock().now();
+            let now = self.queue.requester.clock().now();
             // The stopwatch misses a suspend, and the clock may have gone back.
             let has_timed_out = began.elapsed().max(now.since(began_at)) >= timeout / 2;
             let (is_answered, mut goes_alone) = (result.is_ok(), false);
-            let wave = (is_answered && count > 1).then(|| self.begin_wave());
+            let wave =
+                (is_answered && count > 1 && self.lane != Lane::Renewals).then(|| self.queue.begin_wave());
             let results = result.unwrap_or_else(|failure| vec![Err(failure); count]);
             for (mut queued, result) in std::mem::take(&mut commands).into_iter().zip(results) {
                 let has_more_time = queued.deadline.last_remaining() > timeout;
                 let has_time = queued.deadline.remaining(now).is_some();
+                let is_sent_acquire = matches!(queued.command, Command::Ready(_)) && !queued.is_release();
                 let goes_on = match &result {
                     Ok(_) => false,
                     // Never all of them, because that is a failure of the request (`Response::into_result`).
@@ -172,7 +173,9 @@ impl CommandQueue {
                         false
                     }
                     // The caller begins again with another lease id, unless this one may have been granted.
-                    Err(failure) if failure.is_overload() => has_time && queued.may_have_effect,
+                    Err(failure) if failure.is_overload() && is_sent_acquire => {
+                        has_time && queued.may_have_effect
+                    }
                     Err(failure) if has_timed_out && !matches!(failure, RequestError::Refused(_)) => {
                         has_time && has_more_time
                     }
@@ -196,8 +199,8 @@ impl CommandQueue {
         }
     }
 
-    /// Sends one request for the commands, which are of one lane. Acquires first need their lease ids. Returns `None` if it has drawn those, or if all
-    /// callers have given up.
+    /// Sends one request for the commands, which are of one lane. Acquires first need their lease ids. Returns `None` if it has
+    /// drawn those, or if all callers have given up.
     async fn send_once(&self, commands: &mut Vec<Queued>, timeout: Duration) -> Option<Answer<Responses>> {
         let (mut requests, mut renewals) = (Vec::with_capacity(commands.len()), Vec::new());
         for queued in commands.iter() {
@@ -214,7 +217,7 @@ impl CommandQueue {
             }
         }
         let call = if renewals.is_empty() { Call::commands(requests) } else { Call::renewals(renewals) };
-        match runtime::select2(call.send(&*self.requester, timeout), all_given_up(commands)).await {
+        match runtime::select2(call.send(&*self.queue.requester, timeout), all_given_up(commands)).await {
             Either::First(answer) => Some(answer),
             Either::Second(()) => None,
         }
@@ -226,10 +229,10 @@ impl CommandQueue {
         acquires: &mut Vec<Queued>,
         timeout: Duration,
     ) -> Result<(), RequestError> {
-        let requester = &*self.requester;
+        let requester = &*self.queue.requester;
         // Read before the index. So an index of one cluster never comes with a node id of the next one.
         let owner = Owner { agent: requester.agent_name().clone(), node: requester.node_id() };
-        let index = self.index.read(requester, owner.node, timeout);
+        let index = self.queue.index.read(requester, owner.node, timeout);
         let Either::First(seen) = runtime::select2(index, all_given_up(acquires)).await else {
             return Ok(());
         };

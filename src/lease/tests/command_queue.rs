@@ -68,6 +68,8 @@ struct Scripted {
     clock: Arc<dyn Clock>,
     name: AgentName,
     acquires_max: AtomicUsize,
+    /// This many reads of the index find the agent overloaded for all of their time.
+    busy_reads: AtomicUsize,
     asked: mpsc::Sender<Asked>,
     tasks: Tasks,
 }
@@ -97,8 +99,15 @@ impl Requester for Scripted {
         UsualAnswers::default()
     }
 
-    fn applied_index(&self, _: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
-        Box::pin(async { Ok(7) })
+    fn applied_index(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, RequestError>> {
+        Box::pin(async move {
+            if self.busy_reads.load(Ordering::Relaxed) == 0 {
+                return Ok(7);
+            }
+            self.busy_reads.fetch_sub(1, Ordering::Relaxed);
+            runtime::sleep(timeout).await;
+            Err(RequestError::Unavailable(Cause::Overloaded.with("busy")))
+        })
     }
 
     fn ask<'a>(
@@ -134,8 +143,9 @@ impl Harness {
         let (clock, (sender, asked)): (Arc<dyn Clock>, _) =
             (Arc::new(PausedClock(Stopwatch::start())), mpsc::channel(64));
         let (renewer, name) = (Renewer::new(clock.clone(), Host::default()), AgentName::literal("a"));
-        let acquires_max = acquires_max.into();
-        let requester = Arc::new(Scripted { clock, name, acquires_max, asked: sender, tasks: Tasks::new() });
+        let (acquires_max, busy_reads) = (acquires_max.into(), 0.into());
+        let requester =
+            Arc::new(Scripted { clock, name, acquires_max, busy_reads, asked: sender, tasks: Tasks::new() });
         Self { handle: ClusterHandle::new(requester.clone(), renewer), requester, asked }
     }
 
@@ -353,4 +363,14 @@ async fn renewals_share_a_message_that_is_sent_after_their_calls_and_wait_for_no
     results[7] = RenewResult::Rejected(RenewRejection::Expiring);
     first.respond(Response::Renewed(results.clone()));
     assert_eq!(renewals.await, Vec::from_iter(results.into_iter().map(Ok)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquires_without_a_limit_outlast_an_agent_that_is_too_busy_for_their_index() {
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    harness.requester.busy_reads.store(2, Ordering::Relaxed);
+    let acquires = harness.begin_all("ab");
+    runtime::sleep(BATCH_TIME_MAX).await;
+    harness.only("ab").await.grant();
+    assert!(join_all(acquires).await.iter().all(Result::is_ok));
 }

@@ -354,13 +354,14 @@ impl ConnectionHandler {
         let (call_id, within) = (frame.call_id, frame.within());
         let (handler, caller) = (Arc::clone(&self.handler), Arc::clone(&self.caller));
         let mut request = request_future(handler, caller, frame.method, frame.payload, within);
+        let permits = (in_flight_permit, bytes_permit);
         match start_request(&mut request).await {
-            Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome, ()).await,
+            Poll::Ready(outcome) => respond(&self.frames, &self.slot, call_id, outcome, permits).await,
             Poll::Pending => {
                 let (frames, slot) = (self.frames.clone(), Arc::clone(&self.slot));
                 let rest = async move {
                     let outcome = request.await;
-                    let _ = respond(&frames, &slot, call_id, outcome, (in_flight_permit, bytes_permit)).await;
+                    let _ = respond(&frames, &slot, call_id, outcome, permits).await;
                 };
                 // Heartbeats and log entries mostly come one at a time. A task for each would wake another thread before
                 // the entry goes to the disk.

@@ -149,7 +149,9 @@ impl AcquireBody {
             (ModeName::Permits, Some(of)) => {
                 Ok(Mode::Permits { of: u32::try_from(of.0).unwrap_or(u32::MAX) })
             }
-            _ => Err(Problem::invalid("the mode `permits`, and no other, needs the number of `permits`")),
+            _ => Err(Problem::invalid(
+                r#"a semaphore needs both `"mode": "permits"` and the number of `permits`"#,
+            )),
         }
     }
 }

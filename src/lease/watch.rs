@@ -104,6 +104,9 @@ impl Watch {
     /// Reports the changes after this log index, instead of those from now on. So a new watch can continue where
     /// another one stopped, even at another agent.
     ///
+    /// The changes of one command have the same index: a release and the grant to the next waiter, or the names of a set. If a
+    /// program may have stopped between them, it continues after `index - 1`, and gets some of them again.
+    ///
     /// If the cluster has not reached the index, the index may come from another cluster. Then the watch reports the current
     /// leases after some seconds, marked as `lagged`.
     pub fn since(self, index: u64) -> Self {

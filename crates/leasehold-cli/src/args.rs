@@ -311,7 +311,7 @@ pub(crate) struct WatchArgs {
     /// Watch all names that begin with this
     #[arg(long, conflicts_with = "name")]
     pub(crate) prefix: Option<String>,
-    /// Start after this log index, to continue an earlier watch [default: now]
+    /// Start after this log index, to continue an earlier watch; several changes can have one index [default: now]
     #[arg(long, value_name = "INDEX")]
     pub(crate) since: Option<u64>,
     /// First print the leases that are held now

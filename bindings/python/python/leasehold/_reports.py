@@ -167,7 +167,11 @@ class Change:
     """A change of a name. Fields that a kind of change doesn't have are `None`."""
 
     index: int
-    """Increases with each change in the cluster. To continue after it, call `watch(..., since=index)`."""
+    """Increases with each command in the cluster. To continue after it, call `watch(..., since=index)`.
+
+    The changes of one command have the same index, such as a release and the grant to the next waiter. If you may have
+    stopped between them, continue after `index - 1`; some of them then come again.
+    """
     kind: ChangeKind
     """The kind of change. The first can be `current_leases`, and also a later one after a long interruption."""
     name: str | None

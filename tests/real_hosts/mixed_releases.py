@@ -49,6 +49,13 @@ class MixedCluster:
 
     def arrange(self, leading: Path, other_members: int) -> None:
         """Afterwards the leader runs this program, and so many followers run the other one."""
+        # On a loaded machine, a restart can cause an election, which any member may win.
+        for _ in range(3):
+            if self.try_to_arrange(leading, other_members):
+                return
+        raise AssertionError(f"in three attempts, no member with {leading} stayed the leader")
+
+    def try_to_arrange(self, leading: Path, other_members: int) -> bool:
         other = self.new if leading == self.old else self.old
         wanted = {0: leading, 1: leading, 2: other}
         for index in sorted(AGENTS, key=lambda index: wanted[index] != self.old):
@@ -56,9 +63,9 @@ class MixedCluster:
                 self.restart(index, wanted[index])
         if self.cluster.leader() == 2:
             self.restart(2, other)
-        if other_members == 2:
-            self.restart(1 - self.cluster.leader(), other)
-        assert self.programs[self.cluster.leader()] == leading
+        if other_members == 2 and (leader := self.cluster.leader()) != 2:
+            self.restart(1 - leader, other)
+        return self.programs[self.cluster.leader()] == leading
 
     def lose_leader(self, fault: str) -> None:
         cluster = self.cluster

@@ -87,14 +87,16 @@ def test_lease_of_a_greenlet_is_left_to_expire(client: Client, name: str, run: R
 
 
 def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, other: Client, name: str) -> None:
-    may_end = threading.Event()
+    may_end, entered = threading.Event(), []
 
     def in_thread() -> None:
         with client.lock(f"{name}/thread", ttl=LONG):
+            entered.append("thread")
             may_end.wait()
 
     async def in_task() -> None:
         async with client.lock(f"{name}/task", ttl=LONG):
+            entered.append("task")
             try:
                 await asyncio.Event().wait()
             finally:
@@ -104,7 +106,8 @@ def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, othe
         blocks = [asyncio.wrap_future(pool.submit(in_thread)), asyncio.create_task(in_task())]
         try:
             await asyncio.wrap_future(pool.submit(client.lock(f"{name}/idle thread", ttl=LONG).acquire))
-            await asyncio.to_thread(wait_until, lambda: len(held(other, name)) == 3)
+            await asyncio.to_thread(wait_until, lambda: len(entered) == 2)
+            assert len(held(other, name)) == 3
             await client.aclose()
         finally:
             may_end.set()

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use leasehold::chaos::{FailpointEffect, FailpointRule, LinkConditions, NemesisOp, Sim};
+use leasehold::chaos::{Failpoint, FailpointEffect, FailpointRule, LinkConditions, NemesisOp, Sim};
 
 use crate::{
     MS, S,
@@ -33,6 +33,23 @@ async fn restart_stopped(
         }
         sim.sleep(S).await;
     }
+}
+
+/// Runs `founding` while the agents are restarted. Also returns all clusters that there were.
+async fn with_restarts(
+    sim: &Sim,
+    started_agents: Rc<RefCell<BTreeSet<usize>>>,
+    founding: impl Future<Output = Result<(), String>>,
+) -> (BTreeSet<String>, Result<(), String>) {
+    let clusters: Rc<RefCell<BTreeSet<String>>> = Rc::default();
+    let restarts = restart_stopped(sim.clone(), started_agents, clusters.clone());
+    let (founding, restarts) = (std::pin::pin!(founding), std::pin::pin!(restarts));
+    let result = match futures_util::future::select(founding, restarts).await {
+        futures_util::future::Either::Left((result, _)) => result,
+        futures_util::future::Either::Right(_) => unreachable!("this never ends"),
+    };
+    let clusters = clusters.borrow().clone();
+    (clusters, result)
 }
 
 /// Injects a random fault.
@@ -69,7 +86,6 @@ struct FounderLists {
 /// Starts the founders one after the other, with faults. Returns all clusters that there were, and whether the founders
 /// with the first list found one in time.
 async fn run_script(sim: Sim) -> (BTreeSet<String>, Result<(), String>) {
-    let clusters: Rc<RefCell<BTreeSet<String>>> = Rc::default();
     let started_agents = Rc::new(RefCell::new(BTreeSet::new()));
     let founders = if sim.random_below(2) == 0 { AGENTS } else { 3 };
     let shared = sim.random_below(founders as u64) as usize;
@@ -82,15 +98,8 @@ async fn run_script(sim: Sim) -> (BTreeSet<String>, Result<(), String>) {
         }
     }
     let lists = FounderLists { founders, shared, is_wrong };
-    let restarts = restart_stopped(sim.clone(), started_agents.clone(), clusters.clone());
-    let founding = found_with_faults(sim, started_agents, lists);
-    let (founding, restarts) = (std::pin::pin!(founding), std::pin::pin!(restarts));
-    let result = match futures_util::future::select(founding, restarts).await {
-        futures_util::future::Either::Left((result, _)) => result,
-        futures_util::future::Either::Right(_) => unreachable!("this never ends"),
-    };
-    let clusters = clusters.borrow().clone();
-    (clusters, result)
+    let founding = found_with_faults(sim.clone(), started_agents.clone(), lists);
+    with_restarts(&sim, started_agents, founding).await
 }
 
 async fn found_with_faults(
@@ -168,10 +177,37 @@ fn founders_bootstrap_one_cluster_with_faults() {
     run_seeds(seeds(3, 200), |seed| run(seed, run_script));
 }
 
+/// Starts all founders at once. One of them ends at the rule's failpoint, perhaps before a log entry has reached the others.
+async fn run_with_early_end(sim: Sim, rule: FailpointRule) -> (BTreeSet<String>, Result<(), String>) {
+    sim.nemesis(NemesisOp::ArmFailpoints(rule));
+    let founding = async {
+        while sim.now() < BOOTSTRAP_TIMEOUT {
+            if (0..AGENTS).all(|agent| sim.agent(agent).is_some()) {
+                sim.nemesis(NemesisOp::DisarmFailpoints);
+                let lease = sim.ready(0).await.acquire("orders.db").await;
+                return lease.map(drop).map_err(|error| format!("{rule:?}: {error}"));
+            }
+            sim.sleep(100 * MS).await;
+        }
+        Err(format!("{rule:?}"))
+    };
+    with_restarts(&sim, Rc::new(RefCell::new((0..AGENTS).collect())), founding).await
+}
+
+#[test]
+fn founders_bootstrap_one_cluster_wherever_one_of_them_ends() {
+    let all = Failpoint::ALL.len() as u64;
+    run_seeds(seeds(all, 8 * all), |seed| {
+        let effect = [FailpointEffect::Crash, FailpointEffect::PowerLoss][(seed / all % 2) as usize];
+        let at = Some(Failpoint::ALL[(seed % all) as usize]);
+        let rule = FailpointRule { at, one_in: 1 + seed / all / 2 % 4, times_max: 1, effect };
+        run(seed, |sim| run_with_early_end(sim, rule))
+    });
+}
+
 /// Starts the founders with the same list. Some of them are missing according to the settings of the others, which may
 /// differ. Returns all clusters that there were, and whether one formed without the missing founders, which joined later.
 async fn run_with_missing_founders(sim: Sim) -> (BTreeSet<String>, Result<(), String>) {
-    let clusters: Rc<RefCell<BTreeSet<String>>> = Rc::default();
     let started_agents = Rc::new(RefCell::new(BTreeSet::new()));
     let random_list = || {
         let first = sim.random_below(AGENTS as u64) as usize;
@@ -194,7 +230,6 @@ async fn run_with_missing_founders(sim: Sim) -> (BTreeSet<String>, Result<(), St
         };
         sim.set_missing_founders(agent, list);
     }
-    let restarts = restart_stopped(sim.clone(), started_agents.clone(), clusters.clone());
     let founding = async {
         let mut order: Vec<usize> = (0..AGENTS).collect();
         while !order.is_empty() {
@@ -235,13 +270,7 @@ async fn run_with_missing_founders(sim: Sim) -> (BTreeSet<String>, Result<(), St
             Ok(())
         }
     };
-    let (founding, restarts) = (std::pin::pin!(founding), std::pin::pin!(restarts));
-    let result = match futures_util::future::select(founding, restarts).await {
-        futures_util::future::Either::Left((result, _)) => result,
-        futures_util::future::Either::Right(_) => unreachable!("this never ends"),
-    };
-    let clusters = clusters.borrow().clone();
-    (clusters, result)
+    with_restarts(&sim, started_agents.clone(), founding).await
 }
 
 #[test]

@@ -19,7 +19,7 @@
 //! could be a quorum with it, or one of them that has a quorum, or after [`DOUBT_ELECTIONS`]. Before that, it could do
 //! nothing useful.
 //! A single answer may come from a member that missed the same start. The others answer while they start themselves, from
-//! their own directories.
+//! their own directories. A founder without a log answers from its promise.
 //!
 //! With evidence, the directory counts as lost. If a majority lives without this member, its agent comes back as a new
 //! member. Otherwise all members may have been moved to other disks at once, and if all became new members, the cluster
@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 
-use super::bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
+use super::bootstrap::{BootstrapPlan, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
 use crate::{
     agent::{
         progress_log::{Failures, ProgressLog},
@@ -131,10 +131,11 @@ impl DirectoryCheck {
     /// anything about it.
     ///
     /// If this member's node has started, `running` has its Raft node, and a future that resolves to whether it has caught up
-    /// with a quorum, within the [`quorum_timeout`].
+    /// with a quorum, within the [`quorum_timeout`]. `promised` is the plan of a founder.
     pub(crate) async fn answer(
         &self,
         running: Option<(&Consensus, impl Future<Output = bool>)>,
+        promised: Option<BootstrapPlan>,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
         if asked.node == self.node && asked.address == self.address.get() {
@@ -150,7 +151,10 @@ impl DirectoryCheck {
         };
         let present = running.map(|consensus| consensus.membership().members).unwrap_or_default();
         let has_data = !self.journal.members.is_empty() || !present.is_empty();
-        if !has_data && asked.last_index > 0 {
+        // The plan stands for the first log entry, because the founder that asks may be the only one that has it.
+        let promised = promised
+            .filter(|plan| !has_data && asked.node != self.node && plan.members.contains_key(&asked.node));
+        if !has_data && promised.is_none() && asked.last_index > 0 {
             return None;
         }
         let is_listed = self.journal.members.contains_key(&asked.node) || present.contains_key(&asked.node);
@@ -182,9 +186,12 @@ impl DirectoryCheck {
         // Without a quorum, the cluster may need this member to get one.
         let lacks_log =
             || (may_lack_log && has_quorum).then(|| "it has no log, and the cluster has one".to_owned());
-        let voters = match running {
-            Some(_) => present.iter().filter(|(_, (_, votes))| *votes).map(|(node, _)| *node).collect(),
-            None => self.journal.voters.clone(),
+        let voters = match (promised, running) {
+            (Some(plan), _) => plan.voters().into_keys().collect(),
+            (None, Some(_)) => {
+                present.iter().filter(|(_, (_, votes))| *votes).map(|(node, _)| *node).collect()
+            }
+            (None, None) => self.journal.voters.clone(),
         };
         let forgotten = forgotten.or_else(lacks_log);
         Some(DirectoryEvidence { forgotten, has_quorum, seen_at, node: self.node, voters })
@@ -343,5 +350,42 @@ impl DirectoryCheck {
 
     fn callers(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, String>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::Pending;
+
+    use super::*;
+    use crate::{raft::Member, types::ClusterId};
+
+    #[tokio::test]
+    async fn founder_without_a_log_answers_only_the_others_in_its_plan() {
+        let founders: BTreeSet<NodeId> = (1..=5).map(NodeId::from_bits).collect();
+        let plan = BootstrapPlan {
+            cluster: ClusterId::from_random(1),
+            created_unix_ms: 0,
+            coordinator: NodeId::from_bits(1),
+            members: founders.iter().map(|node| (*node, Member::default())).collect(),
+            missing: Vec::new(),
+            fleet: None,
+        };
+        let (own, address) = (NodeId::from_bits(2), OwnAddress::new("b:1".to_owned(), true));
+        let check = DirectoryCheck::new(own, address, JournalSummary::default(), LastStart::default());
+        let answer = async |promised: Option<&BootstrapPlan>, node: NodeId| {
+            let address = "a:1".to_owned();
+            let asked =
+                DirectoryState { node, address, start_number: 1, last_index: 1, term: 1, is_copy: false };
+            check.answer(None::<(&Consensus, Pending<bool>)>, promised.cloned(), &asked).await
+        };
+
+        let evidence = answer(Some(&plan), plan.coordinator).await.unwrap();
+        // With these voters, one answer is no quorum.
+        assert_eq!((evidence.forgotten, evidence.has_quorum, evidence.voters), (None, false, founders));
+        assert_eq!(answer(None, plan.coordinator).await, None);
+        assert_eq!(answer(Some(&plan), NodeId::from_bits(6)).await, None);
+        // An early copy of a directory must not keep the original from starting.
+        assert_eq!(answer(Some(&plan), own).await, None);
     }
 }

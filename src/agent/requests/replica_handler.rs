@@ -274,6 +274,10 @@ impl ReplicaHandler {
             }
             Request::AppliedIndex => Response::Index(self.known_index()),
             Request::Status => Response::Status(Box::new(self.status())),
+            // The server has answered it, unless this agent can't know.
+            Request::CheckDirectory(_) => {
+                return Err(RequestError::Refused("it has no data of the cluster yet".to_owned()));
+            }
             other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
         })
     }

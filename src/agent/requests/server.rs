@@ -236,7 +236,7 @@ impl AgentServer {
             let within = directory_check::quorum_timeout(&router.timing()) + allowance;
             (serving.node.consensus(), async move { router.leader().catch_up(within).await.is_ok() })
         });
-        self.directory_check.answer(running, asked).await
+        self.directory_check.answer(running, self.bootstrapper.plan(), asked).await
     }
 
     async fn handle_leader_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {

@@ -56,6 +56,8 @@ pub(crate) struct MemberView {
     /// The newer member with its name, if that one answers. Then its process has ended, and the newer member takes its place
     /// at once. With a data directory, only if it is unreachable, and discovery no longer lists its address, or another member has that.
     pub(crate) successor: Option<NodeId>,
+    /// The newer member with its name, if this one has not answered since that one came. It may become the successor.
+    pub(crate) namesake: Option<NodeId>,
 }
 
 /// A planned change.
@@ -306,7 +308,10 @@ impl ClusterView<'_> {
         let voters = self.voters().len();
         let room = self.policy.voters_max.saturating_sub(voters);
         let count = step_to_odd(voters);
-        let promote: BTreeSet<NodeId> = self.candidates().take(count).collect();
+        // A learner and its former self are one agent. With a vote for each, a dead voter would remain for good.
+        let is_another_agent =
+            |node: &NodeId| !self.members.values().any(|it| it.is_voter && it.namesake == Some(*node));
+        let promote: BTreeSet<NodeId> = self.candidates().filter(is_another_agent).take(count).collect();
         if room < count || promote.len() < count {
             return None;
         }

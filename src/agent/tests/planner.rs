@@ -39,6 +39,7 @@ fn silent(is_voter: bool, seconds: u64) -> MemberView {
         last_heard: NOW - Duration::from_secs(seconds),
         is_replaced: false,
         successor: None,
+        namesake: None,
     }
 }
 
@@ -100,6 +101,15 @@ fn vote_is_kept_for_a_successor_that_catches_up_until_the_voter_is_dead() {
         let mut members = members(drawn);
         members.get_mut(&node(3)).unwrap().successor = Some(node(5));
         members.get_mut(&node(5)).unwrap().caught_up = false;
+        assert_eq!(next_change_of(&members, &POLICY).map(|change| change.promote), promoted, "{drawn}");
+    }
+}
+
+#[test]
+fn learner_gets_no_vote_beside_that_of_its_former_self() {
+    for (drawn, promoted) in [("vvvoo", None), ("vvvooo", Some(nodes(&[5, 6])))] {
+        let mut members = members(drawn);
+        members.get_mut(&node(2)).unwrap().namesake = Some(node(4));
         assert_eq!(next_change_of(&members, &POLICY).map(|change| change.promote), promoted, "{drawn}");
     }
 }

@@ -116,8 +116,8 @@ async fn return_without_data(fleet: &Fleet, size: usize, is_address_reused: bool
     fleet.settled().await;
     fleet.sleep(2 * S).await;
     let voters = fleet.voters(0);
-    // The leader or another one.
-    let lost = voters[fleet.seed() as usize % voters.len()];
+    // The leader or another one. With one seed, the two sizes have both.
+    let lost = voters[(fleet.seed() as usize + size) % voters.len()];
     let old = fleet.observe(fleet.ready(lost).await.acquire("orders.db").await.unwrap());
     let (old_node, lost_at) = (fleet.ready(lost).await.status().node, fleet.now());
     fleet.wipe([lost]);

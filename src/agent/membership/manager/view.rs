@@ -155,7 +155,10 @@ impl MembershipManager {
                 true => missed_heartbeats,
                 false => is_unlisted || is_silent && find_newer(&|other| other.addr == member.addr).is_some(),
             };
-            let successor = has_ended.then(|| find_newer(&|other| other.agent == member.agent)).flatten();
+            let namesake = find_newer(&|other| other.agent == member.agent);
+            let successor = namesake.filter(|_| has_ended);
+            let namesake = namesake
+                .filter(|other| observation.first_seen.get(other).is_none_or(|came| last_heard <= *came));
             let matched_index = replication.get(node).map_or(0, |replication| replication.matched_index);
             // Such a member answers, but can't be repaired: it has lost entries that it had acknowledged. It counts as
             // silent. A new member that is still receiving its first snapshot has no index yet.
@@ -189,6 +192,7 @@ impl MembershipManager {
                     .is_some()
                         || member.in_memory && is_unlisted,
                     successor,
+                    namesake,
                 },
             );
         }

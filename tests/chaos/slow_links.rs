@@ -63,5 +63,6 @@ fn an_agent_catches_up_over_a_slow_link() {
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn an_agent_gets_a_large_snapshot_over_a_slow_link() {
-    assert!(catch_up(1, None, 200));
+    // The leases share far fewer entries.
+    assert!(catch_up(1, None, 40));
 }

@@ -236,6 +236,30 @@ fn program_beside_a_hung_disk_acquires_waits_watches_and_reads() {
 }
 
 #[test]
+fn watch_beside_a_hung_disk_gets_no_empty_state_from_the_leaders_replacement() {
+    let script = async |sim: Sim| {
+        let [leader, hung, _] = roles(&sim).await;
+        let agent = sim.ready(hung).await;
+        let _held = agent.acquire("held").await.unwrap();
+        let _ = agent.holder("held").await.unwrap();
+        sim.nemesis(NemesisOp::Disk { agent: hung, fault: DiskFault::Stall(3_600 * S) });
+        for _ in 0..4 {
+            acquire(sim.ready(leader).await).await;
+            sim.sleep(S).await;
+        }
+        sim.nemesis(NemesisOp::Wipe { agent: leader, joins: false });
+        sim.nemesis(NemesisOp::Restart(leader));
+        let first = agent.watch("held").await.unwrap().with_current_leases().next().await.unwrap();
+        assert!(
+            matches!(&first.kind, ChangeKind::CurrentLeases { leases, .. } if leases.len() == 1),
+            "{first:?}"
+        );
+        sim.nemesis(NemesisOp::Disk { agent: hung, fault: DiskFault::Repair });
+    };
+    cluster(0, None).run(script).unwrap();
+}
+
+#[test]
 fn leader_with_slow_links_hands_over_once() {
     let script = async |sim: Sim| {
         let [old, follower, third] = roles(&sim).await;

@@ -95,8 +95,14 @@ impl ReplicaHandler {
         let at_leader = |address: String, left: Duration| async move {
             // The leader must answer in time that nothing has happened.
             let request = with_wait_time(request, left / 2);
+            let (applied, wants_state) =
+                (self.replica.read().index(), matches!(request, Request::Watch { after: None, .. }));
             match try_ask_once(&*self.transport, &address, &request, left).await {
                 Ok(Response::Failed(failure)) => Err(failure),
+                // The agent at the leader's address has started again since, perhaps without its data.
+                Ok(Response::Changes(state)) if wants_state && state.up_to < applied => {
+                    self.handle_here(&request, Duration::ZERO).await
+                }
                 result => result.map_err(|error| RequestError::from(&error)),
             }
         };

@@ -240,14 +240,18 @@ fn watch_beside_a_hung_disk_gets_no_empty_state_from_the_leaders_replacement() {
     let script = async |sim: Sim| {
         let [leader, hung, _] = roles(&sim).await;
         let agent = sim.ready(hung).await;
-        let _held = agent.acquire("held").await.unwrap();
-        let _ = agent.holder("held").await.unwrap();
         sim.nemesis(NemesisOp::Disk { agent: hung, fault: DiskFault::Stall(3_600 * S) });
         for _ in 0..4 {
             acquire(sim.ready(leader).await).await;
             sim.sleep(S).await;
         }
+        // The agent's own replica lacks it, too.
+        let _held = agent.acquire("held").await.unwrap();
+        sim.sleep(S).await;
         sim.nemesis(NemesisOp::Wipe { agent: leader, joins: false });
+        // The others elect no leader before the replacement answers.
+        let others = (0..5).filter(|agent| ![leader, hung].contains(agent));
+        others.for_each(|agent| sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Stall(200 * MS) }));
         sim.nemesis(NemesisOp::Restart(leader));
         let first = agent.watch("held").await.unwrap().with_current_leases().next().await.unwrap();
         assert!(
@@ -256,7 +260,7 @@ fn watch_beside_a_hung_disk_gets_no_empty_state_from_the_leaders_replacement() {
         );
         sim.nemesis(NemesisOp::Disk { agent: hung, fault: DiskFault::Repair });
     };
-    cluster(0, None).run(script).unwrap();
+    cluster(0, None).agents(5).run(script).unwrap();
 }
 
 #[test]

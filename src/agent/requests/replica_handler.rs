@@ -92,16 +92,16 @@ impl ReplicaHandler {
         if matches!(request, Request::Status | Request::AppliedIndex | Request::History { .. }) {
             return self.handle_here(request, within).await;
         }
+        let state_index_min =
+            if matches!(request, Request::Watch { after: None, .. }) { self.known_index() } else { 0 };
         let at_leader = |address: String, left: Duration| async move {
             // The leader must answer in time that nothing has happened.
             let request = with_wait_time(request, left / 2);
-            let (applied, wants_state) =
-                (self.replica.read().index(), matches!(request, Request::Watch { after: None, .. }));
             match try_ask_once(&*self.transport, &address, &request, left).await {
                 Ok(Response::Failed(failure)) => Err(failure),
-                // The agent at the leader's address has started again since, perhaps without its data.
-                Ok(Response::Changes(state)) if wants_state && state.up_to < applied => {
-                    self.handle_here(&request, Duration::ZERO).await
+                // The agent at the leader's address may have started again since, even without its data.
+                Ok(Response::Changes(state)) if state.up_to < state_index_min => {
+                    Err(RequestError::Unavailable("the agent at the leader's address is behind, too".into()))
                 }
                 result => result.map_err(|error| RequestError::from(&error)),
             }

@@ -155,9 +155,9 @@ impl MembershipManager {
                 true => missed_heartbeats,
                 false => is_unlisted || is_silent && find_newer(&|other| other.addr == member.addr).is_some(),
             };
-            let namesake = find_newer(&|other| other.agent == member.agent);
-            let successor = namesake.filter(|_| has_ended);
-            let namesake = namesake
+            let newer_with_name = find_newer(&|other| other.agent == member.agent);
+            let successor = newer_with_name.filter(|_| has_ended);
+            let namesake = newer_with_name
                 .filter(|other| observation.first_seen.get(other).is_none_or(|came| last_heard <= *came));
             let matched_index = replication.get(node).map_or(0, |replication| replication.matched_index);
             // Such a member answers, but can't be repaired: it has lost entries that it had acknowledged. It counts as

@@ -21,8 +21,8 @@ async fn time_to_next_grant(sim: &Sim, agent: &Agent) -> Duration {
 }
 
 /// The request reaches two of five voters, and one of them crashes. A third one returns and stores the entry, so it is committed while
-/// the leader still hears no majority. Returns whether it is still the leader in the end: the returning majority may elect another one.
-async fn acquire_before_an_outage(sim: Sim, outage: Duration) -> bool {
+/// the leader still hears no majority.
+async fn acquire_before_an_outage(sim: Sim, outage: Duration) {
     let (leader, machine) = (find_leader(&sim).await, 5);
     let [stores, cut_off, crashed @ ..] = [1, 2, 3, 4].map(|n| (leader + n) % 5);
     let agent = sim.ready(leader).await;
@@ -44,29 +44,28 @@ async fn acquire_before_an_outage(sim: Sim, outage: Duration) -> bool {
     sim.nemesis(NemesisOp::Rejoin(cut_off));
     sim.sleep(6 * S).await;
     assert!(agent.status().applied > applied, "the entry is committed during the outage");
-    sim.nemesis(NemesisOp::Restart(stores));
+    // The majority returns with the voters that lack the entry, because none of them can be elected.
+    sim.nemesis(NemesisOp::Crash(cut_off));
+    crashed.into_iter().for_each(|agent| sim.nemesis(NemesisOp::Restart(agent)));
     let restarted = sim.now();
-    let _ = sim.ready(stores).await;
+    for agent in crashed {
+        let _ = sim.ready(agent).await;
+    }
     let recovery = sim.now() - restarted;
 
     let took = time_to_next_grant(&sim, &agent).await;
-    // The majority was back at some moment of that agent's start.
+    assert_eq!(agent.status().term, term, "a new leader would start every deadline again");
+    // The majority was back at some moment of their starts.
     assert!(recovery + took > SPAN && took < SPAN, "{recovery:?} and {took:?} after an outage of {outage:?}");
-    agent.status().term == term
 }
 
 #[test]
 fn acquire_that_is_committed_after_an_outage_blocks_its_name_for_one_ttl() {
-    let keeps_leader = |seed: u64| {
-        let outage = if seed.is_multiple_of(2) { 30 * S } else { 3 * S };
+    for seed in seeds(2, 20) {
+        let outage = if seed % 2 == 0 { 30 * S } else { 3 * S };
         let builder = Sim::builder().seed(seed).agents(5).spares(1);
-        builder.run(async |sim| acquire_before_an_outage(sim, outage).await).unwrap().value
-    };
-    let (kept, changed): (Vec<u64>, Vec<u64>) = seeds(2, 20).partition(|seed| keeps_leader(*seed));
-    assert!(
-        kept.len() > changed.len(),
-        "a new leader has started every deadline again with the seeds {changed:?}"
-    );
+        builder.run(async |sim| acquire_before_an_outage(sim, outage).await).unwrap();
+    }
 }
 
 #[test]

@@ -17,8 +17,9 @@ struct Start {
     shard: u32,
 }
 
-/// Runs workers that drop a shard after a moment if `drops` says so, and otherwise keep it until its recall.
-fn starts(seed: u64, count: u32, drops: fn(usize, u32) -> bool) -> Vec<Start> {
+/// Runs workers that drop a shard after a moment if `drops` says so, and otherwise keep it until its recall. They drop none
+/// before `drops_from`.
+fn starts(seed: u64, count: u32, drops_from: Duration, drops: fn(usize, u32) -> bool) -> Vec<Start> {
     let starts = Rc::new(RefCell::new(Vec::new()));
     let noted = starts.clone();
     let script = async move |sim: Sim| {
@@ -32,7 +33,8 @@ fn starts(seed: u64, count: u32, drops: fn(usize, u32) -> bool) -> Vec<Start> {
                     let sim = inner.clone();
                     drop(inner.spawn_on(0, async move {
                         if drops(worker, shard.index()) {
-                            sim.sleep(sim.random_duration(MS, 200 * MS)).await;
+                            let kept = (began + drops_from).saturating_sub(sim.now());
+                            sim.sleep(sim.random_duration(MS, 200 * MS).max(kept)).await;
                         } else {
                             shard.recalled().await;
                         }
@@ -63,7 +65,7 @@ fn late(starts: &[Start]) -> Vec<Start> {
 #[test]
 fn shards_that_all_workers_drop_after_a_batch_come_again_after_a_second() {
     for seed in seeds(1, 40) {
-        let starts = late(&starts(seed, 6, |_, _| true));
+        let starts = late(&starts(seed, 6, Duration::ZERO, |_, _| true));
         for starts in (0..6).map(|shard| of_shard(&starts, shard)) {
             assert!(longest_gap(&starts) < 1_500 * MS, "{starts:?}");
             assert!(starts.iter().all(|start| start.worker == starts[0].worker), "{starts:?}");
@@ -74,7 +76,7 @@ fn shards_that_all_workers_drop_after_a_batch_come_again_after_a_second() {
 #[test]
 fn shard_that_every_worker_drops_always_has_a_worker_and_moves_no_other() {
     for seed in seeds(1, 40) {
-        let starts = late(&starts(seed, 6, |_, shard| shard == 1));
+        let starts = late(&starts(seed, 6, Duration::ZERO, |_, shard| shard == 1));
         assert!(starts.iter().all(|start| start.shard == 1), "{starts:?}");
         assert!(longest_gap(&starts) < 2_500 * MS, "{starts:?}");
     }
@@ -84,19 +86,21 @@ fn shard_that_every_worker_drops_always_has_a_worker_and_moves_no_other() {
 fn shards_that_only_one_worker_drops_go_to_the_others() {
     let all_shards: fn(usize, u32) -> bool = |worker, _| worker == 0;
     let one_shard: fn(usize, u32) -> bool = |worker, shard| worker == 0 && shard == 0;
-    for (count, drops) in [(6, all_shards), (6, one_shard), (1, all_shards)] {
-        let is_retried = |seed: u64| {
-            let starts = starts(seed, count, drops);
-            for starts in (0..count).map(|shard| of_shard(&starts, shard)) {
-                let is_dropped = |start: &&Start| drops(start.worker, start.shard);
-                // Four attempts at first, and one after each of the pauses of 4 s, 8 s and 16 s.
-                assert!(starts.iter().filter(is_dropped).count() <= 8, "{starts:?}");
-                assert!(starts.iter().any(|start| !is_dropped(&start) && start.at < 7 * S), "{starts:?}");
+    for seed in seeds(1, 40) {
+        for (count, drops) in [(6, all_shards), (6, one_shard), (1, all_shards)] {
+            let [while_others_join, after_all_have_joined] =
+                [Duration::ZERO, 200 * MS].map(|drops_from| starts(seed, count, drops_from, drops));
+            let is_dropped = |start: &&Start| drops(start.worker, start.shard);
+            for run in [&while_others_join, &after_all_have_joined] {
+                for starts in (0..count).map(|shard| of_shard(run, shard)) {
+                    // Four attempts at first, and one after each of the pauses of 4 s, 8 s and 16 s.
+                    assert!(starts.iter().filter(is_dropped).count() <= 8, "{starts:?}");
+                    assert!(starts.iter().any(|start| !is_dropped(&start) && start.at < 7 * S), "{starts:?}");
+                }
             }
-            starts.iter().filter(|start| drops(start.worker, start.shard)).count() >= 4
-        };
-        // A shard that is dropped while the others still join may go to one of them at once.
-        let (retried, moved): (Vec<u64>, Vec<u64>) = seeds(1, 40).partition(|seed| is_retried(*seed));
-        assert!(retried.len() > moved.len(), "no shard of {count} was retried with the seeds {moved:?}");
+            // A worker that joins may take a dropped shard at once. Later, the shard is retried first.
+            let starts = after_all_have_joined;
+            assert!(starts.iter().filter(is_dropped).count() >= 4, "seed {seed}: {starts:?}");
+        }
     }
 }

@@ -3,7 +3,9 @@
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use leasehold::chaos::{Failpoint, FailpointEffect, FailpointRule, LinkConditions, NemesisOp, Sim};
+use leasehold::chaos::{
+    Failpoint, FailpointEffect, FailpointRule, LinkConditions, NemesisOp, Sim, TraceEvent,
+};
 
 use crate::{
     MS, S,
@@ -180,10 +182,18 @@ fn founders_bootstrap_one_cluster_with_faults() {
 /// Starts all founders at once. One of them ends at the rule's failpoint, perhaps before a log entry has reached the others.
 async fn run_with_early_end(sim: Sim, rule: FailpointRule) -> (BTreeSet<String>, Result<(), String>) {
     sim.nemesis(NemesisOp::ArmFailpoints(rule));
+    // Other failpoints are reached only with some seeds, or never.
+    let must_end = rule.one_in == 1
+        && rule.at.is_some_and(|at| {
+            at.is_of_bootstrap()
+                || [Failpoint::AfterAppend, Failpoint::AfterVote, Failpoint::AfterApply].contains(&at)
+        });
     let founding = async {
         while sim.now() < BOOTSTRAP_TIMEOUT {
             if (0..AGENTS).all(|agent| sim.agent(agent).is_some()) {
                 sim.nemesis(NemesisOp::DisarmFailpoints);
+                let is_end = |(_, event): &(_, TraceEvent)| matches!(event, TraceEvent::Failpoint { .. });
+                assert!(!must_end || sim.trace().events.iter().any(is_end), "no founder has ended: {rule:?}");
                 let lease = sim.ready(0).await.acquire("orders.db").await;
                 return lease.map(drop).map_err(|error| format!("{rule:?}: {error}"));
             }

@@ -440,12 +440,13 @@ fn founders_that_crash_found_one_cluster() {
                 sim.sleep(sim.random_duration(Duration::ZERO, 50 * MS)).await;
                 sim.nemesis(NemesisOp::Restart(agent));
             }
-            let mut clusters = Vec::new();
-            for agent in 0..3 {
-                clusters.push(sim.ready(agent).await.status().cluster);
+            let began = sim.now();
+            while let Some(agent) = (0..3).find(|agent| sim.agent(*agent).is_none()) {
+                assert!(sim.now() - began < 60 * S, "seed {seed}: agent {agent} has not started");
+                sim.sleep(100 * MS).await;
             }
             let _ = sim.ready(0).await.acquire("orders.db").await.unwrap();
-            clusters
+            [0, 1, 2].map(|agent| sim.agent(agent).unwrap().status().cluster)
         });
         let clusters = clusters.unwrap().value;
         assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{clusters:?}");

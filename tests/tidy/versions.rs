@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, fs};
 use crate::source_files::repository_root;
 
 /// Packages whose versions are pinned, because stored data must stay readable.
-const PINNED_PACKAGES: [&str; 2] = ["bincode", "sled"];
+const PINNED_PACKAGES: [&str; 6] =
+    ["bincode", "openraft", "openraft-macros", "openraft-rt", "openraft-rt-tokio", "sled"];
 
 fn read(file: &str) -> String {
     fs::read_to_string(repository_root().join(file)).unwrap()
@@ -57,12 +58,4 @@ fn versions_of_pinned_packages_are_exact() {
         assert_eq!(locked.len(), 1, "{name}");
         assert!(locked[0].contains(&format!("version = \"{version}\"")), "{name}: {}", locked[0]);
     }
-}
-
-/// cargo takes one version of 0.10 for a whole program.
-#[test]
-fn program_can_use_a_later_openraft() {
-    let manifest = read("Cargo.toml");
-    let lines: Vec<&str> = manifest.lines().filter(|line| line.starts_with("openraft")).collect();
-    assert!(!lines.is_empty() && lines.iter().all(|line| line.contains("version = \"0.10.")), "{lines:?}");
 }

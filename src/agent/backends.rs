@@ -40,6 +40,9 @@ pub(crate) trait Backend: Send + Sync {
     /// A transport of the same agent that doesn't listen.
     fn caller(&self, name: &str, identity: watch::Receiver<LocalIdentity>) -> Arc<dyn Transport>;
 
+    /// The address from which the agent's machine reaches others. `None` while it has no network.
+    fn routed_address(&self) -> Option<String>;
+
     /// Opens the storage of the agent with this name. New storage gets this node id.
     fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError>;
 
@@ -111,6 +114,11 @@ impl Backends {
     /// Whether other processes can connect.
     pub(crate) fn is_real_network(&self) -> bool {
         self.backend.is_none() && self.network.is_none()
+    }
+
+    /// In a simulation, the address that the routes of the machine give an agent. Without a network it is one of loopback.
+    pub(crate) fn simulated_address(&self) -> Option<String> {
+        Some(self.backend.as_ref()?.routed_address().unwrap_or_else(|| "127.0.0.1:7101".to_owned()))
     }
 
     pub(crate) fn is_tcp(&self) -> bool {

@@ -174,9 +174,9 @@ where
     result.map_err(|error| format!("no cluster within {BOOTSTRAP_TIMEOUT:?}: {error}"))
 }
 
-#[test]
-fn founders_bootstrap_one_cluster_with_faults() {
-    run_seeds(seeds(3, 200), |seed| run(seed, run_script));
+/// A part of `fleet/all_modes/`.
+pub(crate) fn run_with_faults(seed: u64) -> Result<(), String> {
+    run(seed, run_script)
 }
 
 /// Starts all founders at once. One of them ends at the rule's failpoint, perhaps before a log entry has reached the others.

@@ -8,11 +8,7 @@ use leasehold::{
     chaos::{InjectedBug, NemesisOp, Sim, SimBuilder},
 };
 
-use crate::{
-    MS, S,
-    random_script::LeaseObserver,
-    seeds::{run_seeds, seeds},
-};
+use crate::{MS, S, random_script::LeaseObserver, seeds::seeds};
 
 const FOUNDERS: usize = 3;
 /// An agent that joins, and is never restarted. It stands for the clients.
@@ -163,10 +159,4 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
         None => sim(seed),
     };
     sim.run(redeploy_at_random_pace).map_err(|error| error.to_string())?.value
-}
-
-#[test]
-#[ignore = "takes long without optimisation; .ci/full runs it"]
-fn in_memory_cluster_survives_redeployment_at_any_pace() {
-    run_seeds(seeds(4, 200), |seed| run(seed, None));
 }

@@ -299,6 +299,9 @@ impl Meetings {
                     .filter(|_| !is_unasked && !round.own_hosts.contains(&present))
                     .cloned()
             }
+            None if discovery.founders.is_empty() => {
+                self.settings.backends.simulated_address().filter(|it| *it != present)
+            }
             Some(bound) if bound.ip().is_unspecified() => {
                 let peers = round.agents.keys().chain(known.iter().filter(|member| **member != present));
                 loopback::own_address((bound, &present), peers, discovery.contacts.hints().iter())

@@ -51,6 +51,10 @@ impl Backend for SimBackend {
         Arc::new(self.network.caller(self.agent, name, identity))
     }
 
+    fn routed_address(&self) -> Option<String> {
+        self.network.address_of(self.agent)
+    }
+
     fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError> {
         if self.in_memory {
             self.disk.wipe();

@@ -3,6 +3,9 @@
 //! Agent `n` runs on machine `n + 1` of the executor. Machine 0 is the harness.
 
 mod hints;
+#[cfg(feature = "test-support")]
+#[path = "tests/machine_events.rs"]
+mod machine_events;
 mod process;
 
 use std::{

@@ -29,6 +29,8 @@ pub(super) struct Gossip {
     /// The share of the machines without a process that it has.
     staleness: Probability,
     hints: BTreeMap<usize, Peers>,
+    /// The machines whose lists leave out no reachable peer, each with the number of renewals for which its list is still empty.
+    pub(super) delays: BTreeMap<usize, u32>,
 }
 
 impl Gossip {
@@ -36,7 +38,7 @@ impl Gossip {
         let mut rng = Rng::of(seed, RngStream::Gossip);
         let mut one_of = |shares: [f64; 3]| Probability::of(shares[rng.below(3) as usize]);
         let (omission, staleness) = (one_of([0.0, 0.2, 0.6]), one_of([0.0, 0.05, 0.3]));
-        Self { rng, omission, staleness, hints: BTreeMap::new() }
+        Self { rng, omission, staleness, hints: BTreeMap::new(), delays: BTreeMap::new() }
     }
 
     /// The list of this machine. Its agent and its clients share it.
@@ -46,12 +48,16 @@ impl Gossip {
 
     /// Renews all lists. `others` returns the address and the presence of each machine, as one machine sees them.
     pub(super) fn spread(&mut self, others: impl Fn(usize) -> Vec<(String, Presence)>) {
-        let Self { rng, omission, staleness, hints } = self;
+        let Self { rng, omission, staleness, hints, delays } = self;
         for (machine, hints) in hints.iter() {
+            if let Some(delay) = delays.get_mut(machine).filter(|delay| **delay > 0) {
+                *delay -= 1;
+                continue;
+            }
             let mut listed = others(*machine);
             listed.push(("nobody:7101".to_owned(), Presence::Off));
             listed.retain(|(_, presence)| match presence {
-                Presence::Reachable => !rng.happens(*omission),
+                Presence::Reachable => delays.contains_key(machine) || !rng.happens(*omission),
                 Presence::CutOff => false,
                 Presence::Off => rng.happens(*staleness),
             });

@@ -85,6 +85,8 @@ struct Endpoints {
     all: Vec<Arc<Endpoint>>,
     /// Addresses of machines without power.
     without_power: BTreeSet<String>,
+    /// The agents whose machines have not got their addresses yet.
+    offline: BTreeSet<usize>,
 }
 
 /// The network of one process.
@@ -133,6 +135,25 @@ impl SimNetwork {
     /// Assigns an address to an agent.
     pub(crate) fn assign(&self, address: &str, agent: usize) {
         lock(&self.shared.endpoints).agents.insert(address.to_owned(), agent);
+    }
+
+    /// The address of an agent, unless its machine is offline.
+    pub(super) fn address_of(&self, agent: usize) -> Option<String> {
+        let endpoints = lock(&self.shared.endpoints);
+        let (address, _) = endpoints.agents.iter().find(|(_, owner)| **owner == agent)?;
+        (!endpoints.offline.contains(&agent)).then(|| address.clone())
+    }
+
+    /// Takes the network and the address from an agent's machine, or gives them back.
+    #[cfg(feature = "test-support")]
+    pub(super) fn set_offline(&self, agent: usize, is_offline: bool) {
+        if is_offline {
+            self.change(|links| links.isolate(agent));
+            lock(&self.shared.endpoints).offline.insert(agent);
+        } else {
+            self.change(|links| links.rejoin(agent));
+            lock(&self.shared.endpoints).offline.remove(&agent);
+        }
     }
 
     /// Changes the conditions on the links.

@@ -335,6 +335,17 @@ impl Fleet {
         assert_eq!(self.observer(|observer| observer.clusters()), 1, "a new cluster was formed");
     }
 
+    /// Fails if a process on one of these machines has lost a lease.
+    pub(super) fn assert_leases_kept(&self, machines: &[usize]) {
+        let losses = self.state.borrow().losses.clone();
+        let is_theirs = |loss: &&String| {
+            machines
+                .iter()
+                .any(|machine| loss.starts_with(&format!("own/{machine}-{}:", self.starts(*machine))))
+        };
+        assert_eq!(losses.iter().find(is_theirs), None, "a working cluster has lost a lease");
+    }
+
     /// Never ends.
     async fn use_leases(&self, machine: usize, handle: &ClusterHandle) {
         let own = format!("own/{machine}-{}", self.starts(machine));

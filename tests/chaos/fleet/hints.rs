@@ -14,7 +14,7 @@ fn tell(storage: Storage, story: impl AsyncFn(&Fleet) + Sync) {
     run_seeds(seeds(1, 30), |seed| Setup { seed, storage, bug: None }.run_with_hints(&story));
 }
 
-async fn init(fleet: &Fleet, agent: usize) -> Result<ClusterId, InitError> {
+pub(super) async fn init(fleet: &Fleet, agent: usize) -> Result<ClusterId, InitError> {
     fleet.until(S, "the agent has its port", || fleet.handle(agent).is_some()).await;
     let handle = fleet.handle(agent).unwrap();
     fleet.spawn_on(agent, async move { handle.init().await }).await.unwrap()

@@ -11,22 +11,21 @@
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
-//! | `any_concurrency_limit.rs` | random scaling with random faults |
+//! | `all_modes/` | the randomized simulation of every source of peers, storage and history |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
-//! | `hints.rs`, `random_hints.rs` | peers that have only hints: stories, and random faults |
+//! | `hints.rs` | peers that have only hints |
 
 use leasehold::chaos::InjectedBug;
 
 use self::harness::{Setup, Storage};
 
-mod any_pace;
+mod all_modes;
 mod forming;
 mod harness;
 mod hints;
 mod name_services;
 mod observer;
 mod older_clusters;
-mod random_hints;
 mod returning;
 mod scaling;
 mod small_sizes;

@@ -18,6 +18,8 @@ pub(super) fn cluster_of(token: Token) -> u64 {
 pub(super) struct Observer {
     /// Whether the run breaks the assumption of discovery. Then the rules hold only within each cluster.
     pub(super) allows_two_clusters: bool,
+    /// Whether no agent may get a smaller token than it had before, also from another cluster.
+    pub(super) checks_moves: bool,
     leases: Vec<Weak<Lease>>,
     tokens: BTreeSet<Token>,
     /// By cluster and name.
@@ -53,6 +55,14 @@ impl Observer {
             return Err(format!(
                 "two clusters grant: {name} with {token}, after a newer one has granted {newest}"
             ));
+        }
+        // Only one process asks for such a name.
+        if self.checks_moves
+            && name.to_string().starts_with("own/")
+            && let Some((_, larger)) =
+                self.last_tokens.iter().find(|((of, known), _)| *of > cluster && *known == name.to_string())
+        {
+            return Err(format!("the holder of {name} has moved from token {larger} down to {token}"));
         }
         if let Some(before) = self.last_tokens.insert((cluster, name.to_string()), token)
             && before > token

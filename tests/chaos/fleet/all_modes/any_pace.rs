@@ -1,13 +1,12 @@
-//! Random scaling with random faults. Each seed draws the storage, a [`Kind`], and some rounds of starts and stops.
+//! Random scaling with random faults. Each run draws a [`Kind`], and some rounds of starts and stops.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use leasehold::chaos::{DnsConditions, LinkConditions, NemesisOp};
 
-use super::harness::{CLIENT, EXPECT, Fleet, OTHER_CLIENT, Setup, Storage};
 use crate::{
     MS, S,
-    seeds::{run_seeds, seeds},
+    fleet::harness::{CLIENT, EXPECT, Fleet, OTHER_CLIENT, Storage},
 };
 
 const ROUNDS: usize = 5;
@@ -275,23 +274,19 @@ impl Scaler<'_> {
     }
 }
 
-fn run(seed: u64) -> Result<(), String> {
-    let storage = if seed % 3 == 2 { Storage::Disks } else { Storage::Memory };
-    let kind = match seed % 7 {
-        0 | 2 | 4 => Kind::Gentle,
-        6 => Kind::Beyond,
-        _ => Kind::Rough,
+pub(super) async fn run(fleet: &Fleet) {
+    let kind = match fleet.random_below(7) {
+        0..3 => Kind::Gentle,
+        3..6 => Kind::Rough,
+        _ => Kind::Beyond,
     };
-    Setup { seed, storage, bug: None }.run(async |fleet| {
-        fleet.tell(format!("{kind:?}"));
-        fleet.observer(|observer| observer.allows_two_clusters = kind == Kind::Beyond);
-        let unused = if storage == Storage::Disks { DISKS } else { EXPECT };
-        let mut scaler = Scaler { fleet, kind, unused, with_data: BTreeSet::new(), paused: Vec::new() };
-        fleet.with_client(scaler.run()).await;
-    })
-}
-
-#[test]
-fn fleet_scales_at_any_pace() {
-    run_seeds(seeds(1, 300), run);
+    fleet.tell(format!("{kind:?}"));
+    fleet.observer(|observer| {
+        observer.allows_two_clusters = kind == Kind::Beyond;
+        // The newer of two clusters may end for good. Its survivors can only join the older one.
+        observer.checks_moves = kind != Kind::Beyond;
+    });
+    let unused = if fleet.storage == Storage::Disks { DISKS } else { EXPECT };
+    let mut scaler = Scaler { fleet, kind, unused, with_data: BTreeSet::new(), paused: Vec::new() };
+    fleet.with_client(scaler.run()).await;
 }

@@ -1,16 +1,15 @@
-//! With hints and one `init`, all rules hold. Each seed has random faults, faults that last, or peers that come and go.
+//! Peers with hints come and go, on both sides of partitions.
 
 use std::time::Duration;
 
-use leasehold::chaos::{FaultPlan, NemesisOp, workload};
+use leasehold::chaos::NemesisOp;
 
-use super::{
-    harness::{CLIENT, Fleet, Setup, Storage},
-    hints::create,
-};
 use crate::{
     S,
-    seeds::{run_seeds, seeds},
+    fleet::{
+        harness::{CLIENT, Fleet, Storage},
+        hints::create,
+    },
 };
 
 const PEERS_MAX: usize = 9;
@@ -37,7 +36,7 @@ fn restart_one(fleet: &Fleet) {
 }
 
 /// In each round the network splits, and peers start on both sides. When it is whole again, some leave.
-async fn come_and_go(fleet: &Fleet) {
+pub(super) async fn run(fleet: &Fleet) {
     let mut unused = 1 + below(fleet, 5);
     let cluster = create(fleet, unused).await;
     if below(fleet, 2) == 0 {
@@ -66,33 +65,4 @@ async fn come_and_go(fleet: &Fleet) {
         assert_eq!(fleet.settled().await, cluster);
         fleet.sleep(3 * S).await;
     }
-}
-
-fn run(seed: u64) -> Result<(), String> {
-    let (kind, variant) = (seed % 4, seed / 4);
-    let checked = match kind {
-        // With the spare agents, up to nine.
-        2 => {
-            let cluster = workload::cluster(seed, [3, 5, 3, 7][variant as usize % 4], FaultPlan::swarm());
-            cluster.hints().fault_time(30 * S).workload(workload::leases).run()
-        }
-        3 => {
-            let cluster = workload::cluster(seed, [3, 5][variant as usize % 2], FaultPlan::lasting());
-            cluster.hints().voters_max(5).fault_time(70 * S).workload(workload::lasting).run()
-        }
-        _ => {
-            let storage = if kind == 0 { Storage::Memory } else { Storage::Disks };
-            let script = async |fleet: &Fleet| fleet.with_client(come_and_go(fleet)).await;
-            return Setup { seed, storage, bug: None }.run_with_hints(script);
-        }
-    };
-    checked.map(drop).map_err(|failure| {
-        let faults: Vec<String> = failure.history.faults.iter().map(ToString::to_string).collect();
-        format!("{failure}\n{}", faults.join("\n"))
-    })
-}
-
-#[test]
-fn all_rules_hold_with_hints() {
-    run_seeds(seeds(1, 200), run);
 }

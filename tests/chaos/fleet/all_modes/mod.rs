@@ -1,0 +1,148 @@
+//! One randomized simulation for all ways to get a cluster. A seed chooses the source of peers, the storage and a history, and draws
+//! the rest: the sizes, the order of the starts, and when addresses and hints arrive.
+//!
+//! | property | checked by |
+//! | --- | --- |
+//! | L1 to L11 | the library's checkers, in the histories with faults; L1 and L2 across clusters by `observer.rs` |
+//! | no split brain on a healthy network | `observer.rs`: two clusters never have valid leases, and no agent moves to smaller tokens |
+//! | convergence | every history ends with one cluster within 30 s, or with agents that say what an operator must do |
+//! | no needless loss | `histories.rs`: the members of a working cluster keep their leases |
+
+use leasehold::chaos::{FaultPlan, workload};
+
+use self::site::Site;
+use super::harness::{Fleet, Setup, Storage};
+use crate::{
+    S, bootstrap, redeployment,
+    seeds::{run_seeds, seeds},
+};
+
+mod any_pace;
+mod come_and_go;
+mod histories;
+mod site;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Source {
+    DnsWithExpect,
+    DnsWithInit,
+    /// As with `--lan`, or with gossip.
+    Hints,
+    FoundersWithHints,
+    Founders,
+}
+
+impl Source {
+    const ALL: [Self; 5] =
+        [Self::Hints, Self::FoundersWithHints, Self::DnsWithExpect, Self::Founders, Self::DnsWithInit];
+
+    fn has_hints(self) -> bool {
+        matches!(self, Self::Hints | Self::FoundersWithHints)
+    }
+
+    fn has_founders(self) -> bool {
+        matches!(self, Self::Founders | Self::FoundersWithHints)
+    }
+
+    fn needs_init(self) -> bool {
+        matches!(self, Self::Hints | Self::DnsWithInit)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum History {
+    Fresh,
+    Restarted,
+    OldDirectory,
+    ClonedDirectory,
+    Recovered,
+    /// A recovery beside an old cluster that has a quorum.
+    Rivals,
+    /// Agents start and end at any pace, with faults.
+    Churn,
+    RandomFaults,
+    LastingFaults,
+}
+
+/// The combinations that can occur. Seeds take them in turn.
+fn cases() -> Vec<(Source, Storage, History)> {
+    use History::*;
+    use Storage::{Disks, Memory};
+    let mut cases = Vec::new();
+    for source in Source::ALL {
+        cases.extend([Fresh, Restarted].map(|history| (source, Memory, history)));
+        cases.extend(
+            [Fresh, Restarted, OldDirectory, ClonedDirectory, Recovered, Rivals]
+                .map(|history| (source, Disks, history)),
+        );
+    }
+    // With `expect`, churn has the most variants.
+    for source in [Source::Hints, Source::Founders].into_iter().chain([Source::DnsWithExpect; 4]) {
+        cases.extend([Memory, Disks].map(|storage| (source, storage, Churn)));
+    }
+    // `swarm.rs` and `lasting.rs` have these for founders.
+    for source in [Source::Hints, Source::DnsWithExpect] {
+        cases.extend([RandomFaults, LastingFaults].map(|history| (source, Disks, history)));
+    }
+    cases
+}
+
+/// Runs the library's own workloads and checkers.
+fn run_with_checkers(seed: u64, source: Source, history: History) -> Result<(), String> {
+    let variant = seed as usize / cases().len();
+    let cluster = |agents, faults| {
+        let cluster = workload::cluster(seed, agents, faults);
+        if source.has_hints() { cluster.hints() } else { cluster.discover(agents) }
+    };
+    let checked = if history == History::RandomFaults {
+        // With the spare agents, up to nine.
+        cluster([3, 5, 3, 7][variant % 4], FaultPlan::swarm())
+            .fault_time(30 * S)
+            .workload(workload::leases)
+            .run()
+    } else {
+        cluster([3, 5][variant % 2], FaultPlan::lasting())
+            .voters_max(5)
+            .fault_time(70 * S)
+            .workload(workload::lasting)
+            .run()
+    };
+    checked.map(drop).map_err(|failure| {
+        let faults: Vec<String> = failure.history.faults.iter().map(ToString::to_string).collect();
+        format!("{failure}\n{}", faults.join("\n"))
+    })
+}
+
+fn run_on_site(setup: Setup, source: Source, history: impl AsyncFnOnce(&Site<'_>)) -> Result<(), String> {
+    let script = async |fleet: &Fleet| history(&Site::new(fleet, source)).await;
+    if source.has_hints() { setup.run_with_hints(script) } else { setup.run(script) }
+}
+
+fn run(seed: u64) -> Result<(), String> {
+    let cases = cases();
+    let (source, storage, history) = cases[seed as usize % cases.len()];
+    let setup = Setup { seed, storage, bug: None };
+    let result = match history {
+        History::Fresh => run_on_site(setup, source, histories::fresh),
+        History::Restarted => run_on_site(setup, source, histories::restarted),
+        History::OldDirectory => run_on_site(setup, source, histories::old_directory),
+        History::ClonedDirectory => run_on_site(setup, source, histories::cloned_directory),
+        History::Recovered => run_on_site(setup, source, histories::recovered),
+        History::Rivals => run_on_site(setup, source, histories::rivals),
+        History::Churn => match (source, storage) {
+            (Source::Founders, Storage::Memory) => redeployment::run(seed, None),
+            (Source::Founders, Storage::Disks) => bootstrap::run_with_faults(seed),
+            (Source::Hints, _) => {
+                setup.run_with_hints(async |fleet| fleet.with_client(come_and_go::run(fleet)).await)
+            }
+            _ => setup.run(any_pace::run),
+        },
+        History::RandomFaults | History::LastingFaults => run_with_checkers(seed, source, history),
+    };
+    result.map_err(|report| format!("{source:?}, {history:?}: {report}"))
+}
+
+#[test]
+fn agents_of_one_fleet_end_in_one_cluster() {
+    run_seeds(seeds(10, 560), run);
+}

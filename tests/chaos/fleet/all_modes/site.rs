@@ -1,0 +1,125 @@
+//! [`Site`]: boots machines and forms clusters, in the same way for every source of peers.
+
+use std::{ops::Deref, time::Duration};
+
+use futures_util::future::join_all;
+use leasehold::{ClusterId, NodeId, chaos::NemesisOp, errors::InitError};
+
+use super::Source;
+use crate::{
+    MS, S,
+    fleet::{
+        harness::{Fleet, MACHINES, TTL_MAX},
+        hints::init,
+    },
+};
+
+/// A machine swaps its address with the unused one whose number is larger by this.
+const SPARE_ADDRESSES: usize = 30;
+/// Calls of `init` at the same moment end within this time, if the hints have settled.
+const INIT_WITHIN: Duration = Duration::from_secs(6);
+
+pub(super) struct Site<'a> {
+    fleet: &'a Fleet,
+    pub(super) source: Source,
+}
+
+impl Deref for Site<'_> {
+    type Target = Fleet;
+
+    fn deref(&self) -> &Fleet {
+        self.fleet
+    }
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn new(fleet: &'a Fleet, source: Source) -> Self {
+        fleet.observer(|observer| observer.checks_moves = true);
+        if source == Source::DnsWithInit {
+            (0..MACHINES).for_each(|agent| fleet.set_discovery(agent, None));
+        }
+        Self { fleet, source }
+    }
+
+    pub(super) fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        choices[self.random_below(choices.len() as u64) as usize]
+    }
+
+    /// Three or five machines from this one on.
+    pub(super) fn machines(&self, first: usize) -> Vec<usize> {
+        (first..first + self.pick(&[3, 3, 5])).collect()
+    }
+
+    /// Gives these agents those founders, if the source has any.
+    pub(super) fn name_founders(&self, agents: &[usize], founders: &[usize]) {
+        for agent in agents.iter().filter(|_| self.source.has_founders()) {
+            self.set_founders(*agent, founders.iter().copied());
+        }
+    }
+
+    /// Starts machines in any order. With hints, each gets its network up to `offline_max` later, and its hints within 2.1 s of that.
+    pub(super) async fn boot(&self, agents: &[usize], offline_max: Duration) {
+        let spread = self.pick(&[Duration::ZERO, 200 * MS, 3 * S]);
+        let boots = agents.iter().map(async |&agent| {
+            self.sleep(self.random_duration(Duration::ZERO, spread)).await;
+            if !self.source.has_founders() && self.random_below(4) == 0 {
+                self.apply(NemesisOp::SwapAddresses(agent, agent + SPARE_ADDRESSES));
+            }
+            self.start([agent]);
+            if self.source.has_hints() {
+                if !offline_max.is_zero() {
+                    self.delay_hints(agent, u32::MAX);
+                    self.set_offline(agent, true);
+                    self.sleep(self.random_duration(Duration::ZERO, offline_max)).await;
+                    self.tell(format!("agent {agent} gets its network"));
+                    self.set_offline(agent, false);
+                }
+                self.delay_hints(agent, self.pick(&[0, 1, 2]));
+            }
+        });
+        join_all(boots).await;
+    }
+
+    /// The same, perhaps before the router is up.
+    pub(super) async fn boot_early(&self, agents: &[usize]) {
+        self.boot(agents, self.pick(&[Duration::ZERO, 4 * S, 13 * S])).await;
+    }
+
+    /// Starts agents without data, which are all founders, and waits for their cluster.
+    pub(super) async fn form(&self, agents: &[usize]) -> ClusterId {
+        self.name_founders(agents, agents);
+        self.boot(agents, Duration::ZERO).await;
+        if self.source.needs_init() {
+            self.sleep(7 * S).await;
+            self.all_say(agents, "`leasehold init`").await;
+            let callers = &agents[..self.pick(&[1, agents.len()])];
+            let calls = join_all(callers.iter().map(|agent| init(self, *agent)));
+            let results = self.within(INIT_WITHIN, "all calls of init end", calls).await;
+            let formed = results.iter().flatten().count();
+            let existing =
+                results.iter().filter(|it| matches!(it, Err(InitError::AlreadyFormed { .. }))).count();
+            assert_eq!((formed, existing), (1, callers.len() - 1), "{results:?}");
+        }
+        let cluster = self.settled().await;
+        self.until(10 * S, "all vote", || agents.iter().all(|agent| self.voters(*agent) == agents)).await;
+        self.sleep(S).await;
+        cluster
+    }
+
+    /// Cuts the power of these machines, and waits until their leases have ended.
+    pub(super) async fn switch_off(&self, agents: &[usize]) {
+        agents.iter().for_each(|agent| self.apply(NemesisOp::PowerLoss(*agent)));
+        self.sleep(TTL_MAX + S).await;
+    }
+
+    pub(super) fn nodes(&self, agents: &[usize]) -> Vec<NodeId> {
+        agents.iter().map(|agent| self.agent(*agent).unwrap().status().node).collect()
+    }
+
+    /// Waits until each of these agents gives this as the reason why it waits, or has not started.
+    pub(super) async fn all_say(&self, agents: &[usize], words: &str) {
+        let reason = |agent: usize| self.start_error(agent).or_else(|| self.handle(agent)?.waiting_for());
+        let all_do = || agents.iter().all(|agent| reason(*agent).is_some_and(|it| it.contains(words)));
+        self.until(30 * S, &format!("{agents:?} say {words:?}"), all_do).await;
+    }
+}

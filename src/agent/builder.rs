@@ -5,6 +5,7 @@ mod defaults;
 mod lan;
 #[cfg(feature = "tls")]
 mod secret;
+mod warnings;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use crate::{
         clock::{Clock, SystemClock},
     },
     transport::{BindError, InProcessNetwork, StreamNetwork},
-    types::{Permissions, Role},
+    types::{AgentName, Permissions, Role},
 };
 
 /// The default of [`AgentBuilder::voters_max`].
@@ -71,6 +72,8 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 #[derive(Clone)]
 pub struct AgentBuilder {
     name: Option<String>,
+    /// See `own_name.rs`.
+    spare_name: Option<AgentName>,
     discover: Vec<String>,
     peers: Vec<Peers>,
     pub(crate) uses_lan: bool,
@@ -105,6 +108,7 @@ impl Default for AgentBuilder {
     fn default() -> Self {
         Self {
             name: None,
+            spare_name: None,
             discover: Vec::new(),
             peers: Vec::new(),
             uses_lan: false,
@@ -467,9 +471,7 @@ impl AgentBuilder {
         self.listen = listen;
         let name = match self.name.take().or_else(|| self.certified_name()) {
             Some(name) => name,
-            None if self.has_lan_defaults() => {
-                self.lan_name(self.listen.as_deref().unwrap_or_default()).await?
-            }
+            None if self.has_lan_defaults() => self.choose_lan_name().await?,
             None => self.default_name(),
         };
         let within = self.start_within;

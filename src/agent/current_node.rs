@@ -12,7 +12,7 @@ use std::{
 
 use self::shutdown::Progress;
 use super::{
-    fleet::belonging::Loss, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
+    belonging::protocol::Loss, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
 };
 use crate::{
     admission::{Class, Tenant},

@@ -2,7 +2,7 @@
 //!
 //! | file or folder | contents |
 //! | --- | --- |
-//! | `builder.rs`, `settings.rs` | the settings, and their checks |
+//! | `builder.rs`, `settings.rs`, `own_name.rs` | the settings, and their checks |
 //! | `lifecycle.rs` | the states of an agent, and the loop that starts it again |
 //! | `startup/`, `progress_log.rs` | the phases of a start; what a starting agent is waiting for |
 //! | `current_node.rs` | leads the calls of the program to the present node |
@@ -12,7 +12,8 @@
 //! | `handover.rs` | a slow leader makes room for a faster one |
 //! | `relay/` | calls over a cut link go through a third agent |
 //! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
-//! | `fleet/` | discovery; forming a cluster of identical replicas; the leases of the cluster before |
+//! | `belonging/`, `belonging_driver/` | which cluster the agent belongs to: the pure state machine, and its driver |
+//! | `fleet/` | discovery; meetings with other agents; the leases of the cluster before |
 //! | `events/` | listeners for applied entries, watches, the history |
 //! | `status_report.rs`, `slowdowns.rs` | the answer to `status`; the disks, links and lookups that are slow |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
@@ -20,6 +21,8 @@
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
 mod backends;
+mod belonging;
+mod belonging_driver;
 mod builder;
 mod context;
 mod current_node;
@@ -34,6 +37,7 @@ mod lifecycle;
 mod measured_journal;
 mod membership;
 mod node;
+mod own_name;
 mod progress_log;
 mod relay;
 mod requests;
@@ -154,6 +158,9 @@ impl Agent {
                 .map_err(|_| hung_start(within))??,
             None => open.await?,
         };
+        for warning in &settings.warnings {
+            tracing::warn!(agent = %settings.name, "{warning}");
+        }
         let current = CurrentNode::new(settings.clone(), startup.handle());
         current.stop_with_runtime();
         if let Some(lan) = &settings.lan {
@@ -224,7 +231,7 @@ impl Agent {
 
     fn init_boxed(&self) -> BoxFuture<'_, Result<ClusterId, InitError>> {
         let current = &self.shared.current;
-        let has_hints = current.settings().contacts.has_hints();
+        let has_hints = current.settings().discovery().is_some_and(|discovery| discovery.has_hints());
         Box::pin(crate::lease::repeat_init(
             current.settings().clock.as_ref(),
             if has_hints { crate::config::timers::INIT_TIME_WITH_HINTS } else { INIT_TIMEOUT },

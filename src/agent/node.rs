@@ -4,9 +4,11 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
+    belonging::protocol::Loss,
+    belonging_driver::Driver,
     context::NodeContext,
     events::history::HistoryLog,
-    fleet::{belonging::Loss, other_clusters::OtherClusters, ttl_limit::TtlLimit},
+    fleet::{older_leases, ttl_limit::TtlLimit},
     handover,
     lessor::{
         Lessor,
@@ -14,8 +16,7 @@ use super::{
     },
     lifecycle::{LEFT_REASON, Lifecycle, ShutdownCause},
     membership::{
-        bootstrap::RESPONSE_GRACE, departure, lost_cluster::LostClusterDetector, manager::MembershipManager,
-        registration::Registration,
+        bootstrap::RESPONSE_GRACE, departure, manager::MembershipManager, registration::Registration,
     },
     requests::{replica_state::ReplicaState, router::Router},
     slowdowns::{self, SlowdownLog},
@@ -25,7 +26,7 @@ use crate::{
     lease::CommandQueue,
     raft::{Consensus, Replica},
     rpc::{Call, RequestError, Slowdown},
-    runtime::{self, Either},
+    runtime,
     state_machine::Outcome,
     transport::Peer,
     types::NodeId,
@@ -45,8 +46,7 @@ pub(crate) struct Node {
     history: Arc<HistoryLog>,
     manager: Arc<MembershipManager>,
     registration: Registration,
-    lost_cluster: LostClusterDetector,
-    other_clusters: Arc<OtherClusters>,
+    driver: Arc<Driver>,
 }
 
 /// Reports the end of the shutdown when it is dropped. So callers don't wait forever if the runtime ends before the
@@ -67,9 +67,8 @@ impl Node {
         history: Arc<HistoryLog>,
         manager: Arc<MembershipManager>,
         registration: Registration,
-        lost_cluster: LostClusterDetector,
+        driver: Arc<Driver>,
     ) -> Arc<Self> {
-        let other_clusters = Arc::new(OtherClusters::new(&context));
         Arc::new(Self {
             context,
             queue: CommandQueue::new(router.clone()),
@@ -78,8 +77,7 @@ impl Node {
             history,
             manager,
             registration,
-            lost_cluster,
-            other_clusters,
+            driver,
         })
     }
 
@@ -112,6 +110,10 @@ impl Node {
         &self.lessor
     }
 
+    pub(super) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
     pub(super) fn registration(&self) -> &Registration {
         &self.registration
     }
@@ -130,7 +132,7 @@ impl Node {
         tasks.spawn(self.clone().watch_health());
         tasks.spawn(self.clone().prepare_relays());
         tasks.spawn(settings.renewer.clone().run(self.router.clone()));
-        tasks.spawn(self.other_clusters.clone().pass_on_older_leases());
+        tasks.spawn(older_leases::pass_on(self.context.clone()));
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
         let node = self.clone();
         tasks.spawn(async move {
@@ -182,33 +184,7 @@ impl Node {
 
     /// Waits until the node must give up its cluster, and logs why. The agent then remembers how long its leases are. Cancel-safe.
     pub(super) async fn wait_until_cluster_is_lost(&self) -> Loss {
-        let settings = &self.context.settings;
-        let (Either::First(loss) | Either::Second(loss)) =
-            runtime::select2(self.lost_cluster.wait_until_lost(), self.other_clusters.wait_until_replaced())
-                .await;
-        match loss {
-            Loss::NeverFormed | Loss::NoMemberFound => {}
-            Loss::MajorityEnded => tracing::warn!(
-                agent = %settings.name,
-                "{loss}; the leases are lost, and this agent joins or forms a new cluster"
-            ),
-            Loss::Replaced(_) => tracing::error!(
-                agent = %settings.name,
-                older = %self.context.cluster,
-                "{loss}; the leases of this one are lost, and this agent joins the newer one; make sure that discovery lists every \
-                 agent that runs"
-            ),
-        }
-        let members =
-            self.context.consensus.membership().members.into_values().map(|(member, _)| member.addr);
-        match loss {
-            Loss::MajorityEnded => settings.contacts.remember(Some(self.context.cluster), members),
-            Loss::Replaced(newer) => settings.contacts.remember(Some(newer), members),
-            Loss::NeverFormed | Loss::NoMemberFound => {}
-        }
-        settings.older_leases.exit();
-        settings.older_leases.note(settings, self.other_clusters.leases());
-        loss
+        self.driver.run_member(&self.context).await
     }
 
     /// Gives up the node's vote or its membership, if the settings say so. For a node that is being stopped.

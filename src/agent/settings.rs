@@ -1,14 +1,16 @@
 //! The settings of an agent, after `builder.rs` has checked them.
 
 use std::{
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
     time::Duration,
 };
 
 use super::{
     backends::Backends,
-    fleet::{contacts::Contacts, discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
+    belonging::Belonging,
+    fleet::{discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
     membership::{departure::Departure, planner::MembershipPolicy},
+    own_name::OwnName,
 };
 use crate::{
     admission::Admission,
@@ -18,7 +20,7 @@ use crate::{
     raft::Member,
     runtime::{clock::Clock, lock},
     transport::Lan,
-    types::{AgentName, ClusterName, floor_ms, limits::TTL_MAX},
+    types::{ClusterName, floor_ms, limits::TTL_MAX},
 };
 
 /// The time between two copies of a request, in multiples of the longest election timeout.
@@ -29,13 +31,11 @@ const VOTERS_MIN: usize = 3;
 
 /// The valid settings of an agent.
 pub(crate) struct AgentSettings {
-    pub(super) name: AgentName,
+    pub(super) name: OwnName,
     pub(super) cluster_name: Option<ClusterName>,
     pub(super) listen: String,
     pub(super) address: OwnAddress,
     pub(super) start_mode: StartMode,
-    /// With discovery, its own.
-    pub(super) contacts: Arc<Contacts>,
     /// Its hints are among those of the start mode.
     pub(super) lan: Option<Lan>,
     /// The founders that the cluster may be formed without.
@@ -49,9 +49,13 @@ pub(crate) struct AgentSettings {
     pub(super) timing: Timing,
     /// The longest ttl that this agent allows in its cluster, and waits for in a new one.
     pub(super) ttl_max: Option<Duration>,
+    /// For the log, once the agent has its port.
+    pub(super) warnings: Vec<&'static str>,
     pub(super) clock: Arc<dyn Clock>,
     /// All nodes of the agent share it, one after the other.
     pub(super) renewer: Arc<Renewer>,
+    /// The same.
+    pub(super) belonging: Mutex<Belonging>,
     /// The same.
     pub(super) older_leases: OlderLeaseWait,
     /// The same.
@@ -61,6 +65,11 @@ pub(crate) struct AgentSettings {
 }
 
 impl AgentSettings {
+    /// The machine that decides which cluster the agent belongs to. Lock nothing else meanwhile.
+    pub(super) fn belonging(&self) -> MutexGuard<'_, Belonging> {
+        lock(&self.belonging)
+    }
+
     /// After this time without an answer, another copy of a request is sent to the leader.
     pub(super) fn attempt_timeout(&self) -> Duration {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
@@ -88,7 +97,7 @@ impl AgentSettings {
 
     /// The agents in the settings or in the last listing, and the contacts that have answered. This agent may be one of them.
     pub(super) fn known_addresses(&self) -> Vec<String> {
-        self.start_mode.addresses().into_iter().chain(self.contacts.kin()).collect()
+        self.start_mode.addresses().into_iter().chain(self.belonging().contacts().kin()).collect()
     }
 
     /// The founders, if this agent is one of them.

@@ -3,13 +3,24 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::code;
 use crate::{
+    codec,
     config::Timing,
     raft::Member,
+    transport::{CallError, ConnectionClass, Method, Payload, Peer, Transport, error::NoResponseReason},
     types::{ClusterId, NodeId, Token},
 };
+
+/// [`Request::Meet`](super::Request::Meet) with a [`Standing`] in its answer. The question has the caller's address and cluster.
+/// Release 0.1.3 and older ones refuse it, so it needs no format version.
+pub(crate) const MEET: Method = Method(25);
+/// The same for [`Request::CheckDirectory`](super::Request::CheckDirectory) with the caller's [`StartId`]. The answer is the evidence, or
+/// the reason why there is none.
+pub(crate) const CHECK_DIRECTORY: Method = Method(26);
 
 /// An agent, as it describes itself to any other one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +38,53 @@ pub(crate) struct Introduction {
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,
+    /// The answer to [`MEET`] has it beside the introduction. `None` from release 0.1.3 and older ones.
+    #[serde(skip)]
+    pub(crate) standing: Option<Standing>,
+}
+
+/// Identifies one start of a node. Two processes can have the same node id, and a machine can change its address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StartId(pub(crate) u64);
+
+/// How far an agent has come with its cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    pub(crate) start: StartId,
+    /// Whether its node takes part in elections.
+    pub(crate) is_running: bool,
+    /// Whether it has no cluster, and may be about to create the plan for one.
+    pub(crate) is_forming: bool,
+    /// Whether its cluster has a leader, but would still give way to an older one. Then [`KnownCluster::has_leader`] is false.
+    pub(crate) is_provisional: bool,
+}
+
+/// Calls [`MEET`] or [`CHECK_DIRECTORY`] once. `None` if the agent has an older release. Cancel-safe.
+pub(crate) async fn call_if_known<Q: Serialize + Sync, R: DeserializeOwned>(
+    transport: &dyn Transport,
+    address: &str,
+    method: Method,
+    question: &Q,
+    within: Duration,
+) -> Result<Option<R>, CallError> {
+    let to = Peer { address: address.to_owned(), node: None };
+    let encode_for = |version| Bytes::from(codec::encode_for(version, question));
+    match transport
+        .call_versioned(&to, ConnectionClass::Request, method, Payload::new(&encode_for), within)
+        .await
+    {
+        Ok(reply) => codec::decode(&reply).map(Some).map_err(|error| CallError::Unknown {
+            address: to.address,
+            reason: NoResponseReason::Failed { detail: error.to_string() },
+        }),
+        // It takes an unknown method for one of Raft, which it serves only after its start.
+        Err(CallError::Refused { refusal, .. })
+            if matches!(refusal.code, code::NO_SUCH_METHOD | code::NOT_SERVING) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// A cluster, as one agent knows it.
@@ -57,7 +115,7 @@ pub(crate) struct OlderLeases {
 pub(crate) enum LeasesSince {
     /// From the start of the newer cluster: the older one has no leader.
     Formation,
-    /// From now: the older cluster still has a leader.
+    /// From now: the older cluster still has a leader, or has granted after it was recovered.
     Now,
 }
 

@@ -20,7 +20,10 @@ pub(crate) use self::{
     call::{Call, JoinReply, Page, Responses, first_page},
     cluster_history::ClusterHistory,
     error::{Cause, Detail, RequestError},
-    fleet::{InitReply, Introduction, KnownCluster, LeasesSince, OlderLeases},
+    fleet::{
+        CHECK_DIRECTORY, InitReply, Introduction, KnownCluster, LeasesSince, MEET, OlderLeases, Standing,
+        StartId, call_if_known,
+    },
     member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{
         BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,

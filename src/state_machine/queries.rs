@@ -148,6 +148,12 @@ impl LeaseTable {
         leases.chain(self.all_waiters().map(|waiter| waiter.ttl_ms)).max().unwrap_or(0)
     }
 
+    /// The longest ttl of the leases that were granted after this time, in milliseconds since 1970.
+    pub(crate) fn longest_ttl_granted_after_ms(&self, unix_ms: u64) -> u64 {
+        let later = self.all_leases().filter(|lease| lease.granted_at_unix_ms > unix_ms);
+        later.map(|lease| lease.ttl_ms).max().unwrap_or(0)
+    }
+
     /// The ids of all leases and waiters of a node.
     pub(crate) fn lease_ids_of(&self, node: NodeId) -> impl Iterator<Item = LeaseId> + '_ {
         let leases = self.all_leases().map(|lease| (lease.owner.node, lease.lease_id));

@@ -126,9 +126,9 @@ impl DataDir {
         Self::open(path)
     }
 
-    /// The agent's name from when this directory was created. `None` if it can't be read: opening the directory says why. Takes no lock.
-    pub(crate) fn agent_name(path: &Path) -> Option<AgentName> {
-        read_identity_file(&path.join(IDENTITY)).ok().map(|(file, _)| file.identity.agent)
+    /// The identity in this directory. `None` if it can't be read: opening the directory says why. Takes no lock.
+    pub(crate) fn peek_identity(path: &Path) -> Option<StoredIdentity> {
+        read_identity_file(&path.join(IDENTITY)).ok().map(|(file, _)| file.identity)
     }
 
     /// Checks that this program can read the identity.
@@ -212,6 +212,19 @@ impl DataDir {
         let new = IdentityFile { boot: None, ..self.writable_identity(&state)? };
         self.write_identity_file(&new)?;
         state.identity_file = Some(new);
+        Ok(())
+    }
+
+    /// Gives a directory without a cluster, a vote or a log entry to a new member. Blocks on the disk.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`].
+    pub(crate) fn replace_unused_identity(&self, identity: StoredIdentity) -> Result<(), StorageError> {
+        let mut state = self.lock_state();
+        let new = IdentityFile { identity, start_number: 0, boot: None, ..self.writable_identity(&state)? };
+        self.write_identity_file(&new)?;
+        state.identity_file = Some(new);
+        state.last_start = LastStart::default();
         Ok(())
     }
 

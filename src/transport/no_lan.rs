@@ -28,6 +28,10 @@ impl Lan {
         match *self {}
     }
 
+    pub(crate) fn is_offline(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn trouble(&self, _: bool) -> Option<String> {
         match *self {}
     }

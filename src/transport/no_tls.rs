@@ -16,6 +16,10 @@ impl Tls {
         match secret {}
     }
 
+    pub(super) fn rename(&self, _: &AgentName) {
+        match *self {}
+    }
+
     pub(super) fn is_only_secret(&self) -> bool {
         match *self {}
     }

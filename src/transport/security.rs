@@ -44,6 +44,13 @@ impl Security {
         own
     }
 
+    /// Gives the certificates from a secret another name, in all clones of these settings.
+    pub(crate) fn rename(&self, name: &AgentName) {
+        if let Some(tls) = &self.tls {
+            tls.rename(name);
+        }
+    }
+
     pub(crate) fn is_tls(&self) -> bool {
         self.tls.is_some() || self.secret.is_some()
     }

@@ -52,10 +52,7 @@ const PURE_CODE: &[&str] = &[
     "src/raft/elections/",
     "src/agent/membership/planner.rs",
     "src/agent/fleet/answers.rs",
-    "src/agent/fleet/belonging.rs",
-    "src/agent/fleet/forming.rs",
-    "src/agent/fleet/kinship.rs",
-    "src/agent/fleet/voters.rs",
+    "src/agent/belonging/",
 ];
 
 /// Words that are banned in pure code, because replicas or two runs of one seed could differ.

@@ -6,12 +6,13 @@ use super::AgentBuilder;
 use crate::{
     admission::Admission,
     agent::{
+        belonging::{Belonging, Rules, contacts::Contacts, forming::Founding, round::ListKind},
         fleet::{
-            contacts::Contacts,
             discovery::{Discovery, Sources},
             older_leases::OlderLeaseWait,
         },
         membership::planner::MembershipPolicy,
+        own_name::OwnName,
         settings::{AgentSettings, OwnAddress, StartMode},
     },
     config::{self, AddressKind, ConfigError, ConfigFault, Peers, Timing},
@@ -43,7 +44,7 @@ impl AgentBuilder {
         !self.discover.is_empty() || self.peers.iter().any(Peers::is_complete)
     }
 
-    fn has_discovery(&self) -> bool {
+    pub(super) fn has_discovery(&self) -> bool {
         !self.discover.is_empty() || !self.peers.is_empty()
     }
 
@@ -68,20 +69,19 @@ impl AgentBuilder {
         self.check_membership(&mut faults);
         let (timing, ttl_max) = self.checked_timing(&mut faults);
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
-        let contacts = match &start_mode {
-            StartMode::Discover(discovery) => discovery.contacts.clone(),
-            _ => Arc::new(Contacts::new(Vec::new(), Vec::new(), self.backends.address_kind(), false)),
-        };
+        let warnings = self.warnings(self.founders.contains(&address));
+        let belonging = self.belonging(&start_mode, &address, timing).into();
         let lan = lan_hints.zip(self.cluster_name.as_deref());
         let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.backends.security, cluster_name, hints));
         Ok(AgentSettings {
             lan: lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?,
-            name,
+            name: OwnName::new(name, self.spare_name),
             cluster_name,
             listen,
             address: OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some()),
             start_mode,
-            contacts,
+            belonging,
+            warnings,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
             is_standby: false.into(),
@@ -102,6 +102,29 @@ impl AgentBuilder {
             clock: self.clock,
             backends: self.backends.for_one_agent(),
         })
+    }
+
+    fn belonging(&self, start_mode: &StartMode, address: &String, timing: Timing) -> Belonging {
+        let discovery = if let StartMode::Discover(discovery) = start_mode { Some(discovery) } else { None };
+        let list = discovery.map_or(ListKind::Fixed, |discovery| discovery.list_kind());
+        let founding = match &self.founders[..] {
+            [] => Founding::WithoutFounders,
+            founders if founders.contains(address) => Founding::AsFounder,
+            _ => Founding::ByOthers,
+        };
+        let rules = Rules {
+            list,
+            fixed_addresses: start_mode.addresses().into_iter().filter(|other| other != address).collect(),
+            founding,
+            is_durable: self.backends.is_durable(),
+            is_in_process: self.backends.is_in_process(),
+            fixed_membership: self.fixed_membership,
+            voters_max: self.voters_max,
+            timing,
+            list_name: discovery.map(|discovery| discovery.describe()).unwrap_or_default(),
+            listen: self.listen.clone().unwrap_or_default(),
+        };
+        Belonging::new(rules, Contacts::new(list, self.backends.address_kind()))
     }
 
     fn check_security(&mut self, faults: &mut Vec<ConfigFault>) {

@@ -70,20 +70,37 @@ impl AgentBuilder {
         ports.into_iter().map(|port| format!("{host}:{port}")).collect()
     }
 
-    /// The default name for this listening address.
-    pub(super) async fn lan_name(&self, listen: &str) -> Result<String, StartError> {
+    /// The default name. Also sets the spare one.
+    pub(super) async fn choose_lan_name(&mut self) -> Result<String, StartError> {
         let Some(path) = self.backends.data_dir.clone() else {
-            return Ok(name_with_suffix(&config::host_name(), place_of(listen)));
+            return Ok(name_with_suffix(
+                &config::host_name(),
+                place_of(self.listen.as_deref().unwrap_or_default()),
+            ));
         };
-        let read = runtime::spawn_blocking(move || DataDir::agent_name(&path));
+        let read = runtime::spawn_blocking(move || DataDir::peek_identity(&path));
         let stored = match self.start_within {
             Some(within) => runtime::timeout(within, read).await.map_err(|_| hung_start(within))?,
             None => read.await,
         };
         // A directory outlives its port, which a new agent may get.
-        let new = || name_with_suffix(&config::host_name(), None);
-        Ok(stored.map_err(|_| StartError::Stopped)?.map_or_else(new, |name| name.as_str().to_owned()))
+        let new = name_with_suffix(&config::host_name(), None);
+        let Some(stored) = stored.map_err(|_| StartError::Stopped)? else { return Ok(new) };
+        if has_suffix(stored.agent.as_str()) {
+            // No cluster knows this name, and other machines may have booted from the same image.
+            if stored.cluster_id.is_none() && self.founders.is_empty() {
+                return Ok(new);
+            }
+            self.spare_name = AgentName::new(new).ok();
+        }
+        Ok(stored.agent.as_str().to_owned())
     }
+}
+
+/// Whether this is a [`name_with_suffix`]. Any other name in a data directory was given by the user.
+fn has_suffix(name: &str) -> bool {
+    let is_digit = |digit: u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+    name.split_once('/').is_some_and(|(_, suffix)| suffix.len() == 8 && suffix.bytes().all(is_digit))
 }
 
 /// Identifies a listening socket among all machines and containers, also after a restart of the process. With the same name, an agent
@@ -134,5 +151,6 @@ mod tests {
         assert!(name(Some("a")) == name(Some("a")) && name(Some("a")).starts_with("pi/"));
         assert!(name(Some("a")) != name(Some("b")) && name(None) != name(None));
         assert_eq!(place_of("[::]:0"), None);
+        assert!(has_suffix(&name(None)) && !has_suffix("pi/7100") && !has_suffix("deadbeef"));
     }
 }

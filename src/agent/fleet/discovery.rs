@@ -1,5 +1,5 @@
 //! [`Discovery`]: lists the hosts behind the names in the settings, and in the program's complete lists. An answer may be late or
-//! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`contacts.rs`).
+//! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`belonging/contacts.rs`).
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -13,9 +13,12 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use super::{answers::Answers, contacts::Contacts, loopback, voters::Voters};
+use super::{answers::Answers, loopback};
 use crate::{
-    agent::progress_log::Failures,
+    agent::{
+        belonging::round::{ListKind, Listing},
+        progress_log::Failures,
+    },
     config::{AddressKind, Peers},
     runtime::{self, clock::Clock, injected_bug::injected, lock},
     transport::Transport,
@@ -47,7 +50,9 @@ pub(crate) struct Discovery {
     /// DNS names or addresses, sorted.
     pub(crate) names: Vec<String>,
     complete_lists: Vec<Peers>,
-    pub(crate) contacts: Arc<Contacts>,
+    hint_lists: Vec<Peers>,
+    /// The founders, and the members to join.
+    fixed_hints: Vec<String>,
     /// If there are any, only they form a cluster.
     pub(crate) founders: Vec<String>,
     kind: AddressKind,
@@ -64,22 +69,6 @@ pub(crate) struct Discovery {
     answered_at: Mutex<VecDeque<(String, String)>>,
     /// Notified when an agent calls that the last listing lacks.
     unlisted_caller: Notify,
-    /// The voters of the cluster in memory that the agent has survived, until it has another one.
-    pub(crate) survived: Mutex<Option<Voters>>,
-}
-
-/// The hosts of all names, after one more answer.
-#[derive(Debug, Default)]
-pub(crate) struct Listing {
-    /// Those of this answer, and of earlier ones that still count.
-    pub(crate) hosts: BTreeSet<String>,
-    /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
-    pub(crate) failures: Failures,
-    /// Whether each answer has only some of the hosts.
-    pub(crate) is_sample: bool,
-    /// Whether the agent has no complete list. Then there are no hosts.
-    pub(crate) has_only_hints: bool,
-    pub(crate) kind: AddressKind,
 }
 
 /// How much a decision needs to know that a host is not listed any more.
@@ -95,33 +84,44 @@ impl Discovery {
         let Sources { names, peers, founders, join, kind } = sources;
         let complete_lists: Vec<Peers> = peers.iter().filter(|list| list.is_complete()).cloned().collect();
         injected!(HintsCountAsComplete => let complete_lists = peers.clone());
-        let has_complete_list = !names.is_empty() || !complete_lists.is_empty();
-        let fixed = founders.iter().cloned().chain(join).collect();
-        let contacts = Arc::new(Contacts::new(peers, fixed, kind, has_complete_list));
-        let (answers, samples, last_hosts, answered_at, unlisted_caller, survived) = Default::default();
         Self {
             names,
             complete_lists,
-            contacts,
+            hint_lists: peers.into_iter().filter(|list| !list.is_complete()).collect(),
+            fixed_hints: founders.iter().cloned().chain(join).collect(),
             founders,
             kind,
             expect,
             clock,
-            answers,
-            samples,
-            last_hosts,
-            answered_at,
-            unlisted_caller,
-            survived,
+            answers: Mutex::default(),
+            samples: AtomicU32::default(),
+            last_hosts: Mutex::default(),
+            answered_at: Mutex::default(),
+            unlisted_caller: Notify::new(),
         }
+    }
+
+    pub(crate) fn has_hints(&self) -> bool {
+        !self.hint_lists.is_empty()
+    }
+
+    pub(crate) fn hints(&self) -> BTreeSet<String> {
+        let mut hints = Peers::union(&self.hint_lists, false, self.kind);
+        hints.extend(self.fixed_hints.iter().cloned());
+        hints
+    }
+
+    /// Why a part of the hints is left out.
+    pub(crate) fn fault_of_hints(&self) -> Option<String> {
+        self.hint_lists.iter().find_map(|list| list.read(self.kind).1)
     }
 
     pub(crate) fn has_complete_peers(&self) -> bool {
         !self.complete_lists.is_empty()
     }
 
-    pub(crate) fn has_only_hints(&self) -> bool {
-        self.names.is_empty() && !self.has_complete_peers()
+    pub(crate) fn list_kind(&self) -> ListKind {
+        if self.names.is_empty() && !self.has_complete_peers() { ListKind::Hints } else { ListKind::Complete }
     }
 
     /// The names and complete lists, for a message.
@@ -132,7 +132,7 @@ impl Discovery {
 
     /// Resolves all names. Cancel-safe.
     pub(crate) async fn list(&self, transport: &dyn Transport) -> Listing {
-        let (kind, has_only_hints) = (self.kind, self.has_only_hints());
+        let kind = self.kind;
         let (mut answer, mut failures) = (BTreeSet::new(), Failures::new());
         let mut names: BTreeSet<String> = self.names.iter().cloned().collect();
         for (addresses, fault) in self.complete_lists.iter().map(|list| list.read(kind)) {
@@ -167,7 +167,7 @@ impl Discovery {
         self.warn_of_samples(is_sample, answer.len());
         let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
-        Listing { hosts, failures, is_sample, has_only_hints, kind }
+        Listing { hosts, failures, is_sample, list: self.list_kind(), kind }
     }
 
     fn warn_of_samples(&self, is_sample: bool, addresses: usize) {
@@ -200,7 +200,7 @@ impl Discovery {
     }
 
     pub(crate) fn note_caller(&self, address: &str) {
-        if !self.has_only_hints() && !lock(&self.last_hosts).contains(address) {
+        if self.list_kind() == ListKind::Complete && !lock(&self.last_hosts).contains(address) {
             self.unlisted_caller.notify_one();
         }
     }

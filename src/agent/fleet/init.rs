@@ -13,17 +13,21 @@ type Reply = Result<InitReply, RequestError>;
 
 /// See the module's documentation. A command counts only while its caller waits, so none forms a cluster much later.
 #[derive(Default)]
-pub(crate) struct InitRequests(Mutex<Vec<oneshot::Sender<Reply>>>);
+pub(crate) struct InitRequests(Mutex<Commands>);
 
-/// The commands that one round of the start answers. If it is dropped, their callers try again.
-pub(crate) struct Commands(Vec<oneshot::Sender<Reply>>);
+#[derive(Default)]
+struct Commands {
+    new: Vec<oneshot::Sender<Reply>>,
+    /// Those that came before the present round.
+    taken: Vec<oneshot::Sender<Reply>>,
+}
 
 impl InitRequests {
     /// Asks the start to form a cluster. Cancel-safe.
     pub(crate) async fn request(&self, within: Duration) -> Reply {
         let (sender, receiver) = oneshot::channel();
         {
-            let mut waiting = lock(&self.0);
+            let waiting = &mut lock(&self.0).new;
             waiting.retain(|sender| !sender.is_closed());
             waiting.push(sender);
         }
@@ -36,20 +40,34 @@ impl InitRequests {
         }
     }
 
-    pub(crate) fn take(&self) -> Commands {
-        Commands(std::mem::take(&mut *lock(&self.0)))
+    /// Lets the round that begins now answer all commands. Returns whether there is one.
+    pub(crate) fn take(&self) -> bool {
+        let Commands { new, taken } = &mut *lock(&self.0);
+        taken.append(new);
+        taken.retain(|sender| !sender.is_closed());
+        !taken.is_empty()
     }
-}
 
-impl Commands {
+    /// Whether the caller of a taken command still waits.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.0.iter().any(|sender| !sender.is_closed())
+        lock(&self.0).taken.iter().any(|sender| !sender.is_closed())
     }
 
-    pub(crate) fn answer(self, reply: &Reply) {
-        for sender in self.0 {
+    /// Answers the taken commands. Only the first one has formed a cluster.
+    pub(crate) fn answer(&self, mut reply: Reply) {
+        let taken = std::mem::take(&mut lock(&self.0).taken);
+        for sender in taken {
             // The caller may have given up.
-            let _ = sender.send(reply.clone());
+            if sender.send(reply.clone()).is_ok()
+                && let Ok(InitReply::Formed(cluster)) = reply
+            {
+                reply = Ok(InitReply::Exists(cluster));
+            }
         }
+    }
+
+    /// Makes all callers try again.
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = Commands::default();
     }
 }

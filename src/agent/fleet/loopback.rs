@@ -82,3 +82,14 @@ pub(crate) fn as_seen_by<'a>(
     };
     hosts.into_iter().filter_map(replace).collect()
 }
+
+/// Whether this machine has a route to one of these addresses. `None` if none of them needs a network, or all are names.
+pub(crate) fn has_route<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Option<bool> {
+    let needs_network = |address: &SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => false,
+        ip => !ip.is_loopback(),
+    };
+    let mut remote = addresses.into_iter().filter_map(|it| it.parse().ok()).filter(needs_network).peekable();
+    remote.peek()?;
+    Some(remote.any(|address| source_for(address).is_some()))
+}

@@ -2,7 +2,7 @@
 //!
 //! A new cluster waits for one ttl by itself. An older cluster may have had longer ones, or may still run because discovery has
 //! hidden it. Its clients and members say so when they meet the new one. The agent that is told passes it on to the other members
-//! (`other_clusters.rs`), again and again, so it counts whoever leads.
+//! ([`pass_on`]), again and again, so it counts whoever leads.
 //!
 //! The wait is not replicated. Rejected: a pause in the lease table, because the report may come before the cluster has a log.
 //!
@@ -20,10 +20,10 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 use tokio::sync::Notify;
 
 use crate::{
-    agent::settings::AgentSettings,
+    agent::{context::NodeContext, settings::AgentSettings},
     raft::Replica,
     rpc::{LeasesSince, OlderLeases},
-    runtime::{clock, injected_bug::injected, lock},
+    runtime::{self, clock, injected_bug::injected, lock},
     types::{ClusterId, Moment, Token, ceil_ms, limits::TTL_MAX},
 };
 
@@ -52,6 +52,12 @@ struct State {
     waits: Vec<(OlderLeases, Moment)>,
 }
 
+/// Whether this cluster waits for these leases. The operator of a disaster recovery has vouched for those from before it.
+fn holds_back(leases: &OlderLeases, cluster: ClusterId) -> bool {
+    !leases.cluster.has_same_origin(cluster)
+        || leases.cluster.is_earlier_generation(cluster) && leases.since == LeasesSince::Now
+}
+
 impl OlderLeaseWait {
     /// The agent has this cluster from now on.
     pub(crate) fn enter(&self, settings: &AgentSettings, cluster: ClusterId) {
@@ -59,6 +65,7 @@ impl OlderLeaseWait {
             let mut state = lock(&self.state);
             state.joined = Some((cluster, settings.clock.now()));
             state.has_seen_formation = false;
+            state.waits.retain(|(leases, _)| holds_back(leases, cluster));
             std::mem::take(&mut state.reports)
         };
         for (cluster, ttl) in reports {
@@ -79,22 +86,23 @@ impl OlderLeaseWait {
         lock(&self.state).joined = None;
     }
 
-    /// Notes the leases of another cluster. Earlier generations of the present one are a matter of the disaster recovery.
+    /// Notes the leases of another cluster.
     pub(crate) fn note(&self, settings: &AgentSettings, leases: OlderLeases) {
         injected!(OlderLeasesIgnored => return);
         let leases = OlderLeases { ttl: leases.ttl.min(TTL_MAX), ..leases };
         let mut state = lock(&self.state);
-        let Some((cluster, joined_at)) = state.joined else {
-            if state.reports.len() < REPORTS_MAX || state.reports.contains_key(&leases.cluster) {
-                let longest = state.reports.entry(leases.cluster).or_default();
-                *longest = leases.ttl.max(*longest);
-            }
-            return;
-        };
-        let since = match leases.since {
-            _ if leases.cluster.has_same_origin(cluster) || settings.backends.is_in_process() => return,
-            LeasesSince::Formation => joined_at,
-            LeasesSince::Now => settings.clock.now(),
+        if state.joined.is_none()
+            && (state.reports.len() < REPORTS_MAX || state.reports.contains_key(&leases.cluster))
+        {
+            let longest = state.reports.entry(leases.cluster).or_default();
+            *longest = leases.ttl.max(*longest);
+        }
+        let since = match (leases.since, state.joined) {
+            _ if settings.backends.is_in_process() => return,
+            (_, Some((cluster, _))) if !holds_back(&leases, cluster) => return,
+            (LeasesSince::Formation, None) => return,
+            (LeasesSince::Formation, Some((_, joined_at))) => joined_at,
+            (LeasesSince::Now, _) => settings.clock.now(),
         };
         let until = since + settings.timing.clock_drift_max.lengthen(leases.ttl);
         let is_same_kind =
@@ -146,5 +154,35 @@ impl OlderLeaseWait {
     /// Waits until [`to_pass_on`](Self::to_pass_on) may have something new. Cancel-safe.
     pub(crate) async fn wait_until_told(&self) {
         self.told.notified().await;
+    }
+}
+
+/// Tells the other members of older leases, as long as they last. Runs until it is dropped.
+pub(crate) async fn pass_on(context: NodeContext) {
+    let AgentSettings { older_leases, clock, timing, .. } = &*context.settings;
+    let mut has_warned = false;
+    loop {
+        let reports = older_leases.to_pass_on(clock.now(), &context.replica);
+        let Some(OlderLeases { cluster, ttl, .. }) = reports.iter().max_by_key(|leases| leases.ttl) else {
+            has_warned = false;
+            older_leases.wait_until_told().await;
+            continue;
+        };
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(
+                older = %cluster,
+                ?ttl,
+                "leases of an older cluster may still be held; this cluster grants nothing until they have ended"
+            );
+        }
+        let mut addresses: Vec<String> =
+            context.consensus.membership().members.into_values().map(|(member, _)| member.addr).collect();
+        if addresses.is_empty() {
+            addresses = context.settings.known_addresses();
+        }
+        for leases in reports {
+            context.meetings.report(&addresses, leases).await;
+        }
+        runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max)).await;
     }
 }

@@ -61,6 +61,10 @@ pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_gran
             if !wait_left().is_zero() {
                 continue;
             }
+            if !settings.belonging().handle_first_grant() {
+                runtime::sleep(settings.timing.heartbeat).await;
+                continue;
+            }
             let entry =
                 Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Bootstrap { tokens_above } };
             if let Err(error) = lessor.consensus.propose_in(now.term, entry).await {

@@ -1,15 +1,7 @@
 //! Starts the nodes of an agent, one after the other. This is the only place where an agent starts again.
 //!
-//! A running process gives up its node, and becomes a new member with a new node id, for these reasons:
-//!
-//! | reason | when | noticed in |
-//! | --- | --- | --- |
-//! | its data directory is an old copy | phase 2; 7 if only the leader knows | `membership/directory_check.rs`, or the registration |
-//! | it has no data directory, and its cluster is lost | phase 4 or 7, or later | `fleet/belonging.rs`, or `startup/find_cluster.rs` |
-//! | it has discovery, and its cluster never got going | phase 2 or 7, or later | `fleet/belonging.rs`, or a promise that fails |
-//! | it has discovery, and has met a newer cluster | phase 2 or 7, or later | `fleet/belonging.rs` |
-//!
-//! The agent shuts its node down, gives its data directory to the new member if it has one, and starts again.
+//! When `belonging/` gives a cluster up, the agent shuts its node down, and becomes a new member with a new node id. That one gets the data
+//! directory, if there is one. [`Loss`] has the reasons.
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
 
@@ -18,12 +10,13 @@ use std::{sync::Arc, time::Duration};
 use super::ShutdownCause;
 use crate::{
     agent::{
+        belonging::protocol::Loss,
+        belonging_driver::StartFailure,
         current_node::CurrentNode,
-        fleet::belonging::Loss,
         node::Node,
-        startup::{StartFailure, StartLimit, Startup},
+        startup::{StartLimit, Startup},
     },
-    runtime::{self, Either, lock},
+    runtime::{self, Either},
 };
 
 /// The pause after a failed start.
@@ -56,17 +49,12 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                 }
                 node.registration().warn_of_other_storage();
                 agent.set_node(node.clone());
-                if let Some(discovery) = settings.discovery() {
-                    *lock(&discovery.survived) = None;
-                }
-                settings.contacts.remember(None, []);
+                settings.belonging().handle_ready();
                 let Some(loss) = wait_for_loss(&agent, &node).await else { return };
                 give_up_cluster(&agent, node, loss).await;
             }
-            Err(StartFailure::ClusterLost(reason)) => {
-                tracing::info!(agent = %settings.name, %reason, "the cluster that this agent was joining is lost; starting again");
-            }
-            Err(StartFailure::OldCopy) => {}
+            Err(StartFailure::GivenUp(_)) if was_ready => {}
+            Err(StartFailure::GivenUp(_)) => settings.name.replace_generated(&settings.backends.security),
             Err(StartFailure::Error(error)) if !was_ready => return agent.stop_without_node(error),
             Err(StartFailure::Error(_)) if tasks.is_stopping() => return,
             Err(StartFailure::Error(error)) => {

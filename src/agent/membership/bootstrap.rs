@@ -3,7 +3,7 @@
 //! All founders have the same list of addresses. The founder with the smallest address is the *coordinator*.
 //! `bootstrap/agreement.rs` contacts the others, and this file answers them.
 //!
-//! Agents with discovery choose their founders in another way (`fleet/forming.rs`), and share the promises of steps 2 and 3.
+//! Agents with discovery choose their founders in another way (`belonging/forming.rs`), and share the promises of steps 2 and 3.
 //!
 //! 1. Each founder contacts the others until all of them have answered with the same list.
 //! 2. The coordinator creates a plan: the id of the cluster, and the node ids and addresses of its members. It stores
@@ -63,7 +63,7 @@
 //!
 //! **When a majority has ended,** the founders form a new cluster, as at the first start. The others first have to forget
 //! the old one: an agent that hears no leader, and finds that a majority of the voters has ended, starts again as a new
-//! member (`lost_cluster.rs`). That ends its leases, its vote and its connections. It is the same as a crash, which is
+//! member (`belonging/member.rs`). That ends its leases, its vote and its connections. It is the same as a crash, which is
 //! safe at any time. So a wrong decision, or a late one, can cost leases, but never creates a second leader.
 //!
 //! The assumption is that no two agents with the same name run at the same time. An address proves nothing, because
@@ -88,10 +88,7 @@ pub(crate) mod agreement;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -99,7 +96,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    agent::fleet::first_token::SeenToken,
+    agent::{belonging::Stance, fleet::first_token::SeenToken},
     codec::{self, Since},
     error::StartError,
     raft::{FLEET_VERSION, Member},
@@ -241,10 +238,8 @@ pub(crate) struct Bootstrapper {
     save_cluster: SaveCluster,
     in_memory: bool,
     seen_token: Arc<SeenToken>,
-    /// See [`BootstrapResponse::Hello`].
-    may_forget: AtomicBool,
-    /// Whether this founder has hints, and must first find out whether they lead to a cluster.
-    looks_for_cluster: AtomicBool,
+    /// See [`Member::ttl_max_ms`].
+    ttl_max_ms: u64,
     /// The existing cluster that this agent joins or has joined. Locked while this, or a promise, is being stored.
     joined: Mutex<Option<ClusterId>>,
     /// The plan that this founder promised to join.
@@ -271,11 +266,10 @@ pub(crate) async fn send_request(
 impl Bootstrapper {
     pub(crate) fn new(
         node: NodeId,
-        agent: String,
-        address: String,
+        Member { agent, addr: address, in_memory, ttl_max_ms, .. }: Member,
         (founders, missing): (Vec<String>, Vec<String>),
         (plan, joined): (Option<BootstrapPlan>, Option<ClusterId>),
-        (save_cluster, in_memory): (SaveCluster, bool),
+        save_cluster: SaveCluster,
         seen_token: Arc<SeenToken>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -287,8 +281,7 @@ impl Bootstrapper {
             save_cluster,
             in_memory,
             seen_token,
-            may_forget: AtomicBool::new(in_memory),
-            looks_for_cluster: AtomicBool::new(false),
+            ttl_max_ms,
             joined: Mutex::new(joined),
             plan: watch::channel(plan).0,
             conflict: watch::channel(None).0,
@@ -301,12 +294,10 @@ impl Bootstrapper {
     }
 
     /// Handles a request of another founder. Blocks while it stores a promise.
-    pub(crate) fn handle(&self, request: BootstrapRequest, from: &str) -> BootstrapResponse {
+    pub(crate) fn handle(&self, request: BootstrapRequest, from: &str, stance: &Stance) -> BootstrapResponse {
         match request {
             // As an agent that joins, so that the others wait.
-            BootstrapRequest::Hello { .. }
-                if self.looks_for_cluster.load(Ordering::Acquire) && self.cluster().is_none() =>
-            {
+            BootstrapRequest::Hello { .. } if stance.looks_for_cluster && self.cluster().is_none() => {
                 BootstrapResponse::DifferentFounders { founders: Vec::new() }
             }
             BootstrapRequest::Hello { founders, .. }
@@ -317,8 +308,8 @@ impl Bootstrapper {
                 }
                 BootstrapResponse::DifferentFounders { founders: self.founders.clone() }
             }
-            BootstrapRequest::Hello { node, .. } => self.introduce(Some(node)),
-            BootstrapRequest::Identify => self.introduce(None),
+            BootstrapRequest::Hello { node, .. } => self.introduce(Some(node), stance),
+            BootstrapRequest::Identify => self.introduce(None, stance),
             BootstrapRequest::Promise(plan) => match self.promise(plan) {
                 Ok(()) => BootstrapResponse::Promised,
                 Err(PromiseError::OtherCluster(cluster)) => BootstrapResponse::OtherCluster { cluster },
@@ -331,7 +322,7 @@ impl Bootstrapper {
         }
     }
 
-    fn introduce(&self, to: Option<NodeId>) -> BootstrapResponse {
+    fn introduce(&self, to: Option<NodeId>, stance: &Stance) -> BootstrapResponse {
         // Locked, so that a cluster that is being joined counts.
         let joined = self.joined.lock().unwrap_or_else(PoisonError::into_inner);
         let plan = self.plan();
@@ -341,22 +332,9 @@ impl Bootstrapper {
             cluster: plan.as_ref().map(|plan| plan.cluster).or(*joined),
             includes_sender: plan.is_some_and(|plan| to.is_some_and(|node| plan.members.contains_key(&node))),
             in_memory: self.in_memory,
-            may_forget: self.may_forget(),
+            may_forget: stance.may_forget,
             missing: self.missing.clone(),
         }
-    }
-
-    pub(crate) fn set_looks_for_cluster(&self, looks: bool) {
-        self.looks_for_cluster.store(looks, Ordering::Release);
-    }
-
-    pub(crate) fn may_forget(&self) -> bool {
-        self.may_forget.load(Ordering::Acquire)
-    }
-
-    /// Notes whether this agent may forget its cluster. See [`BootstrapResponse::Hello`].
-    pub(crate) fn set_may_forget(&self, may_forget: bool) {
-        self.may_forget.store(may_forget, Ordering::Release);
     }
 
     /// The cluster that this agent belongs to, or has promised to join. Blocks while that is being stored.

@@ -13,10 +13,11 @@
 //! 4. **A missing log.** The membership lists the member, and its directory is from before the first log entry. It may
 //!    also have crashed before it received that entry. Then nothing is lost if it comes back as a new member.
 //! 5. **Another agent is the same member.** It says so at the address that the directory lists for this member, or at one
-//!    from which it asked, too. An agent whose own directory is a copy, and not newer, says nothing.
+//!    from which it asked, too. An agent whose own directory is a copy, and not newer, says nothing. An agent
+//!    knows its own question by the id of its start, because its address may have changed since.
 //!
 //! So a member asks the others before it starts its Raft node, and starts it only after so many have answered that they
-//! could be a quorum with it, or one of them that has a quorum, or after [`DOUBT_ELECTIONS`]. Before that, it could do
+//! could be a quorum with it, or one of them that has a quorum, or after some seconds (`belonging/copy_check.rs`). Before that, it could do
 //! nothing useful.
 //! A single answer may come from a member that missed the same start. The others answer while they start themselves, from
 //! their own directories. A founder without a log answers from its promise.
@@ -35,18 +36,17 @@ use std::{
     time::Duration,
 };
 
-use super::bootstrap::{BootstrapPlan, REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between};
+use super::bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT};
 use crate::{
     agent::{
-        progress_log::{Failures, ProgressLog},
+        belonging::copy_check::{CheckAnswers, Directory},
         settings::{AgentSettings, OwnAddress},
     },
     config::Timing,
-    error::StartError,
-    lease::try_call_once,
+    lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, JournalSummary},
-    rpc::{Call, DirectoryEvidence, DirectoryState},
-    runtime::{self, injected_bug::injected},
+    rpc::{CHECK_DIRECTORY, Call, DirectoryEvidence, DirectoryState, StartId, call_if_known},
+    runtime::{self, injected_bug::injected, lock},
     storage::LastStart,
     transport::{CallError, Transport},
     types::NodeId,
@@ -56,8 +56,6 @@ use crate::{
 pub(crate) const START_NUMBER_INTERVAL: Duration = Duration::from_secs(600);
 /// The shortest [`answer_time`].
 const ANSWER_TIME_MIN: Duration = Duration::from_millis(500);
-/// An agent waits for a majority for this many of the longest election timeouts.
-const DOUBT_ELECTIONS: u32 = 20;
 
 /// How long all members have for their answers, if one of them answers.
 fn answer_time(timing: &Timing) -> Duration {
@@ -69,17 +67,10 @@ pub(crate) fn quorum_timeout(timing: &Timing) -> Duration {
     (answer_time(timing) / 2).min(REQUEST_TIMEOUT / 4)
 }
 
-/// The state of a member according to its data directory.
-pub(crate) struct CheckedDirectory {
-    /// Whether the member belongs to a cluster, or has promised to.
-    pub(crate) has_cluster: bool,
-    /// Whether the member is a founder, and has promised to join the cluster.
-    pub(crate) has_promised: bool,
-}
-
 /// Asks other members about this member's directory, and answers their questions.
 pub(crate) struct DirectoryCheck {
     node: NodeId,
+    start: StartId,
     address: OwnAddress,
     /// From this member's journal when the agent started.
     journal: JournalSummary,
@@ -91,21 +82,17 @@ pub(crate) struct DirectoryCheck {
 impl DirectoryCheck {
     pub(crate) fn new(
         node: NodeId,
+        start: StartId,
         address: OwnAddress,
         journal: JournalSummary,
         last_start: LastStart,
     ) -> Arc<Self> {
-        Arc::new(Self { node, address, journal, last_start, callers: Mutex::default() })
+        Arc::new(Self { node, start, address, journal, last_start, callers: Mutex::default() })
     }
 
     /// Whether this member has received log entries.
-    pub(crate) fn has_log(&self) -> bool {
+    fn has_log(&self) -> bool {
         !self.journal.members.is_empty()
-    }
-
-    /// See [`Consensus::has_commands`].
-    pub(crate) fn has_commands(&self) -> bool {
-        self.journal.has_commands
     }
 
     /// Whether the journal lists other members.
@@ -131,14 +118,15 @@ impl DirectoryCheck {
     /// anything about it.
     ///
     /// If this member's node has started, `running` has its Raft node, and a future that resolves to whether it has caught up
-    /// with a quorum, within the [`quorum_timeout`]. `promised` is the plan of a founder.
+    /// with a quorum, within the [`quorum_timeout`]. `promised` is the plan of a founder. An older release tells no `start`.
     pub(crate) async fn answer(
         &self,
         running: Option<(&Consensus, impl Future<Output = bool>)>,
         promised: Option<BootstrapPlan>,
+        start: Option<StartId>,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
-        if asked.node == self.node && asked.address == self.address.get() {
+        if start == Some(self.start) {
             // This agent has asked itself, at another of its addresses.
             return None;
         }
@@ -197,144 +185,104 @@ impl DirectoryCheck {
         Some(DirectoryEvidence { forgotten, has_quorum, seen_at, node: self.node, voters })
     }
 
-    /// Whether a quorum knows this directory, or this member and those that answered could be one. Before that, this member
-    /// is of no use, and all that answered may have missed its last start.
-    fn has_enough(&self, answers: &[DirectoryEvidence]) -> bool {
-        let present: BTreeSet<NodeId> = answers.iter().map(|answer| answer.node).chain([self.node]).collect();
-        // The directories of this member and of the others may list former voters.
-        let may_be_quorum = |voters: &BTreeSet<NodeId>| {
-            voters.is_empty() || 2 * voters.intersection(&present).count() > voters.len()
-        };
-        answers.iter().any(|answer| answer.has_quorum || may_be_quorum(&answer.voters))
-            || !answers.is_empty() && may_be_quorum(&self.journal.voters)
+    pub(crate) fn describe(&self, settings: &AgentSettings, bootstrapper: &Bootstrapper) -> Directory {
+        Directory {
+            path: settings.backends.storage_name(),
+            node: self.node,
+            has_cluster: bootstrapper.cluster().is_some(),
+            has_promised: bootstrapper.plan().is_some(),
+            has_started: self.last_start.number > 0,
+            is_copy: self.last_start.is_copy,
+            has_log: self.has_log(),
+            has_commands: self.journal.has_commands,
+            has_others: if self.has_log() {
+                self.has_others()
+            } else {
+                settings.discovery().is_some() || !self.addresses(settings).is_empty()
+            },
+            voters: self.journal.voters.clone(),
+        }
     }
 
-    /// Whether this member may use its directory. If not, its agent has to come back as a new member.
-    ///
-    /// # Errors
-    /// [`StartError::CopiedDirectory`] and [`StartError::OutdatedDirectory`] if an operator has to decide.
-    pub(crate) async fn run(
+    /// Asks the other members once, also at these addresses. Returns the answers that arrive in time, and whether a later generation of
+    /// the cluster has refused the question. Cancel-safe.
+    pub(crate) async fn ask(
         &self,
         transport: &dyn Transport,
         settings: &AgentSettings,
-        progress: &ProgressLog,
-        directory: CheckedDirectory,
-    ) -> Result<bool, StartError> {
-        let CheckedDirectory { has_cluster, has_promised } = directory;
-        let LastStart { number: start_number, is_copy, .. } = self.last_start;
-        let has_log = self.has_log();
-        let log_new_member = |reason: Option<&str>| {
-            tracing::warn!(
-                dir = settings.backends.storage_name(),
-                reason = reason.unwrap_or("the directory was copied or moved"),
-                "the data directory is not the newest state of this member; the agent comes back as a new member"
-            );
-        };
-        // The original may be running or starting. Without log entries and without a promise to other founders, nothing is
-        // lost with this member.
-        if is_copy && !has_log && !has_promised && !settings.fixed_membership {
-            log_new_member(None);
-            return Ok(false);
+        mut addresses: BTreeSet<String>,
+    ) -> (CheckAnswers, bool) {
+        addresses.extend(self.addresses(settings));
+        if let Some(discovery) = settings.discovery() {
+            // The members may have come back at other addresses.
+            discovery.list(transport).await;
         }
-        injected!(DirectoryNotChecked => return Ok(true));
-        let copied = || StartError::CopiedDirectory { dir: settings.backends.storage_name() };
-        let is_copy = is_copy && has_log;
-        let is_unused = !has_log && (start_number == 0 || settings.fixed_membership);
-        if is_unused || !self.has_others() && (has_log || self.addresses(settings).is_empty()) {
-            return if is_copy { Err(copied()) } else { Ok(true) };
-        }
-        let is_only_voter = self.journal.voters.iter().eq([&self.node]);
-        let clock = settings.clock.as_ref();
-        let (start, patience) = (clock.now(), settings.timing.election_timeout_max * DOUBT_ELECTIONS);
-        let mut forgotten = None;
-        let mut addresses = self.addresses(settings);
-        let question = Call::check_directory(DirectoryState {
+        let state = &DirectoryState {
             node: self.node,
-            address: settings.address.get(),
-            start_number,
+            address: self.address.get(),
+            start_number: self.last_start.number,
             last_index: self.journal.last_index,
             term: self.journal.term,
-            is_copy,
-        });
-        loop {
-            if let Some(discovery) = settings.discovery() {
-                // The members may have come back at other addresses.
-                discovery.list(transport).await;
-            }
-            let (answers, mut failures) =
-                self.ask(transport, settings, &question, is_copy, addresses.clone()).await;
-            forgotten = forgotten.or_else(|| answers.iter().find_map(|answer| answer.forgotten.clone()));
-            let is_doubtful = is_copy || forgotten.is_some();
-            let known = addresses.len();
-            addresses.extend(self.addresses(settings));
-            addresses.extend(answers.iter().filter_map(|answer| answer.seen_at.clone()));
-            // If all members have new addresses, they may find each other only after the start.
-            let is_patient = !answers.is_empty() && clock.now().since(start) >= patience;
-            if !is_doubtful && (is_only_voter || !has_cluster || is_patient || self.has_enough(&answers)) {
-                if addresses.len() == known {
-                    return Ok(true);
-                }
-                continue;
-            }
-            if is_doubtful && !settings.fixed_membership && answers.iter().any(|answer| answer.has_quorum) {
-                log_new_member(forgotten.as_deref());
-                return Ok(false);
-            }
-            if is_doubtful && clock.now().since(start) >= patience {
-                return Err(match forgotten {
-                    Some(detail) => {
-                        StartError::OutdatedDirectory { dir: settings.backends.storage_name(), detail }
-                    }
-                    None => copied(),
-                });
-            }
-            let wait = "waiting for other members, to check that the data directory is not an old copy";
-            let remedy = "start them; if the data of a majority is lost, see `leasehold disaster-recovery --help`; if they \
-                 have formed another cluster, start this agent with an empty directory";
-            failures.extend(settings.lan_failure());
-            progress.report(clock, wait, remedy, &failures);
-            sleep_between(RETRY_PAUSE).await;
-        }
-    }
-
-    /// Asks the agents at these addresses once. Returns the answers that arrive in time, and why others are missing.
-    async fn ask(
-        &self,
-        transport: &dyn Transport,
-        settings: &AgentSettings,
-        question: &Call<DirectoryEvidence>,
-        is_copy: bool,
-        addresses: BTreeSet<String>,
-    ) -> (Vec<DirectoryEvidence>, Failures) {
-        let answers = Mutex::new((Vec::new(), Failures::new()));
-        let lock = || answers.lock().unwrap_or_else(PoisonError::into_inner);
+            is_copy: self.last_start.is_copy && self.has_log(),
+        };
+        let found = &Mutex::new((CheckAnswers::default(), false));
         let ask = |address: String| async move {
-            let answer = match try_call_once(transport, &address, question, REQUEST_TIMEOUT).await {
-                Ok(Ok(evidence)) => evidence,
+            let answer = self.ask_one(transport, &address, state).await;
+            let (answers, is_outdated) = &mut *lock(found);
+            match answer {
+                Ok(Ok(evidence)) => answers.evidence.push(evidence),
                 // For a copy, this is the reason that an operator must know. Otherwise the registration reports it.
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    let forgotten =
-                        is_copy.then(|| format!("the cluster at {address} was recovered by force since"));
-                    let (node, voters) = (self.node, BTreeSet::new());
-                    DirectoryEvidence { forgotten, has_quorum: false, seen_at: None, node, voters }
+                    *is_outdated = true;
+                    answers.evidence.push(DirectoryEvidence {
+                        forgotten: state
+                            .is_copy
+                            .then(|| format!("the cluster at {address} was recovered by force since")),
+                        has_quorum: false,
+                        seen_at: None,
+                        node: self.node,
+                        voters: BTreeSet::new(),
+                    });
                 }
-                Ok(Err(error)) => return drop(lock().1.insert(address, error.to_string())),
-                Err(error) => return drop(lock().1.insert(address, error.reason())),
-            };
-            lock().0.push(answer);
+                Ok(Err(reason)) => drop(answers.failures.insert(address, reason)),
+                Err(error) => drop(answers.failures.insert(address, error.reason())),
+            }
         };
-        let mut all = pin!(futures_util::future::join_all(addresses.into_iter().map(ask)));
+        let mut all = pin!(futures_util::future::join_all(addresses.clone().into_iter().map(ask)));
         let answer_time = async {
             runtime::sleep(answer_time(&settings.timing)).await;
             // Now the first connections have measured the links.
-            runtime::sleep(crate::lease::slow_link_allowance(transport)).await;
+            runtime::sleep(slow_link_allowance(transport)).await;
         };
         let is_late =
             matches!(runtime::select2(all.as_mut(), answer_time).await, runtime::Either::Second(()));
-        if is_late && lock().0.is_empty() {
+        if is_late && lock(found).0.evidence.is_empty() {
             all.await;
         }
-        std::mem::take(&mut *lock())
+        let (mut answers, is_outdated) = std::mem::take(&mut *lock(found));
+        let seen_at = answers.evidence.iter().filter_map(|answer| answer.seen_at.clone());
+        answers.unasked =
+            seen_at.chain(self.addresses(settings)).filter(|it| !addresses.contains(it)).collect();
+        answers.failures.extend(settings.lan_failure());
+        (answers, is_outdated)
+    }
+
+    /// The evidence of the agent at this address, or why it has none.
+    async fn ask_one(
+        &self,
+        transport: &dyn Transport,
+        address: &str,
+        state: &DirectoryState,
+    ) -> Result<Result<DirectoryEvidence, String>, CallError> {
+        let within = REQUEST_TIMEOUT + slow_link_allowance(transport);
+        if let Some(answer) =
+            call_if_known(transport, address, CHECK_DIRECTORY, &(self.start, state), within).await?
+        {
+            return Ok(answer);
+        }
+        let answer =
+            try_call_once(transport, address, &Call::check_directory(state.clone()), REQUEST_TIMEOUT).await?;
+        Ok(answer.map_err(|error| error.to_string()))
     }
 
     /// The addresses at which other members may be.
@@ -361,6 +309,30 @@ mod tests {
     use crate::{raft::Member, types::ClusterId};
 
     #[tokio::test]
+    async fn agent_tells_itself_from_a_clone_by_its_start_and_not_by_the_address() {
+        let node = NodeId::from_bits(1);
+        let journal =
+            JournalSummary { members: [(node, Member::default())].into(), ..JournalSummary::default() };
+        let address = OwnAddress::new("a:1".to_owned(), false);
+        let check = DirectoryCheck::new(node, StartId(1), address, journal, LastStart::default());
+        for (start, address, is_clone) in
+            [(Some(1), "127.0.0.1:1", false), (Some(2), "a:1", true), (None, "a:1", true)]
+        {
+            let asked = DirectoryState {
+                node,
+                address: address.to_owned(),
+                start_number: 1,
+                last_index: 1,
+                term: 1,
+                is_copy: false,
+            };
+            let evidence =
+                check.answer(None::<(&Consensus, Pending<bool>)>, None, start.map(StartId), &asked).await;
+            assert_eq!(evidence.is_some_and(|it| it.forgotten.is_some()), is_clone, "{start:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn founder_without_a_log_answers_only_the_others_in_its_plan() {
         let founders: BTreeSet<NodeId> = (1..=5).map(NodeId::from_bits).collect();
         let plan = BootstrapPlan {
@@ -372,12 +344,13 @@ mod tests {
             fleet: None,
         };
         let (own, address) = (NodeId::from_bits(2), OwnAddress::new("b:1".to_owned(), true));
-        let check = DirectoryCheck::new(own, address, JournalSummary::default(), LastStart::default());
+        let check =
+            DirectoryCheck::new(own, StartId(1), address, JournalSummary::default(), LastStart::default());
         let answer = async |promised: Option<&BootstrapPlan>, node: NodeId| {
             let address = "a:1".to_owned();
             let asked =
                 DirectoryState { node, address, start_number: 1, last_index: 1, term: 1, is_copy: false };
-            check.answer(None::<(&Consensus, Pending<bool>)>, promised.cloned(), &asked).await
+            check.answer(None::<(&Consensus, Pending<bool>)>, promised.cloned(), None, &asked).await
         };
 
         let evidence = answer(Some(&plan), plan.coordinator).await.unwrap();

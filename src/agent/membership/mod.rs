@@ -7,14 +7,12 @@
 //! | `registration.rs` | this agent becomes a member, and stays one |
 //! | `address_check.rs` | a member checks the address and the name of an agent that registers |
 //! | `departure.rs` | this agent leaves, or gives up its vote when it stops |
-//! | `lost_cluster.rs` | notices that a cluster in memory is lost |
 //! | `manager.rs`, `planner.rs` | the leader observes the members, plans the next change, and executes it |
 
 pub(super) mod address_check;
 pub(super) mod bootstrap;
 pub(super) mod departure;
 pub(super) mod directory_check;
-pub(super) mod lost_cluster;
 pub(super) mod manager;
 pub(super) mod planner;
 pub(super) mod registration;

@@ -21,7 +21,6 @@ use super::{
 use crate::{
     agent::{
         context::NodeContext,
-        fleet::meetings::Meetings,
         lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog},
         settings::{AgentSettings, StartMode},
@@ -73,14 +72,12 @@ pub(crate) struct Registration {
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
-    meetings: Arc<Meetings>,
     requester: Arc<dyn Requester>,
 }
 
 impl Registration {
     pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
-        let NodeContext { settings, node_id, lifecycle, consensus, transport, meetings, .. } =
-            context.clone();
+        let NodeContext { settings, node_id, lifecycle, consensus, transport, .. } = context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
         let member = Member { start_number: number, ..settings.member() };
         let start_number = AtomicU64::new(number);
@@ -94,7 +91,6 @@ impl Registration {
             lifecycle,
             consensus,
             transport,
-            meetings,
             requester,
         }
     }
@@ -259,9 +255,8 @@ impl Registration {
         addresses.remove(self.settings.address.get().as_str());
         // Discovery may still list many hosts that are gone, and each would cost a timeout.
         let mut addresses: Vec<&str> = addresses.into_iter().collect();
-        if self.settings.discovery().is_some() {
-            addresses.sort_by_cached_key(|address| self.meetings.was_silent(address));
-        }
+        addresses
+            .sort_by_cached_key(|address| self.settings.belonging().contacts().silent.contains(*address));
         for address in addresses {
             let call = self.join_call(membership);
             let failure = match try_call_once(self.transport.as_ref(), address, &call, REQUEST_TIMEOUT).await

@@ -35,7 +35,7 @@ use self::{
 use crate::{
     codec,
     config::timers::MEASURED_DELAY_MAX,
-    rpc::{BOOTSTRAP, REQUEST},
+    rpc::{BOOTSTRAP, CHECK_DIRECTORY, MEET, REQUEST},
     runtime::{self, Either, Stopwatch, Tasks, watch},
     transport::{
         CallError, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer, Transport,
@@ -194,7 +194,9 @@ impl Transport for RelayingTransport {
         match &result {
             Err(error) if is_silence(error) => self.suspect(to),
             // Before there is a membership, these are the agents that may relay.
-            Ok(_) if matches!(method, BOOTSTRAP | REQUEST) => self.routes.note_answer(&to.address),
+            Ok(_) if matches!(method, BOOTSTRAP | REQUEST | MEET | CHECK_DIRECTORY) => {
+                self.routes.note_answer(&to.address)
+            }
             _ => {}
         }
         result

@@ -29,15 +29,15 @@ use crate::{
     lease::{Answer, Requester as _},
     raft,
     rpc::{
-        BOOTSTRAP, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST, MEMBER_REQUEST,
-        MEMBER_SLOWDOWNS, QUERY, Query, QueryReply, REQUEST, Request, RequestError, Response, TimedRequest,
-        code,
+        BOOTSTRAP, CHECK_DIRECTORY, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, Introduction,
+        LEADER_REQUEST, MEET, MEMBER_REQUEST, MEMBER_SLOWDOWNS, QUERY, Query, QueryReply, REQUEST, Request,
+        RequestError, Response, StartId, TimedRequest, code,
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
     transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
     types::{
-        NodeId,
+        ClusterId, NodeId,
         limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
     },
 };
@@ -138,17 +138,13 @@ impl AgentServer {
         match &request {
             Request::CheckDirectory(state) => {
                 require_member(caller)?;
-                if let Some(evidence) = Box::pin(self.answer_directory_check(state)).await {
+                if let Some(evidence) = Box::pin(self.answer_directory_check(None, state)).await {
                     return respond(caller, &Response::DirectoryChecked(evidence));
                 }
             }
             Request::Meet { address, cluster, .. } => {
                 require_member(caller)?;
-                self.meetings.note_call(caller, *cluster);
-                self.meetings.note_caller(address, *cluster);
-                let running =
-                    self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica()));
-                return respond(caller, &Response::Met(Box::new(self.meetings.answer(running))));
+                return respond(caller, &Response::Met(Box::new(self.introduce(caller, address, *cluster))));
             }
             Request::Init => {
                 let reply = Box::pin(self.start.init(timeout.min(REQUEST_TIMEOUT_MAX))).await;
@@ -227,7 +223,33 @@ impl AgentServer {
         respond(caller, &response)
     }
 
-    async fn answer_directory_check(&self, asked: &DirectoryState) -> Option<DirectoryEvidence> {
+    /// Answers an agent with this address and cluster.
+    fn introduce(&self, caller: &Caller, address: &str, cluster: Option<ClusterId>) -> Introduction {
+        self.meetings.note_call(caller, cluster);
+        self.meetings.note_caller(address, cluster);
+        self.meetings
+            .answer(self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica())))
+    }
+
+    async fn handle_meeting(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        require_member(caller)?;
+        let (address, cluster): (String, Option<ClusterId>) = decode(&payload)?;
+        let own = self.introduce(caller, &address, cluster);
+        respond(caller, &(&own, own.standing))
+    }
+
+    async fn handle_directory_check(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
+        require_member(caller)?;
+        let (start, state): (StartId, DirectoryState) = decode(&payload)?;
+        let evidence = self.answer_directory_check(Some(start), &state).await;
+        respond(caller, &evidence.ok_or("it has no data of this cluster that it could compare"))
+    }
+
+    async fn answer_directory_check(
+        &self,
+        start: Option<StartId>,
+        asked: &DirectoryState,
+    ) -> Option<DirectoryEvidence> {
         let running = self.serving.get().map(|serving| {
             let router = serving.node.router();
             // A later answer could come too late to stop an old copy. One that knows that it is a copy waits for a quorum anyway.
@@ -236,7 +258,7 @@ impl AgentServer {
             let within = directory_check::quorum_timeout(&router.timing()) + allowance;
             (serving.node.consensus(), async move { router.leader().catch_up(within).await.is_ok() })
         });
-        self.directory_check.answer(running, self.bootstrapper.plan(), asked).await
+        self.directory_check.answer(running, self.bootstrapper.plan(), start, asked).await
     }
 
     async fn handle_leader_request(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
@@ -296,7 +318,8 @@ impl AgentServer {
         let request: BootstrapRequest = decode(&payload)?;
         // This may write to the disk, which must not block the task that reads the connection.
         let (bootstrapper, from) = (self.bootstrapper.clone(), caller.remote.clone());
-        let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from)).await;
+        let stance = self.start.settings.belonging().stance().clone();
+        let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from, &stance)).await;
         let response =
             response.map_err(|_| RequestRefusal::new(code::NOT_SERVING, "this agent is shutting down"))?;
         respond(caller, &response)
@@ -349,6 +372,11 @@ impl Handler for AgentServer {
                 require_member(caller)?;
                 respond(caller, &ClockReport::of(&self.start.settings))
             }),
+            // A simulated agent of release 0.1.0 knows no meetings.
+            MEET if codec::newest_version() >= raft::FLEET_VERSION => {
+                Box::pin(self.handle_meeting(caller, payload))
+            }
+            CHECK_DIRECTORY => Box::pin(self.handle_directory_check(caller, payload)),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
             DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),
             _ => Box::pin(self.handle_raft_message(caller, method, payload)),

@@ -9,7 +9,6 @@ use crate::agent::{
     lessor::Lessor,
     lifecycle::Lifecycle,
     membership::{
-        lost_cluster::LostClusterDetector,
         manager::MembershipManager,
         registration::{MemberStart, Registration},
     },
@@ -48,7 +47,7 @@ pub(super) fn run(
         identity_store: startup.identity_store.clone(),
     };
     let registration = Registration::new(&context, router.clone(), start);
-    let lost_cluster = LostClusterDetector::new(&context, startup.bootstrapper.clone());
-    let node = Node::new(context.clone(), router, lessor, history, manager, registration, lost_cluster);
+    let node =
+        Node::new(context.clone(), router, lessor, history, manager, registration, checked.driver.clone());
     (context, node)
 }

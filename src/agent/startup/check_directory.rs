@@ -1,12 +1,13 @@
-//! Phase 2: checks that the data directory is not an old copy. This comes before the Raft node exists, because a copy has
-//! forgotten votes. `membership/directory_check.rs` has the rules.
+//! Phase 2: waits until the node knows its address, and may go on with its data directory (`belonging/opening.rs`). This comes before
+//! the Raft node exists, because an old copy has forgotten votes.
 
 use std::sync::Arc;
 
-use super::{StartFailure, Startup, stored_cluster::StoredCluster};
+use super::{StartFailure, Startup};
 use crate::{
     agent::{
-        membership::directory_check::{CheckedDirectory, DirectoryCheck},
+        belonging_driver::{Data, Driver},
+        membership::directory_check::DirectoryCheck,
         requests::server::AgentServer,
     },
     error::StartError,
@@ -20,66 +21,46 @@ use crate::{
 pub(super) struct CheckedStart {
     /// Answers other starting agents, and later all requests.
     pub(super) server: Arc<AgentServer>,
+    pub(super) driver: Arc<Driver>,
     /// The number of this start for the membership. 0 in memory.
     pub(super) number: u64,
     /// When the check began. `None` in memory, where there is nothing to check.
     pub(super) began: Option<Moment>,
 }
 
-/// Reads what the check needs, and builds the server that answers the checks of others.
-pub(super) fn prepare(startup: &Startup) -> Result<(Arc<AgentServer>, Arc<DirectoryCheck>), StartError> {
-    let Startup { settings, node_id, identity_store, .. } = startup;
-    let journal = match identity_store {
-        Some(_) => {
-            JournalSummary::read(&startup.recovered).map_err(|error| startup.unreadable_log(&error))?
-        }
-        None => JournalSummary::default(),
+pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure> {
+    let Startup { settings, identity_store, meetings, bootstrapper, .. } = startup;
+    let began = identity_store.as_ref().map(|_| settings.clock.now());
+    let driver = Arc::new(build_driver(startup)?);
+    let server =
+        AgentServer::new(startup.handle(), meetings.clone(), bootstrapper.clone(), driver.check.clone());
+    let data = Data::Stored(&startup.recovered);
+    let opening = driver.run(data, driver.opened(data)?);
+    // The others may be starting too, and ask this one. The machine now knows what to tell them.
+    startup.transport.serve(server.clone());
+    opening.await?;
+    let number = match identity_store {
+        Some(store) => next_start_number(store.clone(), &driver.check).await?,
+        None => 0,
     };
-    let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
-    let check = DirectoryCheck::new(*node_id, settings.address.clone(), journal, last_start);
-    let server = AgentServer::new(
-        startup.handle(),
-        startup.meetings.clone(),
-        startup.bootstrapper.clone(),
-        check.clone(),
-    );
-    Ok((server, check))
+    Ok(CheckedStart { server, driver, number, began })
 }
 
-pub(super) async fn run(
-    startup: &Startup,
-    server: Arc<AgentServer>,
-    check: &DirectoryCheck,
-    stored: Option<&StoredCluster>,
-) -> Result<CheckedStart, StartFailure> {
-    let Startup { settings, identity_store, .. } = startup;
-    let Some(store) = identity_store else { return Ok(CheckedStart { server, number: 0, began: None }) };
-    let began = Some(settings.clock.now());
-    // The other members may be starting too, and ask this one.
-    startup.transport.serve(server.clone());
-    let directory = CheckedDirectory {
-        has_cluster: startup.identity.borrow().cluster.is_some(),
-        has_promised: startup.bootstrapper.plan().is_some(),
-    };
-    let given_up = async {
-        match stored.zip(settings.discovery()) {
-            Some((stored, discovery)) => stored.wait_until_given_up(startup, discovery).await,
-            None => std::future::pending().await,
-        }
-    };
-    match runtime::select2(
-        check.run(startup.transport.as_ref(), settings, &startup.progress, directory),
-        given_up,
-    )
-    .await
-    {
-        runtime::Either::First(Ok(true)) => {}
-        runtime::Either::First(Ok(false)) => return Err(StartFailure::OldCopy),
-        runtime::Either::First(Err(error)) => return Err(error.into()),
-        runtime::Either::Second(failure) => return Err(failure),
-    }
-    let number = next_start_number(store.clone(), check).await?;
-    Ok(CheckedStart { server, number, began })
+fn build_driver(startup: &Startup) -> Result<Driver, StartError> {
+    let Startup { settings, node_id, identity_store, meetings, .. } = startup;
+    let journal =
+        JournalSummary::read(&startup.recovered).map_err(|error| settings.backends.unreadable_log(&error))?;
+    let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
+    Ok(Driver {
+        settings: settings.clone(),
+        node_id: *node_id,
+        transport: startup.transport.clone(),
+        meetings: meetings.clone(),
+        bootstrapper: startup.bootstrapper.clone(),
+        check: DirectoryCheck::new(*node_id, meetings.start, settings.address.clone(), journal, last_start),
+        init_requests: startup.init_requests.clone(),
+        progress: startup.progress.clone(),
+    })
 }
 
 /// Counts this start in the data directory. Returns the number for the membership.

@@ -3,26 +3,22 @@
 //! | phase | file | at its end |
 //! | --- | --- | --- |
 //! | 1 | `open.rs` | the port and the storage are open; the node has an id |
-//! | 2 | `find_address.rs`, `stored_cluster.rs`, `check_directory.rs` | the node knows its own address; the data directory is not an old copy |
+//! | 2 | `check_directory.rs` | the node knows its own address; the data directory is neither replaced nor an old copy |
 //! | 3 | `recover.rs` | the log and the lease table are in memory; the Raft node exists, and is silent |
-//! | 4 | `find_cluster.rs` | the node has a cluster: its old one, one that it joins, or one that it forms with others (`discover.rs`) |
+//! | 4 | `find_cluster.rs` | the node has a cluster: its old one, one that it joins, or one that it forms with others |
 //! | 5 | `build.rs` | the parts of the node exist |
 //! | 6 | `run_raft.rs` | the node votes, replicates and answers requests |
 //! | 7 | `register.rs` | the node is a member, knows a leader, and can acquire leases |
 //!
-//! `lifecycle/restart_loop.rs` decides what follows a [`StartFailure`].
+//! `belonging/` decides when phases 2 and 4 end. `lifecycle/restart_loop.rs` decides what follows a [`StartFailure`].
 
 mod build;
 mod check_directory;
-mod discover;
-mod find_address;
 mod find_cluster;
 mod open;
 mod recover;
 mod register;
 mod run_raft;
-mod stored_cluster;
-mod way_back;
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -30,7 +26,8 @@ use std::{
 };
 
 use super::{
-    fleet::{belonging::Loss, init::InitRequests, meetings::Meetings},
+    belonging_driver::StartFailure,
+    fleet::{init::InitRequests, meetings::Meetings},
     membership::bootstrap::Bootstrapper,
     node::Node,
     progress_log::ProgressLog,
@@ -45,21 +42,6 @@ use crate::{
     transport::{LocalIdentity, Transport},
     types::{Moment, NodeId},
 };
-
-/// Why a node did not start.
-pub(super) enum StartFailure {
-    Error(StartError),
-    /// The agent's cluster was lost, replaced or never formed. It can start again as a new member.
-    ClusterLost(Loss),
-    /// The data directory is an old copy. The agent can start again as a new member.
-    OldCopy,
-}
-
-impl From<StartError> for StartFailure {
-    fn from(error: StartError) -> Self {
-        Self::Error(error)
-    }
-}
 
 /// The time that a start may take.
 #[derive(Clone, Copy)]
@@ -133,7 +115,7 @@ impl StartHandle {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
         match bootstrapper.cluster() {
-            Some(cluster) if bootstrapper.may_forget() => {
+            Some(cluster) if self.settings.belonging().stance().may_forget => {
                 Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader").into()))
             }
             Some(cluster) => Ok(InitReply::Exists(cluster)),
@@ -203,14 +185,9 @@ impl Startup {
     }
 
     async fn run_phases(&mut self) -> Result<Arc<Node>, StartFailure> {
-        let (server, check) = check_directory::prepare(self)?;
-        let stored = stored_cluster::StoredCluster::read(self, &check)?;
-        find_address::run(self, &server, stored.as_ref()).await?;
-        let checked = check_directory::run(self, server, &check, stored.as_ref()).await?;
+        let checked = check_directory::run(self).await?;
         let raft = recover::run(self).await?;
-        // Founders need each other's answers to find their cluster.
-        self.transport.serve(checked.server.clone());
-        let cluster = find_cluster::run(self, raft.persisted.has_log).await?;
+        let cluster = find_cluster::run(self, &checked.driver, raft.persisted.has_log).await?;
         let (context, node) = build::run(self, &checked, &raft, &cluster);
         run_raft::run(&context, &node, &checked, raft.persisted, &cluster).await?;
         self.node = Some(node.clone());
@@ -220,14 +197,6 @@ impl Startup {
         let listening = self.transport.address().unwrap_or_default();
         tracing::info!(agent = %self.settings.name, node = %self.node_id, cluster = %cluster.id, listening, "the agent is ready");
         Ok(node)
-    }
-
-    fn is_durable(&self) -> bool {
-        self.settings.backends.is_durable()
-    }
-
-    fn unreadable_log(&self, error: &std::io::Error) -> StartError {
-        StartError::UnreadableLog { dir: self.settings.backends.storage_name(), detail: error.to_string() }
     }
 
     /// Stops everything that was started.

@@ -1,4 +1,7 @@
 //! Phase 1: opens the port and the storage. Empty storage gets a new node id, so its agent is a new member.
+//!
+//! With discovery, so does storage that has no cluster yet. It may be in the image of many machines, and no check notices a copy of a
+//! whole disk.
 
 use std::sync::Arc;
 
@@ -29,8 +32,10 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
     };
     let others = (settings.address.get() == settings.listen).then_some(&others[..]);
     let transport = settings.backends.bind(listen, others, &settings.timing, identity_changes).await?;
+    // A coordinator may have put the node id of a founder into its plan.
+    let renews_unused = settings.discovery().is_some() && settings.own_founders().is_none();
     let MemberStorage { node_id, plan, cluster, save_cluster, journal, recovered, identity_store } =
-        match settings.backends.open(&settings.name).await {
+        match settings.backends.open(&settings.name, renews_unused).await {
             Ok(storage) => storage,
             Err(error) => {
                 transport.shutdown().await;
@@ -41,21 +46,18 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         identity.node = Some(node_id);
         identity.cluster = cluster;
     });
-    let is_durable = settings.backends.is_durable();
     let joined = cluster.filter(|_| plan.is_none());
     let bootstrapper = Bootstrapper::new(
         node_id,
-        settings.name.as_str().to_owned(),
-        settings.address.get(),
+        settings.member(),
         settings
             .own_founders()
             .map(|it| (it.to_vec(), settings.missing_founders.clone()))
             .unwrap_or_default(),
         (plan, joined),
-        (save_cluster, !is_durable),
+        save_cluster,
         settings.seen_token.clone(),
     );
-    bootstrapper.set_looks_for_cluster(settings.discovery().is_some() && settings.own_founders().is_some());
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
     let bound = transport.address().and_then(|address| address.parse().ok());
     let meetings = Meetings::new(settings.clone(), node_id, bound, bootstrapper.clone());

@@ -34,7 +34,7 @@ pub(super) async fn run(startup: &mut Startup) -> Result<RecoveredRaft, StartErr
         replica.clone(),
         startup.tasks.clone(),
     );
-    let (consensus, persisted) = built.await.map_err(|error| startup.unreadable_log(&error))?;
+    let (consensus, persisted) = built.await.map_err(|error| settings.backends.unreadable_log(&error))?;
     startup.consensus = Some(consensus.clone());
     Ok(RecoveredRaft { consensus, persisted, replica, notifier, deadlines })
 }

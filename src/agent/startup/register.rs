@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
-    agent::{membership::registration::RegistrationError, node::Node},
+    agent::{
+        belonging::protocol::Event, belonging_driver::Data, membership::registration::RegistrationError,
+        node::Node,
+    },
     error::StartError,
     rpc::{Call, RequestError},
     runtime::{self, Either, injected_bug::injected},
@@ -26,7 +29,7 @@ pub(super) async fn run(
     match runtime::select2(become_member(startup, node, cluster), ended).await {
         Either::First(registered) => registered?,
         Either::Second(Either::First(reason)) => return Err(StartError::StoppedItself { reason }.into()),
-        Either::Second(Either::Second(loss)) => return Err(StartFailure::ClusterLost(loss)),
+        Either::Second(Either::Second(loss)) => return Err(StartFailure::GivenUp(loss)),
     }
     startup.tasks.spawn(node.clone().keep_registered());
     if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {
@@ -56,14 +59,15 @@ async fn become_member(
     // registers too: then it learns that it can't join.
     let planned = found.plan.as_ref().and_then(|plan| plan.members.get(&startup.node_id));
     if !is_fixed || !planned.is_some_and(|planned| registration.is_as_planned(planned)) {
-        registration.register(progress).await.map_err(|error| match error {
-            RegistrationError::Superseded if !is_fixed => StartFailure::OldCopy,
-            RegistrationError::Superseded => {
-                let detail = "it knows a later start of this member".to_owned();
-                StartError::MembershipRefused { cluster, detail }.into()
+        match registration.register(progress).await {
+            Ok(()) => {}
+            Err(RegistrationError::Superseded) => {
+                return node.driver().run(Data::None, Event::Superseded(cluster)).await;
             }
-            RegistrationError::Refused(detail) => StartError::MembershipRefused { cluster, detail }.into(),
-        })?;
+            Err(RegistrationError::Refused(detail)) => {
+                return Err(StartError::MembershipRefused { cluster, detail }.into());
+            }
+        }
     }
     let wait = found.grants_in;
     if registration.is_founder() && !wait.is_zero() {

@@ -5,24 +5,27 @@ use std::{collections::BTreeSet, time::Duration};
 use proptest::prelude::*;
 
 use crate::{
-    agent::fleet::{
-        belonging::{Decision, Evidence, Loss, OwnCluster, decide},
-        discovery::Listing,
-        forming::{Founding, Newcomer},
+    agent::belonging::{
+        Belonging, Rules,
+        contacts::Contacts,
+        copy_check::Directory,
+        forming::{Decision, Founding, Newcomer},
         kinship::{View, fleet_names},
-        meetings::Round,
+        protocol::{Action, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster},
+        round::{ListKind, Listing, Round, Settling},
+        succession::OwnCluster,
         voters::{Sightings, Voters},
     },
     config::Timing,
     raft::Member,
     rpc::{Introduction, KnownCluster},
-    types::{ClusterId, ClusterName, NodeId, Token},
+    types::{ClusterId, ClusterName, Moment, NodeId, Token},
 };
 
 const LONG: Duration = Duration::from_secs(60);
 
 /// A larger number has larger tokens.
-fn cluster(number: u8) -> ClusterId {
+pub(super) fn cluster(number: u8) -> ClusterId {
     ClusterId::from_random(u128::from(number))
 }
 
@@ -30,7 +33,7 @@ fn own_cluster(number: u8) -> OwnCluster {
     OwnCluster { id: cluster(number), last_token: Some(Token::new(number.into())) }
 }
 
-fn member(host: char) -> Member {
+pub(super) fn member(host: char) -> Member {
     Member { agent: format!("agent-{host}"), addr: host.into(), in_memory: true, ..Member::default() }
 }
 
@@ -71,6 +74,7 @@ impl Scene {
                 discover: discover.into_iter().map(String::from).collect(),
                 expect: Some(3),
                 listed,
+                standing: None,
                 cluster: word.get(1..2).map(|digit| known(digit.parse().unwrap())),
             }
         };
@@ -102,25 +106,103 @@ impl Scene {
         }
     }
 
+    fn meeting(&self, node: RunningNode) -> Event {
+        Event::Met(Box::new(Meeting {
+            own: self.own.clone(),
+            round: self.round.clone(),
+            is_commanded: false,
+            node,
+        }))
+    }
+
     fn as_member_of(&self, number: u8) -> String {
-        describe(&Evidence::Member { view: self.view(), cluster: own_cluster(number), is_in_use: true })
+        let node = RunningNode {
+            has_commands: true,
+            last_token: own_cluster(number).last_token,
+            ..RunningNode::default()
+        };
+        outcome(&mut running_machine(Rules::default(), cluster(number)), self.meeting(node))
+    }
+
+    /// If it `has_waited`, the round comes during the check of the directory.
+    fn with_directory(&self, stored: OwnCluster, has_waited: bool) -> String {
+        let mut machine = Belonging::new(Rules { is_durable: true, ..Rules::default() }, Contacts::default());
+        machine.handle(Moment::ZERO, opened('a', Some(stored)));
+        if has_waited {
+            machine.handle(Moment::ZERO, Self::drawn("").meeting(RunningNode::default()));
+        }
+        outcome(&mut machine, self.meeting(RunningNode::default()))
     }
 }
 
-fn describe(evidence: &Evidence<'_>) -> String {
-    let number = |id| (1..10).find(|number| cluster(*number) == id).unwrap();
-    match decide(evidence) {
-        Decision::Continue => "continue".to_owned(),
-        Decision::Wait(wait) => format!("{} {:?}", wait.what, wait.failures),
-        Decision::Form(founders) => format!("form {} of {}", founders.voters.len(), founders.members.len()),
-        Decision::Join { cluster, .. } => format!("join {}", number(cluster)),
-        Decision::GiveUp(Loss::Replaced(newer)) => format!("give up for {}", number(newer)),
-        Decision::GiveUp(loss) => format!("give up: {loss}"),
+/// The start of a member whose data directory has the voters `a`, `b` and `c`.
+pub(super) fn opened(host: char, stored: Option<OwnCluster>) -> Event {
+    let node = |host: char| NodeId::from_bits(host.into());
+    let directory = Directory {
+        node: node(host),
+        has_cluster: true,
+        has_started: true,
+        has_log: true,
+        has_others: true,
+        voters: "abc".chars().map(node).collect(),
+        ..Directory::default()
+    };
+    Event::Opened {
+        directory: Some(directory),
+        stored: stored.map(|cluster| StoredCluster { cluster, members: Vec::new() }),
     }
+}
+
+pub(super) fn running_machine(rules: Rules, cluster: ClusterId) -> Belonging {
+    let mut machine = Belonging::new(rules, Contacts::default());
+    machine.handle(Moment::ZERO, Event::Running(cluster));
+    machine
+}
+
+/// The actions for an event, and those that follow its reports.
+fn actions(machine: &mut Belonging, now: Moment, event: Event) -> Vec<Action> {
+    let mut actions = machine.handle(now, event);
+    if matches!(actions.last(), Some(Action::Ask(_, Question::Report(_)))) {
+        actions.extend(machine.handle(now, Event::Reported));
+    }
+    actions
+}
+
+pub(super) fn describe_actions(machine: &mut Belonging, now: Moment, event: Event) -> String {
+    let describe = |action| match action {
+        Action::Ask(_, question) => format!("{question:?}"),
+        Action::Proceed => "proceed".to_owned(),
+        Action::GiveUp(loss) => format!("give up: {loss:?}"),
+        action => format!("{action:?}"),
+    };
+    actions(machine, now, event).into_iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+fn number(id: ClusterId) -> u8 {
+    (1..10).find(|number| cluster(*number) == id).unwrap()
+}
+
+/// What becomes of the cluster that an agent has.
+fn outcome(machine: &mut Belonging, event: Event) -> String {
+    let describe = |action| match action {
+        Action::Wait(wait) => Some(wait.what),
+        Action::GiveUp(Loss::Replaced(newer)) => Some(format!("give up for {}", number(newer))),
+        Action::GiveUp(loss) => Some(format!("give up: {loss:?}")),
+        _ => None,
+    };
+    actions(machine, Moment::ZERO, event)
+        .into_iter()
+        .find_map(describe)
+        .unwrap_or_else(|| "continue".to_owned())
 }
 
 fn step(newcomer: Newcomer<'_>) -> String {
-    describe(&Evidence::Newcomer(newcomer))
+    match newcomer.decide() {
+        Decision::Found => "continue".to_owned(),
+        Decision::Wait(wait) => format!("{} {:?}", wait.what, wait.failures),
+        Decision::Form(founders) => format!("form {} of {}", founders.voters.len(), founders.members.len()),
+        Decision::Join { cluster, .. } => format!("join {}", number(cluster)),
+    }
 }
 
 #[test]
@@ -253,8 +335,7 @@ fn member_gives_up_only_for_a_newer_cluster_of_its_fleet_that_has_a_leader() {
     ] {
         let scene = Scene::drawn(words);
         assert_eq!(scene.as_member_of(2), as_member, "{words}");
-        let found =
-            describe(&Evidence::Stored { view: scene.view(), cluster: own_cluster(2), has_waited: true });
+        let found = scene.with_directory(own_cluster(2), true);
         assert!(found.starts_with(from_disk), "{words}: {found}");
     }
 }
@@ -282,8 +363,7 @@ fn directory_without_a_grant_is_given_up_when_all_others_have_started_over() {
         [("k k", true, true), ("k k", false, false), ("k -", true, false), ("k k1?", true, false)]
     {
         let scene = Scene::drawn(words);
-        let decision = decide(&Evidence::Stored { view: scene.view(), cluster, has_waited });
-        assert_eq!(decision == Decision::GiveUp(Loss::NeverFormed), gives_up, "{words}");
+        assert_eq!(scene.with_directory(cluster, has_waited) == "give up: NeverFormed", gives_up, "{words}");
     }
 }
 
@@ -301,17 +381,18 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
         ("ab", "b", "bc", false),
     ] {
         let answering = voters.members.iter().filter(|(_, voter)| running.contains(&voter.addr));
-        let running = answering.map(|(node, voter)| (voter.agent.clone(), *node)).collect();
-        let sightings = Sightings { running, taken: set(taken), unlisted: set(unlisted) };
         for has_living_member in [false, true] {
-            let evidence = Evidence::Leaderless {
-                voters: &voters,
-                sightings: &sightings,
-                has_living_member,
-                has_commands: true,
-            };
-            let is_given_up = decide(&evidence) == Decision::GiveUp(Loss::MajorityEnded);
-            assert_eq!(is_given_up, is_lost && !has_living_member, "{sightings:?}");
+            let names = answering.clone().map(|(node, voter)| (voter.agent.clone(), *node)).collect();
+            let sightings = Sightings { running: names, taken: set(taken), unlisted: set(unlisted) };
+            let node = RunningNode { has_commands: true, ..RunningNode::default() };
+            let roll_call = Box::new(RollCall { voters: voters.clone(), sightings, has_living_member, node });
+            let found =
+                outcome(&mut running_machine(Rules::default(), cluster(1)), Event::RollCall(roll_call));
+            assert_eq!(
+                found == "give up: MajorityEnded",
+                is_lost && !has_living_member,
+                "{running}, {taken}, {unlisted}"
+            );
         }
     }
 }
@@ -319,7 +400,7 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
 /// The same agents, which are known only from hints.
 fn with_hints(words: &str) -> Scene {
     let mut scene = Scene::drawn(words);
-    scene.round.listing = Listing { has_only_hints: true, ..Listing::default() };
+    scene.round.listing = Listing { list: ListKind::Hints, ..Listing::default() };
     scene.round.useless_hints = std::mem::take(&mut scene.round.silent);
     for agent in scene.round.agents.values_mut().chain([&mut scene.own]) {
         agent.discover = fleet_names(&[], Some(&ClusterName::new("chat").unwrap()));
@@ -344,7 +425,7 @@ fn hints_form_a_cluster_only_by_command_or_by_founders_when_they_have_settled() 
         ("k k", ByOthers, true, true, "the cluster of the founders"),
     ] {
         let mut scene = with_hints(words);
-        scene.round.has_unsettled_hints = !is_settled;
+        scene.round.settling = if is_settled { Settling::Settled } else { Settling::NewHints };
         let found = step(Newcomer { founding, is_commanded, ..scene.newcomer() });
         assert!(found.contains(expected), "{words}, {founding:?}: {found}");
     }
@@ -378,7 +459,7 @@ fn nothing_advises_init_while_a_member_calls() {
         (with_hints("k"), true),
     ] {
         let newcomer = Newcomer { caller: caller.clone(), is_commanded, ..scene.newcomer() };
-        let Decision::Wait(wait) = decide(&Evidence::Newcomer(newcomer)) else { panic!("{scene:?}") };
+        let Decision::Wait(wait) = newcomer.decide() else { panic!("{scene:?}") };
         assert!(wait.failures.contains_key("x") && !format!("{wait:?}").contains("init"), "{wait:?}");
     }
     assert_eq!(step(Newcomer { caller, ..Scene::drawn("k k").newcomer() }), "form 3 of 3");
@@ -414,7 +495,7 @@ proptest! {
         let scene = Scene::drawn(&words);
         let newcomer = Newcomer { steady_for: Duration::from_secs(seconds), ..scene.newcomer() };
         let may_form = words.split_whitespace().all(|word| word == "k" || word == "l") && scene.round.agents.len() >= 2;
-        match decide(&Evidence::Newcomer(newcomer)) {
+        match newcomer.decide() {
             Decision::Form(founders) => {
                 prop_assert!(may_form && seconds > 0);
                 prop_assert_eq!(founders.members.len(), scene.round.hosts.len());
@@ -427,7 +508,7 @@ proptest! {
     #[test]
     fn newcomer_joins_only_a_cluster_with_a_leader_and_never_strangers(words in WORDS, is_commanded: bool) {
         let scene = Scene::drawn(&words);
-        match decide(&Evidence::Newcomer(Newcomer { is_commanded, ..scene.newcomer() })) {
+        match (Newcomer { is_commanded, ..scene.newcomer() }).decide() {
             Decision::Join { host, cluster: id } => {
                 prop_assert!(id != cluster(9));
                 prop_assert!(scene.round.agents[&host].cluster.is_some_and(|it| it.id == id && it.has_leader));

@@ -127,6 +127,14 @@ fn methods_and_codes_keep_their_numbers() {
 }
 
 #[test]
+fn standing_has_its_golden_encoding() {
+    use crate::rpc::{CHECK_DIRECTORY, MEET, Standing, StartId};
+    assert_eq!([MEET, CHECK_DIRECTORY].map(|method| method.0), [25, 26]);
+    let standing = Standing { start: StartId(7), is_running: true, is_forming: false, is_provisional: true };
+    golden::check_decoder::<Standing>(&[golden::check("bootstrap/standing", &standing)]);
+}
+
+#[test]
 fn relayed_calls_have_their_golden_encodings() {
     let (address, node) = ("127.0.0.1:7102".to_owned(), Some(NodeId::from_bits(2)));
     let call =

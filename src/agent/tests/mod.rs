@@ -8,6 +8,8 @@ mod artificial_version;
 #[cfg(test)]
 mod belonging;
 #[cfg(test)]
+mod belonging_scripts;
+#[cfg(test)]
 mod disaster_recovery;
 #[cfg(feature = "test-support")]
 pub(crate) mod fuzz;

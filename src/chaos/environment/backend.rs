@@ -55,8 +55,13 @@ impl Backend for SimBackend {
         self.network.address_of(self.agent)
     }
 
-    fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError> {
-        if self.in_memory {
+    fn open(
+        &self,
+        name: &AgentName,
+        new_node_id: NodeId,
+        renews_unused: bool,
+    ) -> Result<Storage, StorageError> {
+        if self.in_memory || renews_unused && !self.disk.is_of_a_cluster() {
             self.disk.wipe();
         }
         let (journal, recovered) = SimJournal::open(&self.disk)?;

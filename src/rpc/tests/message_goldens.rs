@@ -345,6 +345,7 @@ fn encoding_of_responses_matches_golden_files() {
             timing: Timing::wan(),
             discover: vec!["app:7100".to_owned()],
             expect: Some(3),
+            standing: None,
             listed: Some(vec!["10.0.0.1:7100".to_owned()]),
             cluster: Some(crate::rpc::KnownCluster {
                 id: crate::types::ClusterId::from_bits(7),

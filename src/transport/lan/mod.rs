@@ -101,6 +101,11 @@ impl Lan {
         self.shared.is_search_wanted.store(true, Ordering::Relaxed);
     }
 
+    /// Whether no interface leads to other machines.
+    pub(crate) fn is_offline(&self) -> bool {
+        lock(&self.shared.findings).fault.is_some()
+    }
+
     /// Why there may be no hint of another agent, and what to do. `None` if there is one.
     pub(crate) fn trouble(&self, is_client: bool) -> Option<String> {
         let findings = lock(&self.shared.findings);

@@ -144,6 +144,13 @@ impl Tls {
         Self::new(Source::Secret(SecretCredentials::new(secret, certificates, name)))
     }
 
+    /// Changes the name in the certificates from a secret.
+    pub(super) fn rename(&self, name: &AgentName) {
+        if let Source::Secret(source) = &self.shared.source {
+            source.rename(name);
+        }
+    }
+
     /// Whether the process has a secret, and no other certificates.
     pub(super) fn is_only_secret(&self) -> bool {
         matches!(&self.shared.source, Source::Secret(source) if source.certificates.is_none())

@@ -20,7 +20,7 @@ pub(super) struct SecretCredentials {
     pub(super) secret: Secret,
     /// Those of a cluster that moves from certificates to a secret.
     pub(super) certificates: Option<Tls>,
-    name: AgentName,
+    name: Mutex<AgentName>,
     latest: Mutex<Option<Derived>>,
 }
 
@@ -33,10 +33,15 @@ struct Derived {
 
 impl SecretCredentials {
     pub(super) fn new(secret: Secret, certificates: Option<Tls>, name: AgentName) -> Self {
-        Self { secret, certificates, name, latest: Mutex::default() }
+        Self { secret, certificates, name: Mutex::new(name), latest: Mutex::default() }
     }
 
-    /// The same `Arc` until the secret or the certificates change. Reads no file.
+    pub(super) fn rename(&self, name: &AgentName) {
+        *lock(&self.name) = name.clone();
+        *lock(&self.latest) = None;
+    }
+
+    /// The same `Arc` until the name, the secret or the certificates change. Reads no file.
     pub(super) fn get(&self) -> Result<Arc<Credentials>, TlsError> {
         let mut latest = lock(&self.latest);
         let secrets = self.secret.in_use();
@@ -50,7 +55,7 @@ impl SecretCredentials {
         // Certificates come first: a peer that has only those doesn't say so.
         let mut own = of_certificates.as_ref().map_or_else(Vec::new, |it| it.own.to_vec());
         for secret in secrets.iter() {
-            let issued = Authority::derive(secret)?.issue(Role::Member, &self.name, LATEST_UNIX)?;
+            let issued = Authority::derive(secret)?.issue(Role::Member, &lock(&self.name), LATEST_UNIX)?;
             own.push(OwnCertificate::from_secret(&issued)?);
         }
         let credentials = Arc::new(Credentials::new(own, Vec::new())?);

@@ -14,7 +14,9 @@ use crate::{
     },
     codec,
     error::StartError,
-    raft::Member,
+    lease::try_call_once,
+    raft::{FLEET_VERSION, Member},
+    rpc::Call,
     runtime::{self, clock::Clock},
     transport::Transport,
     types::{ClusterId, NodeId},
@@ -70,9 +72,6 @@ impl Bootstrapper {
     /// Runs the bootstrap until this founder has promised a plan, and returns the plan. For the coordinator, it runs
     /// until all founders in the plan have promised.
     ///
-    /// `has_log` says that this member's log has entries. Then the cluster was formed earlier, with all promises, and
-    /// the other founders are not asked again: they may be down.
-    ///
     /// # Errors
     /// [`StartError`] if the lists of founders differ, if the list has changed since this founder created a plan, if
     /// another founder belongs to another cluster, or if the promise can't be stored.
@@ -81,11 +80,7 @@ impl Bootstrapper {
         transport: &dyn Transport,
         clock: &dyn Clock,
         progress: &ProgressLog,
-        has_log: bool,
     ) -> Result<BootstrapPlan, StartError> {
-        if let Some(plan) = self.plan().filter(|_| has_log) {
-            return Ok(plan);
-        }
         if let Some(plan) = self.plan().filter(|plan| plan.coordinator == self.node) {
             // The promises must come from the founders for which the plan was created.
             let mut planned: Vec<String> = plan.members.values().map(|member| member.addr.clone()).collect();
@@ -129,13 +124,14 @@ impl Bootstrapper {
             None => {
                 let found = async {
                     loop {
-                        let Quorum { members, missing, coordinator } =
+                        let Quorum { mut members, missing, coordinator } =
                             self.contact_founders(transport, clock, progress).await?;
                         if coordinator != self.address {
                             return Err(self
                                 .wait_for_coordinator(transport, clock, progress, &coordinator)
                                 .await);
                         }
+                        self.add_ttl_limits(transport, &mut members).await;
                         if let Some(time) = self.time_for_plan(transport, clock, progress, &members).await {
                             return self.create_plan(time, members, missing, None);
                         }
@@ -272,6 +268,24 @@ impl Bootstrapper {
         Ok(Quorum { members, missing, coordinator: coordinator.clone() })
     }
 
+    /// Step 2, on the coordinator: asks the founders for their `ttl_max`. In the first log entry, it counts from the first grant on. A founder
+    /// that doesn't tell it registers it a moment later.
+    async fn add_ttl_limits(&self, transport: &dyn Transport, founders: &mut BTreeMap<NodeId, Member>) {
+        if self.ttl_max_ms == 0 || founders.values().any(|founder| founder.version < FLEET_VERSION) {
+            return;
+        }
+        let question = Call::meet(self.address.clone(), None, Vec::new());
+        for (node, founder) in founders {
+            if *node == self.node {
+                founder.ttl_max_ms = self.ttl_max_ms;
+            } else if let Ok(Ok(agent)) =
+                try_call_once(transport, &founder.addr, &question, REQUEST_TIMEOUT).await
+            {
+                founder.ttl_max_ms = agent.member.ttl_max_ms;
+            }
+        }
+    }
+
     /// Step 2, on the coordinator: finds the time at which the tokens start. `None` if a founder doesn't answer. Cancel-safe.
     pub(crate) async fn time_for_plan(
         &self,
@@ -406,11 +420,10 @@ mod tests {
         let lists = (list("abcde"), list(missing));
         Bootstrapper::new(
             node,
-            "b".to_owned(),
-            "b".to_owned(),
+            planned_member("b".to_owned(), "b", false, 1),
             lists,
             (None, None),
-            (save, false),
+            save,
             Default::default(),
         )
     }

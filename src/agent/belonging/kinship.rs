@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::meetings::Round;
+use super::round::Round;
 use crate::{
     rpc::{Introduction, KnownCluster},
     runtime::injected_bug::injected,
@@ -72,6 +72,16 @@ pub(crate) struct SeenCluster<'a> {
     /// Those that hear a leader come first.
     pub(crate) hosts: Vec<&'a String>,
     pub(crate) verdict: Verdict,
+    /// Whether the agent's own source of peers leads to one of the hosts.
+    pub(crate) is_in_source: bool,
+    /// Whether it has a leader, and would still give way (`succession.rs`).
+    pub(crate) is_provisional: bool,
+}
+
+impl SeenCluster<'_> {
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.hosts.iter().copied().cloned().collect()
+    }
 }
 
 /// An agent, and what it has learned in one round.
@@ -120,21 +130,26 @@ impl<'a> View<'a> {
     /// its cluster can go on, or if its own list lets it find out that the cluster has ended.
     pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
         let lists_itself = other.listed.iter().flatten().any(|host| *host == other.member.addr);
-        self.round.listing.has_only_hints || other.cluster.is_some_and(|it| it.has_leader || lists_itself)
+        !self.round.listing.is_complete() || other.cluster.is_some_and(|it| it.has_leader || lists_itself)
     }
 
     /// The clusters of the agents that answered.
     pub(crate) fn clusters(self) -> Vec<SeenCluster<'a>> {
         let mut clusters: BTreeMap<ClusterId, SeenCluster<'a>> = BTreeMap::new();
-        for (host, known) in self.round.agents.iter().filter_map(|(host, agent)| Some((host, agent.cluster?)))
-        {
+        for (host, agent) in &self.round.agents {
+            let Some(known) = agent.cluster else { continue };
             let seen = clusters.entry(known.id).or_insert_with(|| SeenCluster {
                 known,
                 hosts: Vec::new(),
                 verdict: self.verdict(known.id),
+                is_in_source: false,
+                is_provisional: false,
             });
             seen.hosts.insert(if known.has_leader { 0 } else { seen.hosts.len() }, host);
             seen.known.has_leader |= known.has_leader;
+            seen.is_in_source |= !self.round.beyond_source.contains(host);
+            seen.is_provisional |= agent.standing.is_some_and(|it| it.is_provisional);
+            seen.is_provisional &= !seen.known.has_leader;
             seen.known.tokens_above = seen.known.tokens_above.max(known.tokens_above);
         }
         clusters.into_values().collect()
@@ -173,7 +188,7 @@ impl<'a> View<'a> {
             |host: &&String| self.round.agents.get(*host).is_some_and(|it| it.member.learner_only);
         clusters.retain(|it| {
             let lacks_voter =
-                own.is_none() && self.round.listing.has_only_hints && it.hosts.iter().all(never_votes);
+                own.is_none() && !self.round.listing.is_complete() && it.hosts.iter().all(never_votes);
             (ids.len() > 1 || lacks_voter)
                 && Some(it.known.id) != own
                 && it.known.has_leader

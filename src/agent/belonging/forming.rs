@@ -1,4 +1,4 @@
-//! What an agent with discovery and without a cluster does next. A part of `belonging.rs`, and pure: it gets the answers of one round.
+//! What an agent with discovery and without a cluster does next. It gets the answers of one round.
 //!
 //! Such an agent can't tell "there is no cluster" from "I can't reach the cluster". So no timeout ever forms one. It forms:
 //!
@@ -25,17 +25,17 @@
 //!
 //! A cluster that forms by itself has the promise of every listed agent, and an agent that knows a cluster promises nothing. So no
 //! member of an older cluster runs, or it has forgotten that cluster, which is the same as a crash. The older cluster's last
-//! renewal was before the promises, and none of its leases is longer than `ttl_max` (`ttl_limit.rs`). The new cluster grants nothing
-//! for that long. Its tokens start above the present time (`first_token.rs`).
+//! renewal was before the promises, and none of its leases is longer than `ttl_max` (`fleet/ttl_limit.rs`). The new cluster grants nothing
+//! for that long. Its tokens start above the present time (`fleet/first_token.rs`).
 //!
 //! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
-//! (`startup/stored_cluster.rs`). So it is assumed as well that a member of the newer cluster answers them then.
+//! (`opening.rs`). So it is assumed as well that a member of the newer cluster answers them then.
 //!
 //! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
-//! (`answers.rs`). Then the assumption is only probable.
+//! (`fleet/answers.rs`). Then the assumption is only probable.
 //!
 //! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
-//! older one's holders, and the older one stops when they meet (`other_clusters.rs`).
+//! older one's holders, and the older one stops when they meet (`member.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,13 +43,14 @@ use std::{
 };
 
 use super::{
-    belonging::{Decision, OwnCluster, Wait, is_newer, members_of},
     kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
-    loopback::is_loopback,
+    protocol::Wait,
+    succession::{OwnCluster, is_newer, members_of, wait_for_provisional, wait_for_rivals},
     voters::{Sightings, Voters},
 };
 use crate::{
     agent::{
+        fleet::loopback::is_loopback,
         membership::{address_check::BEHIND_NAT, manager::timing_difference},
         progress_log::Failures,
     },
@@ -77,11 +78,32 @@ pub(crate) struct Founders {
     pub(crate) voters: BTreeSet<NodeId>,
 }
 
-/// Whether the settings name founders, beside hints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What a newcomer does after a round.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Decision {
+    Wait(Wait),
+    /// It talks to the other founders.
+    Found,
+    /// It asks these agents for their promises.
+    Form(Founders),
+    /// It joins the cluster of the agent at this host.
+    Join {
+        host: String,
+        cluster: ClusterId,
+    },
+}
+
+impl Decision {
+    fn wait(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
+        Self::Wait(Wait::new(what, remedy, failures))
+    }
+}
+
+/// Whether the settings name founders.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Founding {
+    #[default]
     WithoutFounders,
-    /// [`Decision::Continue`] lets this agent form a cluster with the other founders.
     AsFounder,
     ByOthers,
 }
@@ -102,14 +124,14 @@ pub(crate) struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    pub(super) fn decide(&self) -> Decision {
+    pub(crate) fn decide(&self) -> Decision {
         if let Some(decision) = self.existing_cluster() {
             return decision;
         }
         let decision = match self.founding {
             Founding::WithoutFounders if self.is_commanded => self.by_command(),
             Founding::WithoutFounders => self.by_itself(),
-            Founding::AsFounder => self.wait_for_hints().unwrap_or(Decision::Continue),
+            Founding::AsFounder => self.wait_for_hints().unwrap_or(Decision::Found),
             Founding::ByOthers => {
                 Decision::wait("waiting for the cluster of the founders", "start them", self.missing_agents())
             }
@@ -118,7 +140,7 @@ impl Newcomer<'_> {
         let (what, mut failures) = match decision {
             Decision::Wait(Wait { what, failures, .. }) if self.view.own.expect.is_some() => (what, failures),
             // A complete list may have an address that a member of another fleet had, and that fleet calls it for minutes.
-            Decision::Form(_) if !self.view.round.listing.has_only_hints => return decision,
+            Decision::Form(_) if self.view.round.listing.is_complete() => return decision,
             _ => ("waiting for a cluster to join".to_owned(), self.missing_agents()),
         };
         failures.extend([caller]);
@@ -135,11 +157,7 @@ impl Newcomer<'_> {
 
     /// A hint that is still on its way may lead to a cluster.
     fn wait_for_hints(&self) -> Option<Decision> {
-        let what = "waiting until the hints have had no new address for some seconds";
-        self.view
-            .round
-            .has_unsettled_hints
-            .then(|| Decision::wait(what, "this ends by itself", Failures::new()))
+        self.view.round.wait_for_hints().map(Decision::Wait)
     }
 
     /// Whether this agent may take part in a new cluster, as far as its contacts show. With only hints, the others wait for that.
@@ -156,7 +174,7 @@ impl Newcomer<'_> {
         let is_listed =
             members.clone().flat_map(|it| it.listed.iter().flatten()).any(|it| *it == own.member.addr);
         let host = &members.next()?.member.addr;
-        (round.listing.has_only_hints && !is_listed && !own.member.learner_only).then(|| {
+        (!round.listing.is_complete() && !is_listed && !own.member.learner_only).then(|| {
             Decision::wait(
                 "waiting until the list of the cluster has this agent",
                 "a cluster that forms by itself has only voters that its list has; give this agent that list, or --learner-only",
@@ -172,7 +190,19 @@ impl Newcomer<'_> {
         let (vouched, mut others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| matches!(it.verdict, Verdict::Ours | Verdict::Unconfirmed));
         others.retain(|it| it.verdict == Verdict::Plausible);
-        let clusters = if vouched.is_empty() { others } else { vouched };
+        let mut clusters = if vouched.is_empty() { others } else { vouched };
+        if has_rivals(&clusters) {
+            // The rehearsal of a recovery may only have called this agent.
+            if clusters.iter().any(|it| it.is_in_source) {
+                clusters.retain(|it| it.is_in_source);
+            }
+            if has_rivals(&clusters) {
+                return Some(Decision::Wait(wait_for_rivals(&clusters)));
+            }
+        }
+        if let Some(wait) = wait_for_provisional(&clusters) {
+            return Some(Decision::Wait(wait));
+        }
         let is_certain = |it: &SeenCluster<'_>| match it.verdict {
             // The cluster of this fleet may be at the other hosts.
             Verdict::Plausible => 2 * it.hosts.len() >= hosts + silent,
@@ -198,7 +228,7 @@ impl Newcomer<'_> {
                 failures,
             ));
         }
-        let remedy = if self.view.round.listing.has_only_hints {
+        let remedy = if !self.view.round.listing.is_complete() {
             "start or connect a majority of its voters, which `leasehold status` names; if they have ended for good, see \"Without a \
              majority\" in the manual's page \"Peer-to-peer\""
         } else {
@@ -216,7 +246,7 @@ impl Newcomer<'_> {
             return Decision::wait("this agent can't form a cluster", remedy, Failures::new());
         }
         let hesitating =
-            round.agents.iter().filter(|(_, agent)| round.listing.has_only_hints && agent.listed.is_none());
+            round.agents.iter().filter(|(_, agent)| !round.listing.is_complete() && agent.listed.is_none());
         let reason = "it has new hints, or knows of a cluster that this agent doesn't reach";
         let failures: Failures = hesitating.map(|(host, _)| (host.clone(), reason.to_owned())).collect();
         if !failures.is_empty() {
@@ -230,7 +260,7 @@ impl Newcomer<'_> {
         let View { own, round } = self.view;
         let Some(expect) = own.expect else {
             let what = "waiting for a cluster to join, or for `leasehold init`";
-            let remedy = if round.listing.has_only_hints {
+            let remedy = if !round.listing.is_complete() {
                 "at the very first start, run that command once, or call the agent's `init`; don't if there is a cluster that this peer can't reach"
             } else {
                 "if there is no cluster yet, run that command once, or start the agents with --expect"
@@ -369,6 +399,12 @@ impl Newcomer<'_> {
         voters.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
         Founders { members, voters: voters.into_iter().collect() }
     }
+}
+
+/// Whether two generations of one cluster have a leader.
+fn has_rivals(clusters: &[SeenCluster<'_>]) -> bool {
+    let working = || clusters.iter().filter(|it| it.known.has_leader).map(|it| it.known.id);
+    working().any(|one| working().any(|other| one != other && one.has_same_origin(other)))
 }
 
 impl Founders {

@@ -1,0 +1,222 @@
+//! [`Membership`]: the state of an agent whose node runs. It keeps its cluster until that one is replaced or lost.
+//!
+//! **Replaced.** It keeps meeting the agents that may have another cluster, and `succession.rs` says which one goes on. If its own is the
+//! older one, it tells the newer one how long its leases are (`fleet/older_leases.rs`).
+//!
+//! **Lost.** A member that can forget its cluster, and hears no leader, asks whether a majority of the voters has ended (`voters.rs`). It
+//! then starts again as if it had crashed, so there is only one way to form a cluster. `membership/bootstrap.rs` explains why that is
+//! safe, even if the decision is wrong.
+//!
+//! Rejected: continuing with the state of the survivors, which may lack the last grants; a marker file, which a container loses.
+
+use std::time::Duration;
+
+use super::{
+    Context, State, Streak, Transition,
+    kinship::{SeenCluster, Verdict, View},
+    protocol::{
+        Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
+    },
+    succession::{self, OwnCluster, Recovery, RecoveryWatch},
+};
+use crate::{
+    runtime::injected_bug::injected,
+    types::{ClusterId, Moment, Token},
+};
+
+/// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
+pub(super) const SILENT_ELECTIONS: u32 = 4;
+/// A report keeps a provisional cluster waiting for at least this many pauses between two rounds.
+const PROVISIONAL_ROUNDS: u32 = 5;
+/// A conflict is over when no round has shown it for this long.
+const CONFLICT_MEMORY: Duration = Duration::from_secs(8);
+/// How often a conflict is logged.
+const CONFLICT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Another working cluster, which only an operator can end.
+struct Conflict {
+    cluster: ClusterId,
+    unseen: Streak,
+    unlogged: Streak,
+}
+
+pub(super) struct Membership {
+    cluster: ClusterId,
+    pub(super) has_proposed_bootstrap: bool,
+    last_message: Option<Moment>,
+    has_heard_leader: bool,
+    silence: Streak,
+    recovery: RecoveryWatch,
+    conflict: Option<Conflict>,
+}
+
+impl Membership {
+    pub(super) fn enter(context: &mut Context, cluster: ClusterId) -> Transition {
+        begin_questions(context);
+        Some(State::Member(Self {
+            cluster,
+            has_proposed_bootstrap: false,
+            last_message: None,
+            has_heard_leader: false,
+            silence: Streak::since(context.now),
+            recovery: RecoveryWatch::default(),
+            conflict: None,
+        }))
+    }
+
+    pub(super) fn conflict(&self) -> Option<ClusterId> {
+        self.conflict.as_ref().map(|conflict| conflict.cluster)
+    }
+
+    pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
+        match event {
+            Event::Met(meeting) => return self.handle_round(context, *meeting),
+            Event::RollCall(roll_call) => return self.handle_roll_call(context, *roll_call),
+            Event::LeaderContact(contact) => self.handle_leader_contact(context, &contact),
+            Event::Reported => meet_later(context),
+            Event::Running(_) => begin_questions(context),
+            _ => {}
+        }
+        None
+    }
+
+    fn handle_round(
+        &mut self,
+        context: &mut Context,
+        Meeting { own, round, node, .. }: Meeting,
+    ) -> Transition {
+        let view = View { own: &own, round: &round };
+        let cluster =
+            OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
+        self.note_conflict(context, view, &node);
+        // A cluster that is in use and has no token yet will start above the present time, so none is newer.
+        let is_newest = cluster.last_token.is_none() && (node.has_leader || node.has_commands);
+        let mut newer = if is_newest { Vec::new() } else { succession::newer_clusters(view, cluster) };
+        let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
+        // A cluster that goes on beside another one may have only the wrong address of a member. It tells one that may be its successor.
+        if loss.is_none() && node.has_leader {
+            newer.retain(|it| {
+                it.verdict == Verdict::Unconfirmed || it.verdict == Verdict::Ours && it.is_provisional
+            });
+        }
+        let report = |newer: &SeenCluster<'_>| {
+            let rounds = if newer.is_provisional && node.has_leader { PROVISIONAL_ROUNDS } else { 0 };
+            Report {
+                hosts: newer.addresses(),
+                granted_after: None,
+                ttl_min: context.rules.timing.reachable_within() * rounds,
+            }
+        };
+        let mut reports: Vec<Report> = newer.iter().map(report).collect();
+        match self.recovery.judge(context, view, cluster, &node.voters) {
+            Recovery::Follow(recovered, report) if !context.rules.fixed_membership => {
+                loss = loss.or(Some(recovered));
+                reports.push(report);
+            }
+            _ if node.has_leader => {
+                reports.extend(
+                    succession::later_generations(view, cluster).iter().map(succession::report_to_generation),
+                );
+            }
+            _ => {}
+        }
+        if let Some(loss) = loss {
+            context.contacts.remember(None, node.members);
+            return context.give_up(loss, reports);
+        }
+        if reports.is_empty() {
+            meet_later(context);
+        } else {
+            context.ask(Pause::None, Question::Report(reports));
+        }
+        None
+    }
+
+    /// The rule for a provisional cluster.
+    fn give_way(&self, context: &mut Context, view: View<'_>, node: &RunningNode) -> Option<Loss> {
+        if !context.stance.may_give_way || !node.is_leader || node.has_commands || self.has_proposed_bootstrap
+        {
+            return None;
+        }
+        let others = succession::other_clusters(view, self.cluster);
+        let working = others.iter().filter(|it| it.verdict == Verdict::Ours && it.known.has_leader);
+        let (tokens_above, cluster) =
+            working.filter_map(|it| Some((it.known.tokens_above?, it.known.id))).max()?;
+        // Storage may have seen the same token as this agent. Then only the new cluster is of use.
+        context.stance.may_give_way = Some(tokens_above.unix_ms()) >= node.seen_token.map(Token::unix_ms);
+        context.stance.may_give_way.then_some(Loss::GaveWay(cluster))
+    }
+
+    /// Rival generations never end each other. Nor do two clusters with fixed lists, which may be of two fleets.
+    fn note_conflict(&mut self, context: &mut Context, view: View<'_>, node: &RunningNode) {
+        let now = context.now;
+        let is_rival = |it: &&SeenCluster<'_>| it.known.id.has_same_origin(self.cluster);
+        let others = succession::other_clusters(view, self.cluster);
+        let working = others.iter().filter(|it| it.known.has_leader && node.has_leader);
+        let Some(other) =
+            working.filter(|it| is_rival(it) || !context.rules.has_discovery()).max_by_key(is_rival)
+        else {
+            self.conflict.take_if(|it| it.unseen.length(now) >= CONFLICT_MEMORY);
+            return;
+        };
+        let cluster = other.known.id;
+        self.conflict.take_if(|it| it.cluster != cluster || it.unlogged.length(now) >= CONFLICT_LOG_INTERVAL);
+        let conflict = self.conflict.get_or_insert_with(|| {
+            context.act(Action::Log(Notice::Conflict {
+                own: self.cluster,
+                other: cluster,
+                hosts: other.addresses(),
+            }));
+            Conflict { cluster, unseen: Streak::default(), unlogged: Streak::since(now) }
+        });
+        conflict.unseen = Streak::since(now);
+    }
+
+    fn handle_leader_contact(&mut self, context: &mut Context, contact: &LeaderContact) {
+        if !context.rules.can_forget(contact.has_commands) {
+            context.stance.may_forget = false;
+            return;
+        }
+        if contact.last_message != self.last_message || contact.leads_quorum {
+            self.last_message = contact.last_message;
+            self.has_heard_leader = true;
+            self.silence = Streak::since(context.now);
+        }
+        let timing = context.rules.timing;
+        let silence = self.silence.length(context.now);
+        context.stance.may_forget = !self.has_heard_leader || silence >= timing.election_timeout_max;
+        injected!(LostClusterNotNoticed => let silence = Duration::ZERO);
+        if silence >= timing.election_timeout_max * SILENT_ELECTIONS {
+            context.ask(Pause::None, Question::RollCall);
+        } else {
+            context.ask(Pause::For(timing.heartbeat), Question::LeaderContact);
+        }
+    }
+
+    fn handle_roll_call(&self, context: &mut Context, roll_call: RollCall) -> Transition {
+        let RollCall { voters, sightings, has_living_member, node } = roll_call;
+        if has_living_member
+            || !voters.have_probably_ended(&sightings)
+            || !context.rules.can_forget(node.has_commands)
+        {
+            let timing = context.rules.timing;
+            context.ask(Pause::For(timing.election_timeout_min + timing.heartbeat), Question::LeaderContact);
+            return None;
+        }
+        if !node.has_commands {
+            return context.give_up(Loss::NeverFormed, Vec::new());
+        }
+        context.survived = Some(voters);
+        context.contacts.remember(Some(self.cluster), node.members);
+        context.give_up(Loss::MajorityEnded, Vec::new())
+    }
+}
+
+fn begin_questions(context: &mut Context) {
+    context.ask(Pause::None, Question::LeaderContact);
+    meet_later(context);
+}
+
+fn meet_later(context: &mut Context) {
+    context.ask(Pause::For(context.rules.timing.reachable_within()), Question::Meet);
+}

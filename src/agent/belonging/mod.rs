@@ -1,0 +1,279 @@
+//! [`Belonging`]: the state machine that decides which cluster an agent belongs to. Only it joins, forms, continues or gives up one.
+//!
+//! It is pure: it gets the time and an [`Event`], and returns [`Action`]s. `belonging_driver/` asks the other agents, and carries the
+//! actions out. The machine outlives the nodes of its agent. `ARCHITECTURE.md` has the table of its states.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `protocol.rs` | the events and actions |
+//! | `opening.rs`, `copy_check.rs` | the state before a node exists: may the data directory go on? |
+//! | `seeking.rs`, `forming.rs` | the state without a cluster, with discovery: join one, form one, or wait |
+//! | `joining.rs` | the same with fixed addresses; the agreement of founders |
+//! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
+//! | `succession.rs` | which of two clusters goes on |
+//! | `round.rs`, `contacts.rs`, `kinship.rs` | the evidence: what a list proves, whom to ask beyond it, and who is of this fleet |
+//!
+//! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
+//! cluster two leaders.
+
+pub(super) mod contacts;
+pub(super) mod copy_check;
+pub(super) mod forming;
+mod joining;
+pub(super) mod kinship;
+mod member;
+mod opening;
+pub(super) mod protocol;
+pub(super) mod round;
+mod seeking;
+pub(super) mod succession;
+pub(super) mod voters;
+
+use std::time::Duration;
+
+use self::{
+    contacts::Contacts,
+    forming::Founding,
+    joining::Joining,
+    member::Membership,
+    opening::Opening,
+    protocol::{Action, Event, Loss, Pause, Question, Report},
+    round::ListKind,
+    seeking::Seeking,
+    voters::Voters,
+};
+use crate::{
+    config::Timing,
+    error::StartError,
+    types::{ClusterId, Moment, Token},
+};
+
+/// The settings of an agent, as far as the decisions need them.
+#[derive(Debug, Default)]
+pub(crate) struct Rules {
+    pub(crate) list: ListKind,
+    /// The founders, or the members to join, of a [fixed list](ListKind::Fixed). Without this agent.
+    pub(crate) fixed_addresses: Vec<String>,
+    pub(crate) founding: Founding,
+    pub(crate) is_durable: bool,
+    /// Inside one process, no earlier cluster has leases.
+    pub(crate) is_in_process: bool,
+    pub(crate) fixed_membership: bool,
+    pub(crate) voters_max: usize,
+    pub(crate) timing: Timing,
+    /// For messages: the complete lists.
+    pub(crate) list_name: String,
+    /// For messages: the listening address.
+    pub(crate) listen: String,
+}
+
+impl Rules {
+    fn has_discovery(&self) -> bool {
+        self.list != ListKind::Fixed
+    }
+
+    /// Whether a member has nothing of its cluster that must survive it. With discovery, that is so until its data directory has an
+    /// entry for the lease table: its cluster may never have got going, and it has helped to grant nothing.
+    fn can_forget(&self, has_commands: bool) -> bool {
+        !self.is_durable || self.has_discovery() && !has_commands
+    }
+}
+
+/// What the present node tells other agents about its decisions.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Stance {
+    /// [`Introduction::listed`](crate::rpc::Introduction::listed), while the agent has no cluster.
+    pub(crate) listed: Option<Vec<String>>,
+    /// The last token in the data directory, for the time before the replica has it.
+    pub(crate) stored_token: Option<Token>,
+    /// Whether it may forget its cluster, because it hears no leader, and has nothing of it on a disk.
+    pub(crate) may_forget: bool,
+    /// Whether this founder has hints, and must first find out whether they lead to a cluster.
+    pub(crate) looks_for_cluster: bool,
+    /// See [`Standing::is_forming`](crate::rpc::Standing::is_forming).
+    pub(crate) is_forming: bool,
+    /// Whether its cluster is provisional until it has a token (`succession.rs`).
+    pub(crate) may_give_way: bool,
+}
+
+enum State {
+    /// The node is being built, and nothing is to decide.
+    Idle,
+    Opening(Opening),
+    Seeking(Seeking),
+    Joining(Joining),
+    Member(Membership),
+    /// Until the next node.
+    GivenUp(Loss),
+}
+
+/// The next state, if it changes.
+type Transition = Option<State>;
+
+/// What all states share.
+struct Context {
+    rules: Rules,
+    stance: Stance,
+    contacts: Contacts,
+    /// The voters of the cluster in memory that the agent has survived, until it has another one.
+    survived: Option<Voters>,
+    /// The cluster for which it has given up its own, until it looks for that one.
+    successor: Option<ClusterId>,
+    /// The time of the present event.
+    now: Moment,
+    /// The actions for it so far.
+    actions: Vec<Action>,
+}
+
+/// The state machine of one agent.
+pub(crate) struct Belonging {
+    state: State,
+    context: Context,
+}
+
+impl Belonging {
+    pub(crate) fn new(rules: Rules, contacts: Contacts) -> Self {
+        let context = Context {
+            rules,
+            stance: Stance::default(),
+            contacts,
+            survived: None,
+            successor: None,
+            now: Moment::ZERO,
+            actions: Vec::new(),
+        };
+        Self { state: State::Idle, context }
+    }
+
+    /// The one step of the machine. A state ignores the answers to the questions of an earlier one.
+    pub(crate) fn handle(&mut self, now: Moment, event: Event) -> Vec<Action> {
+        let context = &mut self.context;
+        context.now = now;
+        let next = match (&mut self.state, event) {
+            (_, Event::Opened { directory, stored }) => Opening::enter(context, directory, stored),
+            (State::GivenUp(loss), _) => {
+                context.act(Action::GiveUp(*loss));
+                None
+            }
+            (_, Event::Superseded(cluster)) if context.rules.fixed_membership => {
+                let detail = "it knows a later start of this member".to_owned();
+                context.fail(StartError::MembershipRefused { cluster, detail })
+            }
+            (_, Event::Superseded(_)) => context.give_up(Loss::OldCopy, Vec::new()),
+            (State::Idle, Event::Recovered(commitment)) => Joining::enter(context, commitment),
+            (State::Idle, Event::Running(cluster)) => Membership::enter(context, cluster),
+            (State::Idle, _) => None,
+            (State::Opening(state), event) => state.handle(context, event),
+            (State::Seeking(state), event) => state.handle(context, event),
+            (State::Joining(state), event) => state.handle(context, event),
+            (State::Member(state), event) => state.handle(context, event),
+        };
+        if let Some(next) = next {
+            self.state = next;
+        }
+        std::mem::take(&mut context.actions)
+    }
+
+    /// An operator's command to form a cluster waits for the round that begins now.
+    pub(crate) fn handle_command(&mut self) {
+        if let State::Seeking(state) = &self.state {
+            state.handle_command(&mut self.context);
+        }
+    }
+
+    /// The node is a member, and can acquire leases. It needs no way back to an earlier cluster.
+    pub(crate) fn handle_ready(&mut self) {
+        if matches!(self.state, State::Idle | State::Member(_)) {
+            self.context.survived = None;
+            self.context.contacts.remember(None, []);
+        }
+    }
+
+    /// The node leads, and wants to propose the bootstrap entry. Returns whether it may. Then it gives way to no older cluster any more.
+    pub(crate) fn handle_first_grant(&mut self) -> bool {
+        match &mut self.state {
+            State::Member(state) => {
+                state.has_proposed_bootstrap = true;
+                true
+            }
+            State::Idle => !self.context.stance.may_give_way,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn stance(&self) -> &Stance {
+        &self.context.stance
+    }
+
+    /// Another working cluster, which only an operator can end.
+    pub(crate) fn conflict(&self) -> Option<ClusterId> {
+        if let State::Member(state) = &self.state { state.conflict() } else { None }
+    }
+
+    /// The addresses to ask. Calls and answers change them, but no state.
+    pub(crate) fn contacts(&mut self) -> &mut Contacts {
+        &mut self.context.contacts
+    }
+}
+
+impl Context {
+    fn act(&mut self, action: Action) {
+        self.actions.push(action);
+    }
+
+    fn ask(&mut self, pause: Pause, question: Question) {
+        self.act(Action::Ask(pause, question));
+    }
+
+    /// Drops all open questions, and asks this one at once.
+    fn ask_only(&mut self, question: Question) {
+        self.act(Action::CancelQuestions);
+        self.ask(Pause::None, question);
+    }
+
+    /// The start goes on with its next phase.
+    fn proceed(&mut self) -> Transition {
+        self.act(Action::Proceed);
+        Some(State::Idle)
+    }
+
+    fn fail(&mut self, error: StartError) -> Transition {
+        self.act(Action::Fail(error));
+        Some(State::Idle)
+    }
+
+    /// Gives the cluster up, after other clusters have got these reports of its leases.
+    fn give_up(&mut self, loss: Loss, reports: Vec<Report>) -> Transition {
+        self.successor = loss.successor();
+        if let Some(successor) = self.successor {
+            self.contacts.remember_cluster(successor);
+        }
+        if reports.is_empty() {
+            self.act(Action::GiveUp(loss));
+        } else {
+            self.ask_only(Question::Report(reports));
+        }
+        Some(State::GivenUp(loss))
+    }
+}
+
+/// For how long a condition has held. If the clock goes back, nobody waits for the lost time as well.
+#[derive(Debug, Default)]
+struct Streak(Option<Moment>);
+
+impl Streak {
+    /// Notes whether the condition holds now. Returns the time since it began to, or zero.
+    fn update(&mut self, now: Moment, holds: bool) -> Duration {
+        self.0 = holds.then(|| self.0.map_or(now, |since| since.min(now)));
+        now.since(self.0.unwrap_or(now))
+    }
+
+    /// The condition holds from now on.
+    fn since(now: Moment) -> Self {
+        Self(Some(now))
+    }
+
+    fn length(&mut self, now: Moment) -> Duration {
+        self.update(now, true)
+    }
+}

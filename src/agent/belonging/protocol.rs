@@ -1,0 +1,282 @@
+//! What the machine and its driver tell each other. Each [`Question`] is answered by one [`Event`].
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use super::{
+    copy_check::{CheckAnswers, Directory},
+    forming::Founders,
+    round::Round,
+    succession::OwnCluster,
+    voters::{Sightings, Voters},
+};
+use crate::{
+    agent::progress_log::Failures,
+    error::StartError,
+    rpc::{InitReply, Introduction, StatusReport},
+    types::{ClusterId, Moment, NodeId, Token},
+};
+
+/// A step of the node's start, or an answer.
+pub(crate) enum Event {
+    /// A new node has opened its storage.
+    Opened {
+        /// `None` in memory.
+        directory: Option<Directory>,
+        /// With a fixed list, it is read only [when it is needed](CheckAnswers::outdated).
+        stored: Option<StoredCluster>,
+    },
+    /// Its Raft node exists, and is silent.
+    Recovered(Commitment),
+    /// It votes and answers in this cluster. The driver has no open question.
+    Running(ClusterId),
+    /// The leader of this cluster knows a later start of this member.
+    Superseded(ClusterId),
+    Met(Box<Meeting>),
+    Checked(CheckAnswers),
+    /// It has promised to join the plan of a coordinator.
+    Promised {
+        /// Whether the plan is that of founders, and not of agents that have discovered each other.
+        is_of_founders: bool,
+    },
+    /// The founders have a plan.
+    Agreed {
+        are_all_in_memory: bool,
+    },
+    NotAgreed {
+        error: StartError,
+        has_promised: bool,
+    },
+    Formed(Formation),
+    /// The status of an agent in the settings, or why it has told none.
+    Status(Result<Box<StatusReport>, String>),
+    /// The agent itself, and the status of each contact that has told it.
+    ContactStatuses(Box<Introduction>, Vec<(String, Option<StatusReport>)>),
+    /// Whether the cluster to join is stored.
+    Joined(Result<(), StartError>),
+    TimedOut,
+    LeaderContact(LeaderContact),
+    RollCall(Box<RollCall>),
+    Reported,
+    /// A question has found an error that only an operator can mend.
+    Failed(StartError),
+}
+
+/// The cluster in a data directory.
+pub(crate) struct StoredCluster {
+    pub(crate) cluster: OwnCluster,
+    /// The addresses of its members.
+    pub(crate) members: Vec<String>,
+}
+
+/// How far a node is bound to a cluster when it starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Commitment {
+    None,
+    /// It has promised to join a plan, and has no log.
+    Promised {
+        is_coordinator: bool,
+    },
+    /// It has joined a cluster, or has a log.
+    Member,
+}
+
+/// One round, and the agent at its end.
+pub(crate) struct Meeting {
+    pub(crate) own: Introduction,
+    pub(crate) round: Round,
+    /// Whether an operator's command to form a cluster came before the round, and still waits.
+    pub(crate) is_commanded: bool,
+    /// The default unless the node runs.
+    pub(crate) node: RunningNode,
+}
+
+/// What a running node knows of its cluster.
+#[derive(Default)]
+pub(crate) struct RunningNode {
+    pub(crate) has_leader: bool,
+    pub(crate) is_leader: bool,
+    /// Whether it has stored an entry for the lease table.
+    pub(crate) has_commands: bool,
+    pub(crate) last_token: Option<Token>,
+    /// The largest token of earlier clusters that the agent has seen.
+    pub(crate) seen_token: Option<Token>,
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// The addresses of all members.
+    pub(crate) members: Vec<String>,
+}
+
+/// The answer to [`Question::Form`].
+pub(crate) enum Formation {
+    /// All founders have promised to join this cluster.
+    Promised(ClusterId),
+    /// There is no plan of this agent: a founder was silent, or another coordinator came first.
+    NotPlanned,
+    /// A promise is missing.
+    Abandoned,
+}
+
+/// The answer to [`Question::LeaderContact`].
+pub(crate) struct LeaderContact {
+    /// It changes with each message of a leader.
+    pub(crate) last_message: Option<Moment>,
+    pub(crate) leads_quorum: bool,
+    pub(crate) has_commands: bool,
+}
+
+/// The answer to [`Question::RollCall`].
+pub(crate) struct RollCall {
+    pub(crate) voters: Voters,
+    pub(crate) sightings: Sightings,
+    /// Whether another member hears a leader, or waits for one as long as it takes.
+    pub(crate) has_living_member: bool,
+    pub(crate) node: RunningNode,
+}
+
+/// What the driver does next.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Replaces an open question of the same kind. Those of other kinds go on.
+    Ask(Pause, Question),
+    CancelQuestions,
+    Wait(Wait),
+    /// Answers the operator's commands. `None` tells them what the agent waits for.
+    AnswerCommands(Option<InitReply>),
+    /// The next cluster of this agent must start above this token.
+    NoteToken(Option<Token>),
+    Log(Notice),
+    /// The start goes on with its next phase.
+    Proceed,
+    /// The agent starts again as a new member.
+    GiveUp(Loss),
+    Fail(StartError),
+}
+
+/// The time before a question.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Pause {
+    None,
+    /// A short random time, multiplied by this.
+    Backoff(u32),
+    For(Duration),
+}
+
+#[derive(Debug)]
+pub(crate) enum Question {
+    /// Asks the listed agents and the contacts who they are.
+    Meet,
+    /// Asks the other members about the data directory, also at these addresses.
+    CheckDirectory(BTreeSet<String>),
+    /// Waits until this agent has promised to join a plan.
+    Promise,
+    /// Talks to the other founders until they have a plan.
+    Agree,
+    /// Creates a plan, and collects the promises.
+    Form {
+        founders: Founders,
+        grants_in: Duration,
+    },
+    /// Asks the agent at this address for its status.
+    Status(String),
+    /// The same for the contacts.
+    ContactStatuses,
+    /// Stores that the agent joins this cluster.
+    Join(ClusterId),
+    /// Waits for as long as slow links need.
+    Timeout,
+    /// Reads whether the node hears a leader.
+    LeaderContact,
+    /// Asks which agents run at the addresses of the voters, and at the listed ones.
+    RollCall,
+    Report(Vec<Report>),
+}
+
+/// Tells the agents of a newer cluster how long the leases of this one are.
+#[derive(Debug)]
+pub(crate) struct Report {
+    pub(crate) hosts: Vec<String>,
+    /// For a later generation: the time of the recovery, in milliseconds since 1970. The operator has vouched for earlier grants.
+    pub(crate) granted_after: Option<u64>,
+    pub(crate) ttl_min: Duration,
+}
+
+/// Why an agent waits.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Wait {
+    pub(crate) what: String,
+    pub(crate) remedy: String,
+    pub(crate) failures: Failures,
+}
+
+impl Wait {
+    pub(super) fn new(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
+        Self { what: what.into(), remedy: remedy.into(), failures }
+    }
+}
+
+/// What an operator must know.
+#[derive(Debug)]
+pub(crate) enum Notice {
+    /// The data directory is an old copy, for this reason.
+    OldCopy(String),
+    /// This founder has no data of the cluster that the one at this address has.
+    AlreadyFormed { by: String, cluster: ClusterId },
+    /// Both clusters work, and neither gives way.
+    Conflict { own: ClusterId, other: ClusterId, hosts: Vec<String> },
+}
+
+/// Why an agent gives up its cluster, or its place in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loss {
+    MajorityEnded,
+    NeverFormed,
+    NoMemberFound,
+    OldCopy,
+    /// By this newer cluster.
+    Replaced(ClusterId),
+    /// As this later generation, whose tokens start at this time.
+    Recovered {
+        cluster: ClusterId,
+        at_unix_ms: u64,
+    },
+    /// To this older cluster, which works.
+    GaveWay(ClusterId),
+}
+
+impl Loss {
+    /// The cluster that the agent joins instead.
+    pub(crate) fn successor(self) -> Option<ClusterId> {
+        match self {
+            Self::Replaced(cluster) | Self::Recovered { cluster, .. } | Self::GaveWay(cluster) => {
+                Some(cluster)
+            }
+            Self::MajorityEnded | Self::NeverFormed | Self::NoMemberFound | Self::OldCopy => None,
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MajorityEnded => {
+                f.write_str("a majority of the voters has ended, and they had no data directories")
+            }
+            Self::NeverFormed => f.write_str("its founders have changed before its first grant"),
+            Self::NoMemberFound => f.write_str("none of its members answers any more"),
+            Self::OldCopy => f.write_str("the data directory is an old copy"),
+            Self::Replaced(newer) => {
+                write!(f, "other agents have formed a newer cluster, whose tokens are larger ({newer})")
+            }
+            Self::Recovered { cluster: later, .. } => {
+                write!(
+                    f,
+                    "a disaster recovery has replaced the cluster by generation {} ({later})",
+                    later.generation()
+                )
+            }
+            Self::GaveWay(working) => write!(
+                f,
+                "the new cluster has granted nothing, and other peers have one that works ({working})"
+            ),
+        }
+    }
+}

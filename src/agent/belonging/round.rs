@@ -1,0 +1,113 @@
+//! [`Round`]: what an agent has learned by asking its peers once, and what their list proves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::protocol::{Pause, Wait};
+use crate::{agent::progress_log::Failures, config::AddressKind, rpc::Introduction, types::ClusterId};
+
+/// Every agent asks every other one. So the pause between two rounds grows with each of this many hosts.
+const HOSTS_PER_PAUSE: usize = 8;
+
+/// What a source of peers proves. DNS, mDNS, gossip and the settings differ in nothing else.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ListKind {
+    /// It has every agent that runs, so a missing one has ended.
+    #[default]
+    Complete,
+    /// It may lack any agent. Once it has settled, it has those that can be found now.
+    Hints,
+    /// Founders, or members to join. It never changes, and doesn't show whether an agent at one of its addresses is of this fleet.
+    Fixed,
+}
+
+/// The hosts of all complete lists, after one more answer.
+#[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Listing {
+    /// Those of this answer, and of earlier ones that still count.
+    pub(crate) hosts: BTreeSet<String>,
+    /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
+    pub(crate) failures: Failures,
+    /// Whether each answer has only some of the hosts.
+    pub(crate) is_sample: bool,
+    /// Only a complete list has hosts.
+    pub(crate) list: ListKind,
+    pub(crate) kind: AddressKind,
+}
+
+impl Listing {
+    pub(crate) fn is_complete(&self) -> bool {
+        self.list == ListKind::Complete
+    }
+}
+
+/// Whether hints that are still on their way may lead to a cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Settling {
+    #[default]
+    Settled,
+    /// A hint is new, or waits for its first turn.
+    NewHints,
+    /// The machine has no network yet.
+    Offline,
+}
+
+/// The answers of the listed hosts and the contacts.
+#[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Round {
+    pub(crate) listing: Listing,
+    /// The hosts of the listing, and those that other agents list.
+    pub(crate) hosts: BTreeSet<String>,
+    /// The hosts of the listing that are this agent.
+    pub(crate) own_hosts: Vec<String>,
+    /// The hosts at which another process has the node id of this one.
+    pub(crate) clones: BTreeSet<String>,
+    /// The other agents that answered, by host. An unlisted one is here only if it
+    /// [counts](super::kinship::View::counts_although_unlisted).
+    pub(crate) agents: BTreeMap<String, Introduction>,
+    /// The asked hosts to which the agent's own source of peers doesn't lead: callers, and members.
+    pub(crate) beyond_source: BTreeSet<String>,
+    /// The listed hosts that didn't answer, and why. With only hints, the former members that didn't.
+    pub(crate) silent: Failures,
+    /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.
+    pub(crate) useless_hints: Failures,
+    pub(crate) settling: Settling,
+    /// Whether the agent knows no address yet at which others can call it.
+    pub(crate) lacks_address: bool,
+    /// Whether agents may have been silent only because the round didn't know their slow links yet.
+    pub(crate) was_too_short: bool,
+    /// The cluster that the agent has forgotten, or for which it has given up its own.
+    pub(crate) former_cluster: Option<ClusterId>,
+    /// The number of addresses that were asked.
+    pub(crate) asked: usize,
+    /// Further voters of [contested](super::kinship::View::contested) clusters.
+    pub(crate) witnesses: Vec<Introduction>,
+    /// How many voters of each such cluster didn't answer.
+    pub(crate) silent_voters: BTreeMap<ClusterId, usize>,
+}
+
+impl Round {
+    pub(crate) fn has_met_itself(&self) -> bool {
+        !self.own_hosts.is_empty()
+    }
+
+    /// The time until the next round of an agent that waits.
+    pub(super) fn backoff(&self) -> Pause {
+        Pause::Backoff(
+            u32::try_from(1 + self.asked.max(self.listing.hosts.len()) / HOSTS_PER_PAUSE).unwrap_or(1),
+        )
+    }
+
+    /// `None` if the hints have settled.
+    pub(super) fn wait_for_hints(&self) -> Option<Wait> {
+        let what = match self.settling {
+            Settling::Settled => return None,
+            Settling::NewHints => "waiting until the hints have had no new address for some seconds",
+            Settling::Offline => "waiting some seconds for a network, on which there may be a cluster",
+        };
+        let failures =
+            if self.settling == Settling::Offline { self.useless_hints.clone() } else { Failures::new() };
+        Some(Wait::new(what, "this ends by itself", failures))
+    }
+}

@@ -1,0 +1,187 @@
+//! [`Seeking`]: the state of an agent with discovery and without a cluster. It asks its peers until it can join their cluster, or form one
+//! with them. `forming.rs` judges each round, and explains why that is safe.
+//!
+//! # Commands at several agents
+//!
+//! A coordinator promises to join its own plan, so two plans at once undo each other. So an agent with a command says that it is forming
+//! *before* its round, and creates a plan only if no other agent has said so in that round. Of two such agents, at least one sees the
+//! other. The one with the larger node id then steps back.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{
+    Context, State, Streak, Transition,
+    forming::{Decision, Founders, Founding, Newcomer},
+    joining::Joining,
+    kinship::{Kinship, Verdict, View},
+    protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question, Wait},
+};
+use crate::{
+    agent::{membership::manager::timing_difference, progress_log::Failures},
+    error::StartError,
+    rpc::InitReply,
+    runtime::injected_bug::injected,
+};
+
+/// The pause of a founder whom another one has told of a cluster. The rounds find that cluster, too.
+const FOUNDER_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Seeking {
+    #[cfg(feature = "chaos")]
+    seeking: Streak,
+    /// The hosts of the last round.
+    hosts: BTreeSet<String>,
+    /// Since a round had a host that the one before had not.
+    steady: Streak,
+    /// Whether it lets another agent with a command go first.
+    steps_back: bool,
+}
+
+impl Seeking {
+    pub(super) fn enter(context: &mut Context) -> Transition {
+        context.ask_only(Question::Promise);
+        context.ask(Pause::None, Question::Meet);
+        Some(State::Seeking(Self::default()))
+    }
+
+    pub(super) fn handle_command(&self, context: &mut Context) {
+        context.stance.is_forming = !self.steps_back;
+    }
+
+    pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
+        match event {
+            Event::Met(meeting) => self.handle_round(context, *meeting),
+            // The coordinator still needs the promises of the others.
+            Event::Promised { is_of_founders: true } => Joining::agree(context),
+            Event::Promised { is_of_founders: false } => context.proceed(),
+            Event::Agreed { .. } | Event::NotAgreed { error: StartError::AlreadyBootstrapped { .. }, .. } => {
+                context.ask(Pause::For(FOUNDER_PAUSE), Question::Agree);
+                None
+            }
+            Event::NotAgreed { error, .. } | Event::Failed(error) => context.fail(error),
+            Event::Formed(Formation::Promised(cluster)) => {
+                context.act(Action::AnswerCommands(Some(InitReply::Formed(cluster))));
+                context.proceed()
+            }
+            Event::Formed(Formation::NotPlanned) => {
+                context.stance.is_forming = false;
+                context.act(Action::AnswerCommands(None));
+                context.ask_only(Question::Promise);
+                context.ask(Pause::Backoff(1), Question::Meet);
+                None
+            }
+            // Only this node could form that cluster. So the others give up their promises when they see that it is gone.
+            Event::Formed(Formation::Abandoned) => context.give_up(Loss::NeverFormed, Vec::new()),
+            _ => None,
+        }
+    }
+
+    fn handle_round(&mut self, context: &mut Context, meeting: Meeting) -> Transition {
+        let Meeting { mut own, round, is_commanded, .. } = meeting;
+        // It has just promised, which the next event says.
+        if own.cluster.is_some() {
+            return None;
+        }
+        // An agent with only hints needs no listing.
+        let is_listed = round.has_met_itself() || !round.listing.is_complete();
+        own.listed = is_listed.then(|| round.listing.hosts.iter().cloned().collect());
+        let view = View { own: &own, round: &round };
+        let decision = self.judge(context, view, is_commanded);
+        if context.rules.founding == Founding::AsFounder {
+            allow_founding(context, decision == Decision::Found);
+        }
+        match decision {
+            Decision::Found => {}
+            Decision::Join { host, cluster } => {
+                context.survived = None;
+                context.contacts.remember_member(&host);
+                context.act(Action::AnswerCommands(Some(InitReply::Exists(cluster))));
+                let theirs = round.agents.get(&host).map_or(own.timing, |agent| agent.timing);
+                return match timing_difference(&own.timing, &theirs) {
+                    Some(detail) => context.fail(StartError::TimingDiffers { at: host, detail }),
+                    None => Joining::store(context, cluster),
+                };
+            }
+            Decision::Form(founders) => match self.wait_for_turn(context, view, is_commanded) {
+                Some(wait) => context.act(Action::Wait(wait)),
+                None => {
+                    form(context, founders, is_commanded);
+                    return None;
+                }
+            },
+            Decision::Wait(wait) => {
+                context.stance.is_forming = false;
+                context.act(Action::Wait(wait));
+                context.act(Action::AnswerCommands(None));
+            }
+        }
+        context.ask(round.backoff(), Question::Meet);
+        None
+    }
+
+    fn judge(&mut self, context: &mut Context, view: View<'_>, is_commanded: bool) -> Decision {
+        let View { own, round } = view;
+        injected!(FormsAfterTimeout => let is_commanded = self.seeking.length(context.now).as_secs() >= 5);
+        if !round.hosts.is_subset(&self.hosts) {
+            self.steady = Streak::since(context.now);
+        }
+        self.hosts.clone_from(&round.hosts);
+        // A cluster without a leader may end before this agent has joined it.
+        for seen in view.clusters() {
+            if !seen.known.has_leader && !seen.is_provisional && seen.verdict == Verdict::Ours {
+                context.act(Action::NoteToken(seen.known.tokens_above));
+            }
+        }
+        let newcomer = Newcomer {
+            view,
+            voters_max: context.rules.voters_max,
+            is_commanded,
+            steady_for: self.steady.length(context.now),
+            survived: context.survived.as_ref(),
+            founding: context.rules.founding,
+            caller: context.contacts.calling_member(context.now),
+        };
+        context.stance.listed =
+            own.listed.clone().filter(|_| round.listing.is_complete() || newcomer.is_ready_to_form());
+        newcomer.decide()
+    }
+
+    /// `None` if no other agent can be creating a plan. The commands wait meanwhile.
+    fn wait_for_turn(&mut self, context: &mut Context, view: View<'_>, is_commanded: bool) -> Option<Wait> {
+        let forming = view.round.agents.iter().filter(|(_, agent)| {
+            agent.standing.is_some_and(|it| it.is_forming) && view.kinship(agent) != Kinship::Stranger
+        });
+        let has_announced = context.stance.is_forming || !is_commanded;
+        self.steps_back = forming.clone().any(|(_, agent)| agent.node < view.own.node);
+        context.stance.is_forming &= is_commanded && !self.steps_back;
+        let failures: Failures =
+            forming.map(|(host, _)| (host.clone(), "it is about to form a cluster".to_owned())).collect();
+        (!failures.is_empty() || !has_announced).then(|| {
+            Wait::new(
+                "waiting for another agent that forms the cluster",
+                "if this lasts, see its log",
+                failures,
+            )
+        })
+    }
+}
+
+/// A founder with hints talks to the other founders only while no peer knows a cluster.
+fn allow_founding(context: &mut Context, is_allowed: bool) {
+    let was_allowed = !std::mem::replace(&mut context.stance.looks_for_cluster, !is_allowed);
+    if is_allowed && !was_allowed {
+        context.ask(Pause::None, Question::Agree);
+    } else if was_allowed && !is_allowed {
+        context.ask_only(Question::Promise);
+    }
+}
+
+fn form(context: &mut Context, founders: Founders, is_commanded: bool) {
+    let awaited =
+        if is_commanded || context.rules.is_in_process { Duration::ZERO } else { founders.longest_ttl() };
+    injected!(FleetSkipsWait => let awaited = Duration::ZERO);
+    let grants_in = context.rules.timing.clock_drift_max.lengthen(awaited);
+    context.stance.is_forming = true;
+    context.ask_only(Question::Form { founders, grants_in });
+}

@@ -1,0 +1,192 @@
+//! Which of two clusters of one fleet goes on (`kinship.rs`). Only a cluster with a leader replaces another one.
+//!
+//! **The larger tokens win.** Storage that has seen a token of the newer cluster rejects all of the older one, so that one is of no use any
+//! more. There are two exceptions.
+//!
+//! # A provisional cluster
+//!
+//! Founders in memory form a cluster at each start at which their hints lead to none. Until it has a token, it is *provisional*: no storage
+//! has seen anything of it, so it gives way to a cluster that works. With a complete list it doesn't: that cluster could be one of old
+//! directories, whose tokens the storage has long passed.
+//!
+//! The two never both give up. The members of a provisional cluster say that it has no leader, so no agent of any release gives up
+//! for it before its bootstrap entry is committed. And only its leader gives way, while it has neither stored nor proposed that entry.
+//! The working cluster reports its leases, which keeps the provisional one in its wait until each of its leaders has left.
+//!
+//! # A later generation
+//!
+//! An operator may rehearse a disaster recovery on a copy of a directory. That copy calls the members, and must not end their cluster.
+//! So an agent follows a later generation only if
+//!
+//! - its own source of peers leads there;
+//! - that generation has a leader, and larger tokens;
+//! - for [`LEADERLESS_ELECTIONS`], no member of its own cluster has heard a leader, and too few voters have run to elect one.
+//!
+//! Two generations that both have a leader are *rivals*, and so are two recoveries with the same number. Only an operator can choose.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{
+    Context, Streak,
+    kinship::{SeenCluster, Verdict, View},
+    protocol::{Loss, Report, Wait},
+};
+use crate::{
+    agent::progress_log::Failures,
+    rpc::{Introduction, KnownCluster},
+    runtime::injected_bug::injected,
+    types::{ClusterId, NodeId, Token},
+};
+
+/// In multiples of the longest election timeout.
+const LEADERLESS_ELECTIONS: u32 = 10;
+
+/// What an operator does about rivals.
+pub(crate) const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier \
+                                      generation, and then start them again";
+
+/// The cluster that an agent has.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnCluster {
+    pub(crate) id: ClusterId,
+    /// `None` if the agent has helped to grant nothing.
+    pub(crate) last_token: Option<Token>,
+}
+
+/// Whether `other` has larger tokens. A generation decides only if they are unknown.
+pub(super) fn is_newer(other: &KnownCluster, than: OwnCluster) -> bool {
+    match other.tokens_above {
+        None => than.id.is_earlier_generation(other.id),
+        tokens_above => tokens_above > than.last_token,
+    }
+}
+
+/// The other clusters that may be of this fleet.
+pub(super) fn other_clusters(view: View<'_>, own: ClusterId) -> Vec<SeenCluster<'_>> {
+    let mut clusters = view.clusters();
+    clusters.retain(|it| it.known.id != own && it.verdict != Verdict::Strangers);
+    clusters
+}
+
+/// Those of them that are newer, and no generation of the own one.
+pub(super) fn newer_clusters(view: View<'_>, own: OwnCluster) -> Vec<SeenCluster<'_>> {
+    let mut clusters = other_clusters(view, own.id);
+    clusters.retain(|it| !it.known.id.has_same_origin(own.id) && is_newer(&it.known, own));
+    clusters
+}
+
+/// The later generations of the own cluster.
+pub(super) fn later_generations(view: View<'_>, own: OwnCluster) -> Vec<SeenCluster<'_>> {
+    let mut clusters = other_clusters(view, own.id);
+    clusters.retain(|it| own.id.is_earlier_generation(it.known.id) && is_newer(&it.known, own));
+    clusters
+}
+
+/// The loss of the own cluster, if one of these newer ones replaces it.
+pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
+    injected!(OlderClusterGoesOn => return None);
+    let successor = newer.iter().find(|it| it.verdict == Verdict::Ours && it.known.has_leader)?;
+    Some(Loss::Replaced(successor.known.id))
+}
+
+/// The agents of this cluster that have answered, and this one.
+fn members(view: View<'_>, cluster: ClusterId) -> impl Iterator<Item = &Introduction> {
+    view.round
+        .agents
+        .values()
+        .chain([view.own])
+        .filter(move |it| it.cluster.is_some_and(|it| it.id == cluster))
+}
+
+/// Whether one of them hears a leader.
+pub(super) fn has_leader(view: View<'_>, cluster: ClusterId) -> bool {
+    members(view, cluster).any(|member| member.cluster.is_some_and(|it| it.has_leader))
+}
+
+/// What a later generation means for an agent.
+pub(super) enum Recovery {
+    /// There is none, or the own cluster works.
+    Irrelevant,
+    Undecided(Wait),
+    Follow(Loss, Report),
+}
+
+/// Applies the rule for later generations to one round after the other.
+#[derive(Default)]
+pub(super) struct RecoveryWatch {
+    leaderless: Streak,
+}
+
+impl RecoveryWatch {
+    pub(super) fn judge(
+        &mut self,
+        context: &Context,
+        view: View<'_>,
+        own: OwnCluster,
+        voters: &BTreeSet<NodeId>,
+    ) -> Recovery {
+        let mut later = later_generations(view, own);
+        later.retain(|it| it.is_in_source && !has_leader(view, own.id));
+        // An older release doesn't say whether it runs.
+        let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
+        let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
+        let may_elect = 2 * voters.intersection(&running).count() > voters.len();
+        let leaderless_for = self.leaderless.update(context.now, !later.is_empty() && !may_elect);
+        if later.is_empty() {
+            return Recovery::Irrelevant;
+        }
+        let works = |it: &&SeenCluster<'_>| {
+            it.known.has_leader && it.known.tokens_above.is_some() && it.verdict != Verdict::Unconfirmed
+        };
+        let wait = |what, remedy| Recovery::Undecided(Wait::new(what, remedy, members_of(&later)));
+        match later.iter().filter(works).collect::<Vec<_>>()[..] {
+            [] => wait(
+                "waiting for a leader of the generation that a disaster recovery has made of this cluster",
+                "start a majority of its voters; if the recovery was a rehearsal or a mistake, stop its agents",
+            ),
+            [_] if leaderless_for < context.rules.timing.election_timeout_max * LEADERLESS_ELECTIONS => wait(
+                "a disaster recovery has made a later generation of this cluster; waiting whether the earlier one still has a leader",
+                "this ends by itself",
+            ),
+            [successor] => Recovery::Follow(
+                Loss::Recovered { cluster: successor.known.id, at_unix_ms: recovered_at(successor) },
+                report_to_generation(successor),
+            ),
+            _ => Recovery::Undecided(wait_for_rivals(&later)),
+        }
+    }
+}
+
+/// The time of a recovery, in milliseconds since 1970. Its tokens show it.
+fn recovered_at(later: &SeenCluster<'_>) -> u64 {
+    later.known.tokens_above.map_or(u64::MAX, Token::unix_ms)
+}
+
+/// Tells a later generation of the leases that were granted after its recovery.
+pub(super) fn report_to_generation(later: &SeenCluster<'_>) -> Report {
+    Report { hosts: later.addresses(), granted_after: Some(recovered_at(later)), ttl_min: Duration::ZERO }
+}
+
+pub(super) fn wait_for_rivals(rivals: &[SeenCluster<'_>]) -> Wait {
+    Wait::new(
+        "waiting until only one of the rival generations of a disaster recovery is left",
+        END_A_RIVAL,
+        members_of(rivals),
+    )
+}
+
+/// The wait for these clusters, if they are all provisional.
+pub(super) fn wait_for_provisional(clusters: &[SeenCluster<'_>]) -> Option<Wait> {
+    let what = "a new cluster waits until the leases of an earlier one have ended";
+    let are_provisional = !clusters.is_empty() && clusters.iter().all(|it| it.is_provisional);
+    are_provisional.then(|| Wait::new(what, "this ends by itself", members_of(clusters)))
+}
+
+/// The hosts of these clusters, for a [`Wait`].
+pub(super) fn members_of(clusters: &[SeenCluster<'_>]) -> Failures {
+    let describe = |cluster: &SeenCluster<'_>| {
+        let text = format!("it belongs to cluster {}", cluster.known.id);
+        cluster.hosts.iter().map(|host| ((*host).clone(), text.clone())).collect::<Vec<_>>()
+    };
+    clusters.iter().flat_map(describe).collect()
+}

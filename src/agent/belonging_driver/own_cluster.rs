@@ -1,0 +1,129 @@
+//! Reads what a node has of its cluster, and tells newer clusters of its leases.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::Driver;
+use crate::{
+    agent::{
+        belonging::{
+            protocol::{Event, LeaderContact, Loss, Report, RunningNode, StoredCluster},
+            succession::OwnCluster,
+        },
+        context::NodeContext,
+    },
+    error::StartError,
+    raft::StoppedMember,
+    rpc::{LeasesSince, OlderLeases},
+    state_machine::LeaseTable,
+    storage::RecoveredState,
+};
+
+/// Where a node has the state of its cluster.
+#[derive(Clone, Copy)]
+pub(in crate::agent) enum Data<'a> {
+    None,
+    /// The content of its journal, before the Raft node takes it.
+    Stored(&'a RecoveredState),
+    Running(&'a NodeContext),
+}
+
+pub(super) fn describe(node: &NodeContext) -> RunningNode {
+    let NodeContext { settings, consensus, replica, .. } = node;
+    let members = consensus.membership().members;
+    let last_token = replica.read().table().last_token();
+    RunningNode {
+        has_leader: consensus.has_quorum(),
+        is_leader: consensus.leadership().is_leader,
+        has_commands: consensus.has_commands(),
+        last_token,
+        seen_token: settings.seen_token.get(),
+        voters: members.iter().filter(|(_, (_, is_voter))| *is_voter).map(|(node, _)| *node).collect(),
+        members: members.into_values().map(|(member, _)| member.addr).collect(),
+    }
+}
+
+pub(super) fn leader_contact(NodeContext { consensus, .. }: &NodeContext) -> Event {
+    Event::LeaderContact(LeaderContact {
+        last_message: consensus.last_leader_message(),
+        leads_quorum: consensus.has_recent_quorum_ack(),
+        has_commands: consensus.has_commands(),
+    })
+}
+
+impl Driver {
+    /// The first event of a node.
+    pub(in crate::agent) fn opened(&self, data: Data<'_>) -> Result<Event, StartError> {
+        let Self { settings, bootstrapper, check, .. } = self;
+        let directory = settings.backends.is_durable().then(|| check.describe(settings, bootstrapper));
+        let stored = if settings.discovery().is_some() { self.read_stored(data)? } else { None };
+        Ok(Event::Opened { directory, stored })
+    }
+
+    /// Applies the whole log, which takes its time.
+    fn read_stored(&self, data: Data<'_>) -> Result<Option<StoredCluster>, StartError> {
+        let (Data::Stored(recovered), Some(id)) = (data, self.bootstrapper.cluster()) else {
+            return Ok(None);
+        };
+        let StoppedMember { table, members, .. } =
+            StoppedMember::read(recovered).map_err(|error| self.settings.backends.unreadable_log(&error))?;
+        let members = members.into_values().map(|(member, _)| member.addr).collect();
+        Ok(Some(StoredCluster { cluster: OwnCluster { id, last_token: table.last_token() }, members }))
+    }
+
+    pub(super) async fn check_directory(
+        &self,
+        data: Data<'_>,
+        addresses: BTreeSet<String>,
+    ) -> Result<Event, StartError> {
+        let (mut answers, is_outdated) = self.check.ask(&*self.transport, &self.settings, addresses).await;
+        if is_outdated && self.settings.belonging().stance().stored_token.is_none() {
+            answers.outdated = self.read_stored(data)?;
+        }
+        Ok(Event::Checked(answers))
+    }
+
+    /// The leases of this cluster, for a newer one. See [`Report::granted_after`].
+    fn leases(&self, data: Data<'_>, granted_after: Option<u64>) -> Option<OlderLeases> {
+        let longest = |table: &LeaseTable| match granted_after {
+            Some(unix_ms) => table.longest_ttl_granted_after_ms(unix_ms),
+            None => table.longest_ttl_ms(),
+        };
+        let ttl_ms = match data {
+            Data::None => return None,
+            // It has been read before.
+            Data::Stored(recovered) => longest(&StoppedMember::read(recovered).ok()?.table),
+            Data::Running(node) => longest(node.replica.read().table()),
+        };
+        let has_leader = matches!(data, Data::Running(node) if node.consensus.has_quorum());
+        let since =
+            if has_leader || granted_after.is_some() { LeasesSince::Now } else { LeasesSince::Formation };
+        Some(OlderLeases {
+            cluster: self.bootstrapper.cluster()?,
+            ttl: Duration::from_millis(ttl_ms),
+            since,
+            is_forwarded: false,
+        })
+    }
+
+    pub(super) async fn report(&self, data: Data<'_>, reports: Vec<Report>) -> Event {
+        for Report { hosts, granted_after, ttl_min } in reports {
+            if let Some(leases) = self.leases(data, granted_after) {
+                self.meetings.report(&hosts, OlderLeases { ttl: leases.ttl.max(ttl_min), ..leases }).await;
+            }
+        }
+        Event::Reported
+    }
+
+    /// The agent brings the length of its leases into its next cluster, because a report can get lost.
+    pub(super) fn remember_leases(&self, data: Data<'_>, loss: Loss) {
+        let granted_after = match loss {
+            Loss::NeverFormed | Loss::NoMemberFound | Loss::OldCopy | Loss::GaveWay(_) => return,
+            Loss::MajorityEnded | Loss::Replaced(_) => None,
+            Loss::Recovered { at_unix_ms, .. } => Some(at_unix_ms),
+        };
+        if let Some(leases) = self.leases(data, granted_after) {
+            self.settings.older_leases.exit();
+            self.settings.older_leases.note(&self.settings, leases);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! A member that hears no leader asks which agents run at the addresses of its voters.
+
+use std::collections::BTreeSet;
+
+use super::{Driver, own_cluster};
+use crate::{
+    agent::{
+        belonging::{
+            protocol::{Event, RollCall},
+            voters::{Sightings, Voters},
+        },
+        context::NodeContext,
+        fleet::discovery::Certainty,
+        membership::bootstrap::{BootstrapRequest, BootstrapResponse, send_request},
+    },
+    codec,
+    raft::Consensus,
+    transport::CallError,
+    types::{ClusterId, NodeId},
+};
+
+/// The answer from an address.
+enum Found {
+    /// A member of this cluster that hears a leader, or waits for one as long as it takes.
+    LivingMember,
+    Agent {
+        name: String,
+        node: NodeId,
+    },
+    OtherCluster,
+    Nothing,
+}
+
+impl Driver {
+    /// An agent without a log has no voters: if it promised to join a new cluster, only the founder that forms it counts.
+    /// Otherwise it has nothing to lose, and can look for a cluster again.
+    fn voters(&self, consensus: &Consensus) -> Voters {
+        let members = consensus.membership().members;
+        let coordinator = self.bootstrapper.plan().filter(|_| members.is_empty());
+        let coordinator = coordinator.and_then(|mut plan| plan.members.remove_entry(&plan.coordinator));
+        let voters = members.into_iter().filter(|(_, (_, is_voter))| *is_voter);
+        let members = voters.map(|(node, (member, _))| (node, member)).chain(coordinator).collect();
+        let mut voters = Voters { members, sets: consensus.voter_sets() };
+        if voters.sets.is_empty() {
+            voters.sets.push(voters.members.keys().copied().collect());
+        }
+        voters
+    }
+
+    /// Asks the voters, and the agents in the settings.
+    pub(super) async fn call_roll(&self, node: &NodeContext) -> Event {
+        let voters = self.voters(&node.consensus);
+        let own_address = self.settings.address.get();
+        let discovery = self.settings.discovery();
+        let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
+        let mut sightings = Sightings::default();
+        if let Some(discovery) = discovery {
+            let unlisted =
+                discovery.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
+            sightings.unlisted = unlisted.await.into_iter().cloned().collect();
+            sightings.taken.insert(own_address.clone());
+        }
+        let known = self.settings.start_mode.addresses();
+        let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
+        // A contact may show that the cluster lives, but never that a voter has ended: it may be a stranger with the same name.
+        let mut contacts = self.settings.belonging().contacts().kin();
+        contacts.retain(|contact| !addresses.contains(contact));
+        addresses.extend(&contacts);
+        addresses.remove(&own_address);
+        let found = futures_util::future::join_all(
+            addresses
+                .into_iter()
+                .map(|address| async move { (address, self.identify(address, node.cluster).await) }),
+        );
+        sightings.running.insert(self.settings.name.as_str().to_owned(), self.node_id);
+        let mut has_living_member = false;
+        for (address, found) in found.await {
+            match found {
+                Found::LivingMember => has_living_member = true,
+                _ if contacts.contains(address) => {}
+                Found::Agent { name, node } => {
+                    sightings.running.insert(name, node);
+                    // Founders keep their names, and may swap their addresses.
+                    sightings.taken.extend(discovery.map(|_| address.clone()));
+                }
+                Found::OtherCluster => drop(sightings.taken.insert(address.clone())),
+                Found::Nothing => {}
+            }
+        }
+        Event::RollCall(Box::new(RollCall {
+            voters,
+            sightings,
+            has_living_member,
+            node: own_cluster::describe(node),
+        }))
+    }
+
+    async fn identify(&self, address: &str, own: ClusterId) -> Found {
+        let within = self.settings.timing.election_timeout_max;
+        let request = BootstrapRequest::Identify;
+        match send_request(self.transport.as_ref(), (address, None), &request, within).await {
+            Ok(response) => match codec::decode(&response) {
+                Ok(BootstrapResponse::Hello { cluster, may_forget: false, .. }) if cluster == Some(own) => {
+                    Found::LivingMember
+                }
+                Ok(BootstrapResponse::Hello { node, agent, .. }) => Found::Agent { name: agent, node },
+                _ => Found::Nothing,
+            },
+            Err(CallError::NotSent { reason, .. }) if reason.is_other_cluster() => Found::OtherCluster,
+            Err(_) => Found::Nothing,
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! Scripts for the machines of several agents. A script stands in for their drivers, and chooses the time and the order of their rounds.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::belonging::{cluster, describe_actions, member, opened, running_machine};
+use crate::{
+    agent::belonging::{
+        Belonging, Rules,
+        contacts::Contacts,
+        copy_check::CheckAnswers,
+        forming::Founding,
+        protocol::{Commitment, Event, Formation, Meeting, RunningNode, StoredCluster},
+        round::{ListKind, Listing, Round, Settling},
+        succession::OwnCluster,
+    },
+    config::Timing,
+    error::StartError,
+    rpc::{DirectoryEvidence, Introduction, KnownCluster, Standing},
+    types::{ClusterId, Moment, NodeId, Token},
+};
+
+fn node(host: char) -> NodeId {
+    NodeId::from_bits(host.into())
+}
+
+/// A cluster whose tokens start in this millisecond.
+fn granting(id: ClusterId, unix_ms: u64) -> OwnCluster {
+    OwnCluster { id, last_token: Some(Token::floor_at(unix_ms)) }
+}
+
+fn old() -> OwnCluster {
+    granting(cluster(1), 10)
+}
+
+fn recovery(random: u32, unix_ms: u64) -> OwnCluster {
+    granting(old().id.next_generation(random).unwrap(), unix_ms)
+}
+
+/// A member has answered the check of a directory, and has no objection.
+fn confirmation() -> Event {
+    let voters = "abc".chars().map(node).collect();
+    let evidence =
+        DirectoryEvidence { forgotten: None, has_quorum: false, seen_at: None, node: node('b'), voters };
+    Event::Checked(CheckAnswers { evidence: vec![evidence], ..CheckAnswers::default() })
+}
+
+struct Peer {
+    machine: Belonging,
+    cluster: Option<OwnCluster>,
+    is_running: bool,
+    has_leader: bool,
+    is_commanded: bool,
+    seen_token: Option<Token>,
+}
+
+/// Agents with one cluster name. The voters of every cluster are `a`, `b` and `c`.
+struct Script {
+    list: ListKind,
+    now: Moment,
+    settling: Settling,
+    /// The hosts that no source of peers leads to.
+    callers: &'static str,
+    peers: BTreeMap<char, Peer>,
+}
+
+impl Script {
+    fn new(list: ListKind) -> Self {
+        Self { list, now: Moment::ZERO, settling: Settling::Settled, callers: "", peers: BTreeMap::new() }
+    }
+
+    fn rules(&self) -> Rules {
+        Rules { list: self.list, is_durable: true, voters_max: 5, ..Rules::default() }
+    }
+
+    fn add(&mut self, host: char, machine: Belonging, cluster: Option<OwnCluster>) {
+        self.peers.insert(
+            host,
+            Peer {
+                machine,
+                cluster,
+                is_running: false,
+                has_leader: false,
+                is_commanded: false,
+                seen_token: None,
+            },
+        );
+    }
+
+    fn peer(&mut self, host: char) -> &mut Peer {
+        self.peers.get_mut(&host).unwrap()
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.now = self.now + Duration::from_secs(seconds);
+    }
+
+    /// Starts an agent with a data directory of this cluster.
+    fn restart(&mut self, host: char, stored: OwnCluster) {
+        self.add(host, Belonging::new(self.rules(), Contacts::default()), Some(stored));
+        self.expect(host, opened(host, Some(stored)), "Meet");
+    }
+
+    /// Adds a member that hears a leader.
+    fn run(&mut self, host: char, own: OwnCluster) {
+        self.add(host, running_machine(self.rules(), own.id), Some(own));
+        self.peer(host).is_running = true;
+        self.peer(host).has_leader = true;
+    }
+
+    /// Starts an agent in memory, until it looks for a cluster.
+    fn start(&mut self, host: char, founding: Founding) {
+        let rules = Rules { founding, is_durable: false, ..self.rules() };
+        self.add(host, Belonging::new(rules, Contacts::default()), None);
+        self.expect(host, Event::Opened { directory: None, stored: None }, "Meet");
+        self.meet(host, "", "proceed");
+        self.expect(host, Event::Recovered(Commitment::None), "Meet");
+    }
+
+    /// Lets a founder in memory form a cluster, which has no token yet.
+    fn found(&mut self, host: char, id: ClusterId) {
+        self.start(host, Founding::AsFounder);
+        self.meet(host, "", "Agree");
+        self.expect(host, Event::Promised { is_of_founders: true }, "Agree");
+        self.expect(host, Event::Agreed { are_all_in_memory: true }, "proceed");
+        self.expect(host, Event::Running(id), "Meet");
+        let peer = self.peer(host);
+        peer.cluster = Some(OwnCluster { id, last_token: None });
+        peer.is_running = true;
+        peer.has_leader = true;
+    }
+
+    fn command(&mut self, host: char) {
+        self.peer(host).is_commanded = true;
+        self.peer(host).machine.handle_command();
+    }
+
+    fn introduction(&self, host: char) -> Introduction {
+        let Peer { machine, cluster, is_running, has_leader, .. } = &self.peers[&host];
+        let stance = machine.stance();
+        let is_provisional = stance.may_give_way && cluster.is_some_and(|it| it.last_token.is_none());
+        Introduction {
+            node: node(host),
+            member: member(host),
+            timing: Timing::default(),
+            discover: vec!["cluster-name=chat".to_owned()],
+            expect: None,
+            listed: stance.listed.clone(),
+            cluster: cluster.map(|it| KnownCluster {
+                id: it.id,
+                has_leader: *has_leader && !is_provisional,
+                tokens_above: it.last_token.or(Some(Token::floor_at(1_000))),
+            }),
+            standing: Some(Standing {
+                is_running: *is_running,
+                is_forming: stance.is_forming,
+                is_provisional,
+                ..Standing::default()
+            }),
+        }
+    }
+
+    /// Ends a round of this agent, in which those `others` have answered.
+    #[track_caller]
+    fn meet(&mut self, host: char, others: &str, expected: &str) {
+        let round = Round {
+            listing: Listing { list: self.list, ..Listing::default() },
+            own_hosts: vec![host.into()],
+            agents: others.chars().map(|other| (other.into(), self.introduction(other))).collect(),
+            beyond_source: self.callers.chars().map(String::from).collect(),
+            settling: self.settling,
+            ..Round::default()
+        };
+        let Peer { cluster, has_leader, is_commanded, seen_token, .. } = self.peers[&host];
+        let last_token = cluster.and_then(|it| it.last_token);
+        let node = RunningNode {
+            has_leader,
+            is_leader: has_leader,
+            has_commands: last_token.is_some(),
+            last_token,
+            seen_token,
+            voters: "abc".chars().map(node).collect(),
+            members: Vec::new(),
+        };
+        let meeting = Meeting { own: self.introduction(host), round, is_commanded, node };
+        self.expect(host, Event::Met(Box::new(meeting)), expected);
+    }
+
+    #[track_caller]
+    fn expect(&mut self, host: char, event: Event, expected: &str) {
+        let now = self.now;
+        let found = describe_actions(&mut self.peer(host).machine, now, event);
+        assert!(found.contains(expected), "{host} doesn't do {expected:?}: {found}");
+        assert_eq!(found.contains("give up"), expected.contains("give up"), "{host}: {found}");
+    }
+}
+
+#[test]
+fn old_directory_waits_for_its_hints_and_joins_the_cluster_that_they_show() {
+    let mut script = Script::new(ListKind::Hints);
+    script.run('x', granting(cluster(2), 20));
+    script.restart('a', old());
+    script.restart('b', old());
+    script.settling = Settling::Offline;
+    script.meet('a', "", "for a network");
+    script.settling = Settling::NewHints;
+    script.meet('a', "b", "no new address");
+    script.meet('b', "ax", "give up: Replaced");
+    script.meet('a', "x", "give up: Replaced");
+}
+
+#[test]
+fn wait_for_hints_ends_with_a_leader_of_the_stored_cluster_or_at_its_bound() {
+    let mut script = Script::new(ListKind::Hints);
+    script.settling = Settling::NewHints;
+    script.run('b', old());
+    script.restart('a', old());
+    script.meet('a', "b", "CheckDirectory");
+    script.expect('a', confirmation(), "proceed");
+    script.restart('c', old());
+    script.meet('c', "", "no new address");
+    script.pass(30);
+    script.meet('c', "", "CheckDirectory");
+}
+
+#[test]
+fn directory_that_has_waited_for_its_members_looks_once_more_before_it_votes() {
+    let mut script = Script::new(ListKind::Complete);
+    script.restart('a', old());
+    script.meet('a', "", "CheckDirectory");
+    script.expect('a', Event::Checked(CheckAnswers::default()), "waiting for other members");
+    script.restart('x', granting(cluster(2), 20));
+    script.expect('a', confirmation(), "Meet");
+    script.meet('a', "x", "waiting for a leader of a cluster that is newer");
+}
+
+#[test]
+fn lost_majority_follows_a_recovery_with_every_source_of_peers() {
+    for list in [ListKind::Complete, ListKind::Hints, ListKind::Fixed] {
+        let mut script = Script::new(list);
+        script.run('c', recovery(1, 20));
+        script.peer('c').has_leader = false;
+        for host in ['a', 'b'] {
+            if list == ListKind::Fixed {
+                script.add(host, Belonging::new(script.rules(), Contacts::default()), Some(old()));
+                script.expect(host, opened(host, None), "CheckDirectory");
+                let outdated = Some(StoredCluster { cluster: old(), members: Vec::new() });
+                script.expect(
+                    host,
+                    Event::Checked(CheckAnswers { outdated, ..CheckAnswers::default() }),
+                    "Meet",
+                );
+            } else {
+                script.restart(host, old());
+            }
+        }
+        script.meet('a', "bc", "waiting for a leader of the generation");
+        script.peer('c').has_leader = true;
+        script.meet('b', "ac", "whether the earlier one still has a leader");
+        script.pass(6);
+        script.meet('a', "bc", "granted_after: Some(20), ttl_min: 0ns }]); give up: Recovered");
+        script.meet('b', "c", "give up: Recovered");
+    }
+}
+
+#[test]
+fn cluster_with_a_quorum_outlasts_a_rehearsal_also_in_a_long_election() {
+    let mut script = Script::new(ListKind::Hints);
+    "abc".chars().for_each(|host| script.run(host, old()));
+    script.run('x', recovery(1, 20));
+    script.meet('a', "x", "Conflict");
+    script.meet('x', "a", "Conflict");
+    script.start('n', Founding::WithoutFounders);
+    script.meet('n', "ax", "rival generations");
+
+    script.restart('a', old());
+    "bc".chars().for_each(|host| script.peer(host).has_leader = false);
+    for _ in 0..3 {
+        script.meet('a', "bcx", "whether the earlier one still has a leader");
+        script.meet('b', "acx", "Meet");
+        script.pass(60);
+    }
+    script.peer('b').has_leader = true;
+    script.meet('a', "bcx", "CheckDirectory");
+    script.meet('x', "", "Meet");
+    assert_eq!(script.peer('x').machine.conflict(), None);
+}
+
+#[test]
+fn recovery_that_only_calls_or_has_smaller_tokens_or_a_rival_is_not_followed() {
+    for (callers, others, expected) in
+        [("x", "x", "CheckDirectory"), ("", "y", "CheckDirectory"), ("", "xz", "rival generations")]
+    {
+        let mut script = Script { callers, ..Script::new(ListKind::Hints) };
+        script.run('x', recovery(1, 20));
+        script.run('y', recovery(2, 5));
+        script.run('z', recovery(3, 30));
+        script.restart('a', old());
+        script.meet('a', others, expected);
+        script.pass(60);
+        script.meet('a', others, "Meet");
+        script.meet('x', "z", "Conflict");
+    }
+}
+
+#[test]
+fn provisional_cluster_gives_way_and_the_working_one_holds_it_back() {
+    let mut script = Script::new(ListKind::Hints);
+    script.run('b', old());
+    script.found('a', cluster(2));
+    script.meet('b', "a", "ttl_min: 5.5s");
+    script.peer('b').has_leader = false;
+    script.meet('a', "b", "Meet");
+    script.meet('b', "a", "Report");
+    script.peer('b').has_leader = true;
+    script.meet('a', "b", "give up: GaveWay");
+    assert!(!script.peer('a').machine.handle_first_grant());
+}
+
+#[test]
+fn larger_tokens_win_after_the_bootstrap_entry_or_if_a_founder_has_seen_them() {
+    let mut script = Script::new(ListKind::Hints);
+    script.run('b', old());
+    script.found('a', cluster(2));
+    assert!(script.peer('a').machine.handle_first_grant());
+    script.meet('a', "b", "Meet");
+    script.meet('b', "a", "Report");
+    script.peer('a').cluster = Some(granting(cluster(2), 20));
+    script.meet('b', "a", "give up: Replaced");
+
+    script.run('b', old());
+    script.found('a', cluster(3));
+    script.peer('a').seen_token = Some(Token::floor_at(20));
+    script.meet('a', "b", "Meet");
+    script.meet('b', "a", "give up: Replaced");
+}
+
+#[test]
+fn one_of_several_agents_with_a_command_forms_the_cluster() {
+    for list in [ListKind::Complete, ListKind::Hints] {
+        let mut script = Script::new(list);
+        for host in "abc".chars() {
+            script.start(host, Founding::WithoutFounders);
+            script.meet(host, "", "leasehold init");
+            script.command(host);
+        }
+        script.meet('c', "ab", "another agent that forms");
+        script.meet('a', "bc", "another agent that forms");
+        script.meet('b', "ac", "another agent that forms");
+        "abc".chars().for_each(|host| script.command(host));
+        script.meet('a', "bc", "Form {");
+        script.meet('b', "ac", "another agent that forms");
+        // An agent that has stepped back must announce itself again.
+        script.meet('c', "", "another agent that forms");
+        script.expect('b', Event::Promised { is_of_founders: false }, "proceed");
+        script.expect('a', Event::Formed(Formation::Promised(cluster(1))), "AnswerCommands(Some(Formed");
+    }
+}
+
+#[test]
+fn founder_without_data_asks_the_others_in_turn_and_starts_over_if_none_answers() {
+    let mut script = Script::new(ListKind::Fixed);
+    let fixed_addresses = vec!["b".to_owned(), "c".to_owned()];
+    let rules = Rules { founding: Founding::AsFounder, is_durable: false, fixed_addresses, ..script.rules() };
+    script.add('a', Belonging::new(rules, Contacts::default()), None);
+    script.expect('a', Event::Opened { directory: None, stored: None }, "proceed");
+    script.expect('a', Event::Recovered(Commitment::None), "Agree");
+    let error = StartError::AlreadyBootstrapped { by: "b".to_owned(), cluster: cluster(1) };
+    script.expect('a', Event::NotAgreed { error, has_promised: false }, r#"Status("b")"#);
+    script.expect('a', Event::Status(Err("silent".to_owned())), r#"Status("c")"#);
+    script.expect('a', Event::Status(Err("silent".to_owned())), "a member of the existing cluster");
+    script.expect('a', Event::TimedOut, "give up: NoMemberFound");
+}

@@ -46,7 +46,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
 /// | [`voters_max`](Self::voters_max) | 5 | the largest number of voters |
-/// | [`dead_after`](Self::dead_after) | 30 s | when an unreachable voter is replaced |
+/// | [`dead_after`](Self::dead_after) | 30 s; about 3 s if a learner is ready | when an unreachable voter loses its vote |
 /// | [`forget_after`](Self::forget_after) | 5 min | when an unreachable learner is removed |
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
 /// | [`ttl`](Self::ttl) | 10 s | the default ttl of leases |
@@ -85,7 +85,7 @@ pub struct AgentBuilder {
     join: Vec<String>,
     learner_only: bool,
     voters_max: usize,
-    dead_after: Duration,
+    pub(super) dead_after: Option<Duration>,
     forget_after: Duration,
     fixed_membership: bool,
     timing: Timing,
@@ -119,7 +119,7 @@ impl Default for AgentBuilder {
             join: Vec::new(),
             learner_only: false,
             voters_max: DEFAULT_VOTERS_MAX,
-            dead_after: DEFAULT_DEAD_AFTER,
+            dead_after: None,
             forget_after: DEFAULT_FORGET_AFTER,
             fixed_membership: false,
             timing: Timing::default(),
@@ -273,12 +273,16 @@ impl AgentBuilder {
         self
     }
 
-    /// How long a voter may be unreachable before the leader replaces it with a learner. At least ten times the longest
-    /// election timeout. The leader's setting applies.
+    /// How long a voter may be unreachable before the leader replaces it with a learner, or shrinks the voters. At least ten
+    /// times the longest election timeout. The leader's setting applies.
+    ///
+    /// Without this setting the time is 30 s, but a learner that has caught up replaces a silent voter sooner: after six of the longest
+    /// election timeouts (3.3 s), and at least 3 s. That takes 15 s if both have had several brief outages lately. A voter that still
+    /// answers, as with a hung disk, has the full 30 s.
     ///
     /// Hazard: with a short time, voters lose their vote when they restart. That costs a membership change, not safety.
     pub fn dead_after(mut self, span: Duration) -> Self {
-        self.dead_after = span;
+        self.dead_after = Some(span);
         self
     }
 

@@ -160,7 +160,8 @@ pub(crate) struct AgentArgs {
     /// The largest number of voters; the leader's setting applies [default: 5]
     #[arg(long, value_parser = parse_count, value_name = "N")]
     pub(crate) voters_max: Option<usize>,
-    /// Replace a voter that has been silent for this long; the leader's setting applies [default: 30s]
+    /// Take the vote of a voter that has been silent for this long; the leader's setting applies [default: 30s, or about 3s if a
+    /// learner can take it]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) dead_after: Option<Duration>,
     /// Remove a learner that has been silent for this long; the leader's setting applies [default: 5m]

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::AgentBuilder;
+use super::{AgentBuilder, DEFAULT_DEAD_AFTER};
 use crate::{
     admission::Admission,
     agent::{
@@ -26,6 +26,8 @@ use crate::{
 
 /// The shortest allowed `dead_after`, in multiples of the longest election timeout.
 const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
+/// Without `dead_after`, a learner replaces a voter that is silent for this many of the longest election timeouts.
+const REPLACE_AFTER_ELECTION_TIMEOUTS: u32 = 6;
 
 impl AgentBuilder {
     /// Splits the texts that have several addresses. Only the network knows whether a comma separates any.
@@ -88,7 +90,10 @@ impl AgentBuilder {
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
                 reachable_within: timing.reachable_within(),
-                dead_after: self.dead_after,
+                replace_after: self
+                    .dead_after
+                    .unwrap_or(timing.election_timeout_max * REPLACE_AFTER_ELECTION_TIMEOUTS),
+                dead_after: self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER),
                 forget_after: self.forget_after,
             },
             fixed_membership: self.fixed_membership,
@@ -264,7 +269,8 @@ impl AgentBuilder {
         let ttl_max = self.ttl_max.or(self.expect.map(|_| memory_ttl_max));
         let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
         let timing = Timing { ttl, memory_ttl_max, ..self.timing };
-        let (dead_after, forget_after) = (self.dead_after, self.forget_after);
+        let dead_after = self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER);
+        let forget_after = self.forget_after;
         let min = timing.election_timeout_max.saturating_mul(DEAD_AFTER_ELECTION_TIMEOUTS_MIN);
         if dead_after < min || dead_after > forget_after {
             faults.push(ConfigFault::DeadAfter { dead_after, min, forget_after });

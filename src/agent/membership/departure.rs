@@ -155,7 +155,7 @@ pub(crate) async fn give_up_vote(
     true
 }
 
-/// Tells the leader of a voter that stops and keeps its vote. Without that, its replacement waits for `dead_after`.
+/// Tells the leader of a voter that stops and keeps its vote. Without that, its replacement waits as after a crash.
 async fn say_goodbye(
     context: &NodeContext,
     router: &Router,

@@ -15,6 +15,7 @@
 //! moment, nor while the leader has no contact to a quorum. The silence of a member counts from the start of the
 //! observation, or from the moment when the leader first saw this member.
 
+mod outages;
 mod stops;
 mod view;
 
@@ -29,6 +30,7 @@ use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::stops::Handover;
 use self::{
+    outages::Outages,
     stops::Stopping,
     view::{MembershipView, Observation},
 };
@@ -65,6 +67,7 @@ pub(crate) struct MembershipManager {
     /// Locked during a change.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
+    outages: Mutex<BTreeMap<NodeId, Outages>>,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// The addresses of those of them that discovery no longer lists.
@@ -93,6 +96,7 @@ impl MembershipManager {
             is_fixed: settings.fixed_membership,
             change_lock: Arc::default(),
             observation: Mutex::default(),
+            outages: Mutex::default(),
             unreachable: Mutex::default(),
             unlisted: Mutex::default(),
             stopping: Mutex::default(),

@@ -13,6 +13,10 @@
 //! - **Odd numbers.** Four voters tolerate no more failures than three. So an odd number grows by two or not at all, and
 //!   dead voters without a replacement are removed in pairs. A voter that stops or leaves takes a second vote with it, as far as
 //!   enough voters remain.
+//! - **Replacing is quick, shrinking is slow.** A learner takes the vote of a silent voter within seconds, while a majority is left to
+//!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
+//! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
+//!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
@@ -33,10 +37,20 @@ pub(crate) struct MembershipPolicy {
     pub(crate) voters_max: usize,
     /// A member that answered within this time is reachable.
     pub(crate) reachable_within: Duration,
-    /// A voter that is silent for this long is dead, and is replaced.
+    /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
+    pub(crate) replace_after: Duration,
+    /// A voter that is silent for this long is dead. It is replaced, or the voters shrink.
     pub(crate) dead_after: Duration,
     /// A learner that is silent for this long is removed.
     pub(crate) forget_after: Duration,
+}
+
+impl MembershipPolicy {
+    /// A member flaps if it keeps returning from outages that are shorter than this. By default, five voters that vanish 10 s apart
+    /// can wait this long for each replacement.
+    pub(crate) fn brief_outage_max(&self) -> Duration {
+        self.replace_after.max(self.dead_after / 2)
+    }
 }
 
 /// The leader's view of one member.
@@ -49,6 +63,10 @@ pub(crate) struct MemberView {
     pub(crate) caught_up: bool,
     /// The last answer to the leader; the start of the leadership if that is later.
     pub(crate) last_heard: Moment,
+    /// Whether any answer has arrived lately. One that is late, or that reports a hung disk, doesn't count for `last_heard`.
+    pub(crate) answers: bool,
+    /// Whether it has had several brief outages lately.
+    pub(crate) is_flapping: bool,
     /// Whether a newer member with its name answers at its address. Then its agent lost the data directory and came back
     /// under a new id; the old id never returns. The address alone proves nothing, because members can swap theirs. Also
     /// if it is in memory and unreachable, and discovery no longer lists it.
@@ -126,6 +144,7 @@ impl ClusterView<'_> {
     /// The next change, if one is needed. Deterministic.
     pub(crate) fn next_change(&self) -> Option<MembershipChange> {
         self.replace_dead_voter()
+            .or_else(|| self.replace_silent_voter())
             .or_else(|| self.remove_dead_voters())
             .or_else(|| self.add_voters())
             .or_else(|| self.remove_extra_voters())
@@ -236,13 +255,19 @@ impl ClusterView<'_> {
         dead
     }
 
-    /// Learners that can become voters, by id.
+    /// Learners that can become voters: the steady ones first, then by id.
     fn candidates(&self) -> impl Iterator<Item = NodeId> + '_ {
         let fits = |(node, member): &(&NodeId, &MemberView)| {
             let can_vote = member.may_vote && member.caught_up && !member.is_replaced;
             !member.is_voter && can_vote && self.is_reachable(node)
         };
-        self.members.iter().filter(fits).map(|(node, _)| *node)
+        let learners = self.members.iter().filter(fits).map(|(node, _)| *node);
+        let steady = learners.clone().filter(|node| !self.is_flapping(node));
+        steady.chain(learners.filter(|node| self.is_flapping(node)))
+    }
+
+    fn is_flapping(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| member.is_flapping)
     }
 
     /// Whether a majority of these voters is reachable.
@@ -291,6 +316,25 @@ impl ClusterView<'_> {
         let candidate =
             self.candidates().find(|node| Some(*node) == successor).or_else(|| self.candidates().next())?;
         self.change_voters([candidate].into(), [dead].into(), ChangeReason::ReplaceDeadVoter)
+    }
+
+    /// Replaces a voter that is not dead yet.
+    fn replace_silent_voter(&self) -> Option<MembershipChange> {
+        let candidate = self.candidates().next()?;
+        let is_due = |(node, member): &(&NodeId, &MemberView)| {
+            let patience = match member.is_flapping && self.is_flapping(&candidate) {
+                true => self.policy.brief_outage_max(),
+                false => self.policy.replace_after,
+            };
+            member.is_voter
+                && !member.answers
+                && self.silence(node) >= patience
+                && !self.awaits_successor(node)
+        };
+        let (voter, member) =
+            self.members.iter().filter(is_due).max_by_key(|(node, _)| self.silence(node))?;
+        let candidate = self.candidates().find(|node| Some(*node) == member.namesake).unwrap_or(candidate);
+        self.change_voters([candidate].into(), [*voter].into(), ChangeReason::ReplaceDeadVoter)
     }
 
     fn remove_dead_voters(&self) -> Option<MembershipChange> {

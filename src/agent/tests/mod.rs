@@ -16,4 +16,4 @@ mod goldens;
 #[cfg(test)]
 mod lifecycle;
 #[cfg(test)]
-mod planner;
+pub(super) mod planner;

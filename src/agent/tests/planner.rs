@@ -12,9 +12,10 @@ use crate::{
     types::{Moment, NodeId},
 };
 
-const POLICY: MembershipPolicy = MembershipPolicy {
+pub(in crate::agent) const POLICY: MembershipPolicy = MembershipPolicy {
     voters_max: 5,
     reachable_within: Duration::from_secs(1),
+    replace_after: Duration::from_secs(3),
     dead_after: Duration::from_secs(30),
     forget_after: Duration::from_secs(300),
 };
@@ -37,6 +38,8 @@ fn silent(is_voter: bool, seconds: u64) -> MemberView {
         may_vote: true,
         caught_up: true,
         last_heard: NOW - Duration::from_secs(seconds),
+        answers: seconds == 0,
+        is_flapping: false,
         is_replaced: false,
         successor: None,
         namesake: None,
@@ -44,12 +47,13 @@ fn silent(is_voter: bool, seconds: u64) -> MemberView {
 }
 
 /// Members 1, 2, 3 …; member 1 leads. `v`: reachable voter, `o`: reachable learner, `V` and `O`: dead ones, `q`: a voter that
-/// is silent but not dead yet.
+/// is unreachable, `s`: one that has been silent for some seconds, but is not dead yet.
 fn members(drawn: &str) -> BTreeMap<NodeId, MemberView> {
     let member = |letter| match letter {
         'v' => silent(true, 0),
         'V' => silent(true, 60),
-        'q' => silent(true, 5),
+        'q' => silent(true, 2),
+        's' => silent(true, 5),
         'o' => silent(false, 0),
         'O' => silent(false, 60),
         other => panic!("{other}"),
@@ -132,6 +136,31 @@ fn a_dead_voter_is_replaced_in_one_change() {
     // No majority of the old voters is reachable.
     assert_eq!(next_change("vVVo"), None);
     assert_eq!(next_change("vVqo"), None);
+}
+
+#[test]
+fn silent_voter_is_replaced_early_but_the_voters_do_not_shrink_early() {
+    assert_eq!(next_change("vvso"), Some((nodes(&[4]), nodes(&[3]), ChangeReason::ReplaceDeadVoter)));
+    for unchanged in ["vvvss", "vvvs", "vvsO", "vsso"] {
+        assert_eq!(next_change(unchanged), None, "{unchanged}");
+    }
+    let mut members = members("vvso");
+    members.get_mut(&node(3)).unwrap().answers = true;
+    assert_eq!(next_change_of(&members, &POLICY), None, "it is only slow");
+}
+
+#[test]
+fn flapping_learner_is_the_last_choice_and_waits_longer_for_a_flapping_voter() {
+    let policy = MembershipPolicy { voters_max: 3, ..POLICY };
+    for (flapping, silence, promoted) in
+        [(&[3, 4][..], 5, Some(5)), (&[4, 5], 5, Some(4)), (&[3, 4, 5], 14, None), (&[3, 4, 5], 15, Some(4))]
+    {
+        let mut members = members("vvvoo");
+        members.insert(node(3), silent(true, silence));
+        flapping.iter().for_each(|n| members.get_mut(&node(*n)).unwrap().is_flapping = true);
+        let expected = promoted.map(|n| (nodes(&[n]), nodes(&[3])));
+        assert_eq!(votes(next_change_of(&members, &policy)), expected, "{flapping:?}, {silence} s");
+    }
 }
 
 #[test]

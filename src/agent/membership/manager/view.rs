@@ -6,7 +6,7 @@ use std::{
     sync::PoisonError,
 };
 
-use super::{MembershipManager, not_leader};
+use super::{MembershipManager, not_leader, outages::Outages};
 use crate::{
     agent::membership::planner::{ClusterView, MemberView},
     raft::{Member, Membership},
@@ -186,6 +186,8 @@ impl MembershipManager {
                         && matched_index > 0
                         && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,
                     last_heard,
+                    answers: self.consensus.peer_delay(*node).is_some(),
+                    is_flapping: lock(&self.outages).get(node).is_some_and(Outages::is_flapping),
                     is_replaced: find_newer(&|other| {
                         other.addr == member.addr && other.agent == member.agent
                     })
@@ -203,7 +205,16 @@ impl MembershipManager {
         }
         let view = MembershipView { term, membership, members, now };
         self.log_reachability(&view);
+        self.note_outages(&view);
         Ok(view)
+    }
+
+    fn note_outages(&self, view: &MembershipView) {
+        let mut outages = lock(&self.outages);
+        outages.retain(|node, _| view.members.contains_key(node));
+        for (node, member) in view.members.iter().filter(|(node, _)| **node != self.node) {
+            outages.entry(*node).or_default().note(&self.policy, view.now, member.last_heard);
+        }
     }
 
     /// Logs one line when a member becomes unreachable, and one when it returns.

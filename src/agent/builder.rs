@@ -46,6 +46,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
 /// | [`voters_max`](Self::voters_max) | 5 | the largest number of voters |
+/// | [`voters_min`](Self::voters_min) | at a stop: `expect`, or 3 | the number below which the voters don't shrink |
 /// | [`dead_after`](Self::dead_after) | 30 s; about 3 s if a learner is ready | when an unreachable voter loses its vote |
 /// | [`forget_after`](Self::forget_after) | 5 min | when an unreachable learner is removed |
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
@@ -65,7 +66,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`stream_network`](Self::stream_network) | TCP | the program's own network instead |
 ///
 /// Give all agents of a cluster the same `discover`, `expect`, `founders`, `timing`,
-/// `voters_max`, `dead_after`, `forget_after`, `allow` and
+/// `voters_max`, `voters_min`, `dead_after`, `forget_after`, `allow` and
 /// `permissions`.
 #[must_use = "call start() to start the agent"]
 #[derive(Clone)]
@@ -85,6 +86,7 @@ pub struct AgentBuilder {
     join: Vec<String>,
     learner_only: bool,
     voters_max: usize,
+    voters_min: Option<usize>,
     pub(super) dead_after: Option<Duration>,
     forget_after: Duration,
     fixed_membership: bool,
@@ -119,6 +121,7 @@ impl Default for AgentBuilder {
             join: Vec::new(),
             learner_only: false,
             voters_max: DEFAULT_VOTERS_MAX,
+            voters_min: None,
             dead_after: None,
             forget_after: DEFAULT_FORGET_AFTER,
             fixed_membership: false,
@@ -270,6 +273,20 @@ impl AgentBuilder {
     /// learners, and replace voters that fail. The leader's setting applies.
     pub fn voters_max(mut self, voters: usize) -> Self {
         self.voters_max = voters;
+        self
+    }
+
+    /// The number below which the voters don't shrink when agents with data directories stop or die, from 1 to
+    /// [`voters_max`](Self::voters_max). With 5 on exactly five machines, any three of them can restart the cluster. The price is that
+    /// the last two grant nothing.
+    ///
+    /// Without it, stops leave [`expect`](Self::expect) voters, or three, and dead voters are removed whenever the others then
+    /// tolerate more failures. At a stop, the setting of the stopping agent applies, and otherwise the leader's.
+    ///
+    /// It doesn't hold back an agent that leaves or is removed, and an agent in memory leaves its fleet at each stop. It adds no voters:
+    /// they still grow only to odd numbers.
+    pub fn voters_min(mut self, voters: usize) -> Self {
+        self.voters_min = Some(voters);
         self
     }
 

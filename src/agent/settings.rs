@@ -24,7 +24,7 @@ use crate::{
 /// The time between two copies of a request, in multiples of the longest election timeout.
 const ATTEMPT_ELECTIONS: u32 = 2;
 
-/// The value of [`AgentSettings::voters_min`], unless a number of agents is expected.
+/// The value of [`AgentSettings::voters_min`], unless it is set, or a number of agents is expected.
 const VOTERS_MIN: usize = 3;
 
 /// The valid settings of an agent.
@@ -134,7 +134,8 @@ impl AgentSettings {
 
     /// A voter gives up its vote for a stop with a data directory, or for an odd number of voters, only if this many remain.
     pub(super) fn voters_min(&self) -> usize {
-        self.discovery().and_then(|discovery| discovery.expect).unwrap_or(VOTERS_MIN)
+        let expect = self.discovery().and_then(|discovery| discovery.expect);
+        self.membership_policy.voters_min.or(expect).unwrap_or(VOTERS_MIN)
     }
 
     /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.

@@ -292,6 +292,17 @@ pub enum ConfigFault {
         /// The reason.
         detail: String,
     },
+    /// The smallest number of voters is out of range.
+    #[error(
+        "the smallest number of voters is {voters_min}; it must be from 1 to the largest number, which is {voters_max}"
+    )]
+    #[non_exhaustive]
+    VotersMin {
+        /// The requested number.
+        voters_min: usize,
+        /// The largest number of voters.
+        voters_max: usize,
+    },
 }
 
 /// One fault in the certificates.

@@ -54,7 +54,8 @@ impl AgentBuilder {
         for (name, set) in texts {
             builder = variables.text(name).into_iter().fold(builder, set);
         }
-        let numbers: [(_, Setter<usize>); 2] = [("EXPECT", Self::expect), ("VOTERS_MAX", Self::voters_max)];
+        let numbers: [(_, Setter<usize>); 3] =
+            [("EXPECT", Self::expect), ("VOTERS_MAX", Self::voters_max), ("VOTERS_MIN", Self::voters_min)];
         for (name, set) in numbers {
             builder = variables.parse(name, parse_count).into_iter().fold(builder, set);
         }

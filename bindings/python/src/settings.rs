@@ -182,6 +182,10 @@ pub(crate) struct AgentSettings {
     learner_only: Option<bool>,
     leave_on_stop: Option<bool>,
     voters_max: Option<usize>,
+    voters_min: Option<usize>,
+    dead_after: Option<f64>,
+    forget_after: Option<f64>,
+    danger_fixed_membership: bool,
     start_within: Option<f64>,
     tls: Option<Certificates>,
     secret: Option<SecretSource>,
@@ -219,6 +223,10 @@ impl AgentSettings {
             .with(self.learner_only, AgentBuilder::learner_only)
             .with(self.leave_on_stop, AgentBuilder::leave_on_stop)
             .with(self.voters_max, AgentBuilder::voters_max)
+            .with(self.voters_min, AgentBuilder::voters_min)
+            .with(self.dead_after.map(duration).transpose()?, AgentBuilder::dead_after)
+            .with(self.forget_after.map(duration).transpose()?, AgentBuilder::forget_after)
+            .with(self.danger_fixed_membership.then_some(()), |builder, ()| builder.danger_fixed_membership())
             .with(self.start_within.map(duration).transpose()?, AgentBuilder::start_within)
             .with(self.tls.map(Tls::from), AgentBuilder::tls)
             .with(self.secret.map(SecretSource::read).transpose()?, AgentBuilder::secret)

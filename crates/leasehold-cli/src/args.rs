@@ -160,6 +160,10 @@ pub(crate) struct AgentArgs {
     /// The largest number of voters; the leader's setting applies [default: 5]
     #[arg(long, value_parser = parse_count, value_name = "N")]
     pub(crate) voters_max: Option<usize>,
+    /// With data directories: keep N voters when agents stop or die, so that any majority of them can restart the cluster. Fewer
+    /// than that majority grant nothing. Give every agent the same [default: at a stop, that of --expect, or 3]
+    #[arg(long, value_parser = parse_count, value_name = "N")]
+    pub(crate) voters_min: Option<usize>,
     /// Take the vote of a voter that has been silent for this long; the leader's setting applies [default: 30s, or about 3s if a
     /// learner can take it]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]

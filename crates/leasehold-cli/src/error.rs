@@ -114,6 +114,7 @@ impl From<&ConfigError> for CliError {
             ConfigFault::NoAdvertisedAddress { .. } => Some("--advertise"),
             ConfigFault::AllowWithoutTls => Some("LEASEHOLD_SECRET or --secret-file, or --tls-ca, --tls-cert and --tls-key"),
             ConfigFault::VotersMax { .. } => Some("--voters-max"),
+            ConfigFault::VotersMin { .. } => Some("--voters-min or --voters-max"),
             ConfigFault::DeadAfter { .. } => Some("--dead-after and --forget-after"),
             ConfigFault::MemoryTtl { .. } => Some("--data-dir, --ttl or --memory-ttl-max"),
             ConfigFault::Duration { setting: "memory_ttl_max", .. } => Some("--memory-ttl-max"),

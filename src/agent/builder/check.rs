@@ -89,6 +89,7 @@ impl AgentBuilder {
             is_standby: false.into(),
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
+                voters_min: self.voters_min,
                 reachable_within: timing.reachable_within(),
                 replace_after: self
                     .dead_after
@@ -260,6 +261,18 @@ impl AgentBuilder {
         }
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
+        }
+        match self.voters_min {
+            Some(voters_min) if !(1..=self.voters_max).contains(&voters_min) => {
+                faults.push(ConfigFault::VotersMin { voters_min, voters_max: self.voters_max });
+            }
+            Some(_) if !self.learner_only && (self.leaves_on_stop || !self.backends.is_durable()) => {
+                tracing::warn!(
+                    "--voters-min (AgentBuilder::voters_min) can't keep the vote of this agent over a stop; give the agent a data \
+                 directory, and no --leave-on-stop"
+                )
+            }
+            _ => {}
         }
     }
 

@@ -35,6 +35,8 @@ use crate::types::{Moment, NodeId};
 pub(crate) struct MembershipPolicy {
     /// The largest number of voters.
     pub(crate) voters_max: usize,
+    /// Dead voters keep their votes if fewer than these would remain. `None` unless the operator has set it.
+    pub(crate) voters_min: Option<usize>,
     /// A member that answered within this time is reachable.
     pub(crate) reachable_within: Duration,
     /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
@@ -341,7 +343,10 @@ impl ClusterView<'_> {
         let voters = self.voters();
         let count = step_to_odd(voters.len());
         let demote: BTreeSet<NodeId> = self.dead_voters().into_iter().take(count).collect();
-        let others = voters.difference(&demote).copied().collect();
+        let others: BTreeSet<NodeId> = voters.difference(&demote).copied().collect();
+        if self.policy.voters_min.is_some_and(|min| others.len() < min) {
+            return None;
+        }
         if demote.len() < count || self.tolerated_failures(&others) <= self.tolerated_failures(&voters) {
             return None;
         }

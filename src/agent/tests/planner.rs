@@ -14,6 +14,7 @@ use crate::{
 
 pub(in crate::agent) const POLICY: MembershipPolicy = MembershipPolicy {
     voters_max: 5,
+    voters_min: None,
     reachable_within: Duration::from_secs(1),
     replace_after: Duration::from_secs(3),
     dead_after: Duration::from_secs(30),
@@ -170,6 +171,15 @@ fn dead_voters_without_a_replacement_are_removed_if_more_failures_are_tolerated_
     assert_eq!(next_change("vvvV"), Some((nodes(&[]), nodes(&[4]), ChangeReason::RemoveDeadVoters)));
     assert_eq!(next_change("vvV"), None);
     assert_eq!(next_change("vvVV"), None, "no majority of four is reachable");
+}
+
+#[test]
+fn minimum_limits_the_removal_of_dead_voters_and_not_their_replacement() {
+    let policy = MembershipPolicy { voters_min: Some(5), voters_max: 7, ..POLICY };
+    let change = |drawn| votes(next_change_of(&members(drawn), &policy));
+    assert_eq!(change("vvvVV"), None);
+    assert_eq!(change("vvvvvVV"), Some((nodes(&[]), nodes(&[6, 7]))));
+    assert_eq!(change("vvvvVo"), Some((nodes(&[6]), nodes(&[5]))));
 }
 
 #[test]

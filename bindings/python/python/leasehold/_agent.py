@@ -37,12 +37,12 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     refuse_eventlet()
     check_name(given.get("name"))
     conversions: list[tuple[str, Callable[[Any], object]]] = [
-        ("name lan expect profile learner_only leave_on_stop voters_max", lambda value: value),
+        ("name lan expect profile learner_only leave_on_stop voters_max voters_min", lambda value: value),
         ("cluster_name", lambda name: refuse_secret(name, "the cluster name")),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
         ("data_dir", expanded_path),
-        ("ttl ttl_max memory_ttl_max", seconds),
+        ("ttl ttl_max memory_ttl_max dead_after forget_after", seconds),
         ("start_within", timeout_seconds),
         ("tls", Tls._fields),
     ]
@@ -56,6 +56,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     settings["peers"] = native_lists(given.get("peers", ()))
     settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
     settings["danger_plaintext"] = given.get("danger_plaintext", False)
+    settings["danger_fixed_membership"] = given.get("danger_fixed_membership", False)
     settings["from_env"] = from_env
     # Before the start, because a signal can end the process during it.
     close_at_exit()
@@ -74,8 +75,11 @@ def _refuse_weaker_variables(given: dict[str, Any]) -> None:
         for role in ("member", "client", "reader")
         if f"allow_{role}s" in given and os.environ.get(variable := f"LEASEHOLD_ALLOW_{role.upper()}")
     ]
-    if not given.get("danger_plaintext", True) and variable_is_on("LEASEHOLD_DANGER_PLAINTEXT"):
-        conflicts.append(("danger_plaintext", "LEASEHOLD_DANGER_PLAINTEXT"))
+    conflicts += [
+        (switch, variable)
+        for switch in ("danger_plaintext", "danger_fixed_membership")
+        if not given.get(switch, True) and variable_is_on(variable := f"LEASEHOLD_{switch.upper()}")
+    ]
     for argument, variable in conflicts:
         raise Rejected(f"the argument {argument} can't replace {variable}; remove one of them")
 
@@ -112,6 +116,12 @@ class Agent(Cluster):
     - `memory_ttl_max`: as `ttl_max`, but the limit holds only without data directories. The default is 10 seconds.
     - `learner_only`: whether the agent never votes.
     - `voters_max`: the largest number of voters.
+    - `voters_min`: with data directories, so many voters stay when agents stop or die. Any majority of them can restart
+      the cluster, and fewer grant nothing.
+    - `dead_after`: after how many seconds a silent voter loses its vote. The default is 30, or about 3 if a learner can
+      take the vote.
+    - `forget_after`: after how many seconds a silent learner is removed. The default is 300.
+    - `danger_fixed_membership`: fixes the membership to the founders. No agent joins, and no dead voter is replaced.
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
     - `tls`: certificates instead of the secret. Without either, every address must be on this machine.
     - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
@@ -142,6 +152,10 @@ class Agent(Cluster):
         memory_ttl_max: Duration | None = None,
         learner_only: bool = False,
         voters_max: int | None = None,
+        voters_min: int | None = None,
+        dead_after: Duration | None = None,
+        forget_after: Duration | None = None,
+        danger_fixed_membership: bool = False,
         start_within: Duration | None = None,
         tls: Tls | None = None,
         allow_members: str | Iterable[str] = (),
@@ -162,7 +176,7 @@ class Agent(Cluster):
         `LEASEHOLD_DISCOVER` and `LEASEHOLD_SECRET`. The name is in `LEASEHOLD_AGENT_NAME`. An unknown variable that
         begins with `LEASEHOLD_` gets a warning in the log.
 
-        `danger_plaintext=False` and the `allow_` arguments raise `Rejected` if their variable is set.
+        The `allow_` arguments, and `False` for a `danger_` argument, raise `Rejected` if their variable is set.
         """
         inspect.signature(Agent).bind(**settings)  # Raises `TypeError` for an unknown argument.
         settings["secret"] = given_secret(settings.pop("secret", None), settings.pop("secret_file", None))

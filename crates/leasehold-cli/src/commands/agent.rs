@@ -178,6 +178,9 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     if let Some(voters) = args.voters_max {
         builder = builder.voters_max(voters);
     }
+    if let Some(voters) = args.voters_min {
+        builder = builder.voters_min(voters);
+    }
     if let Some(duration) = args.dead_after {
         builder = builder.dead_after(duration);
     }

@@ -74,6 +74,19 @@ pub(crate) enum Departure {
     Standby,
 }
 
+impl Departure {
+    /// A leader gives its vote to a learner in two changes: it promotes the learner, and steps down when that one leads. The minimum
+    /// must not stop it in between, where the cluster needs both of them.
+    fn allowing_for_successor(self, voters_before: usize, voters_now: usize) -> Self {
+        match self {
+            Self::MayReturn { voters_min } if voters_now.checked_sub(voters_before) == Some(1) => {
+                Self::MayReturn { voters_min: voters_min.min(voters_before) }
+            }
+            other => other,
+        }
+    }
+}
+
 /// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
 /// that fails to do so looks like one that has crashed. Logs what the stop means for the others.
 pub(crate) async fn depart(
@@ -133,12 +146,18 @@ pub(crate) async fn give_up_vote(
     let (shortest, longest) =
         (leave_timeout_min(&settings.timing), leave_timeout(&settings.timing, consensus));
     let mut failure = None;
+    let mut fewest_led = usize::MAX;
     let stepping_down = async {
         // Other agents may have got their signals at the same moment, and none of them should take over.
         if consensus.leadership().is_leader && consensus.membership().members.len() > 1 {
             runtime::sleep(settings.timing.heartbeat).await;
         }
         loop {
+            let voters = consensus.membership().members.values().filter(|(_, is_voter)| *is_voter).count();
+            if consensus.leadership().is_leader {
+                fewest_led = fewest_led.min(voters);
+            }
+            let departure = departure.allowing_for_successor(fewest_led, voters);
             match step_down(context, router, manager, departure, start_number).await {
                 Ok(true) => return true,
                 Ok(false) => {}

@@ -288,9 +288,11 @@ impl Node {
     /// its leases.
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, lifecycle, .. } = &self.context;
+        // The recall already ends the leases with a grace period.
+        let mut had_leases = settings.renewer.has_entries();
         settings.renewer.recall_all(&LossReason::AgentStopped).await;
         lifecycle.transition_to_leaving();
-        let had_leases = settings.renewer.has_entries();
+        had_leases |= settings.renewer.has_entries();
         let releases = settings.renewer.end_all(&LossReason::AgentStopped);
         self.release_all(releases).await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;

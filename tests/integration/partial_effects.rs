@@ -104,6 +104,23 @@ fn failed_leave_says_whether_it_has_ended_leases() {
     Sim::builder().agents(1).run(script).unwrap();
 }
 
+#[test]
+fn failed_leave_says_that_it_has_ended_work_with_a_grace_period() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        for (name, ends_in_time) in [("quick", true), ("slow", false)] {
+            let lease = agent.lease(name).grace_period(Duration::from_secs(2)).acquire().await.unwrap();
+            let work = async move {
+                lease.recalled().await;
+                (!ends_in_time).then_some(lease)
+            };
+            let error = join(agent.leave(), work).await.0.unwrap_err();
+            assert!(matches!(error, MemberError::Partial { .. }), "{name}: {error}");
+        }
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}
+
 #[tokio::test]
 async fn failed_init_names_the_cause_at_each_host() {
     let addresses = free_addresses(3);

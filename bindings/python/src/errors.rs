@@ -1,8 +1,8 @@
 //! Converts the errors of the library to the exceptions in `leasehold/_errors.py`.
 
 use leasehold::{
-    AcquireError, Error, FenceError, HolderInfo, LossReason, Name, RenewError, Token, TransferError,
-    errors::InitError,
+    AcquireError, Error, FenceError, HolderInfo, LossReason, MemberError, Name, RenewError, Token,
+    TransferError, errors::InitError,
 };
 use pyo3::prelude::*;
 
@@ -53,6 +53,18 @@ impl<E: Into<Error>> From<E> for Failure {
 }
 
 impl Failure {
+    /// The failure of a leave that has ended the leases of other threads or tasks, before the library could count them.
+    pub(crate) fn partial_leave(error: MemberError) -> Self {
+        match error {
+            MemberError::Refused { detail }
+            | MemberError::Unavailable { detail }
+            | MemberError::Unknown { detail } => Self::Python(exceptions::UnknownEffect::new_err(format!(
+                "leaving the cluster has failed halfway: {detail}; the agent has given up its leases, and goes on without them"
+            ))),
+            error => error.into(),
+        }
+    }
+
     pub(crate) fn not_acquired(text: String, holder: HolderInfo) -> Self {
         Self::Python(not_acquired(text, holder))
     }

@@ -293,12 +293,14 @@ impl Handle {
     fn leave(&self, py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
         let (connection, in_use) = (self.connection()?, InUse::stop(&in_use));
         Call::start_to_finish(py, async move {
+            let has_ended_work = !in_use.is_empty();
             in_use.wait_or_leave_to_expire().await;
-            match connection.agent() {
+            let Some(agent) = connection.agent() else { return Ok(()) };
+            agent.leave().await.map_err(|error| {
                 // An agent that could not leave goes on.
-                Some(agent) => agent.leave().await.inspect_err(|_| connection.set_closing(false)),
-                None => Ok(()),
-            }
+                connection.set_closing(false);
+                if has_ended_work { Failure::partial_leave(error) } else { error.into() }
+            })
         })
     }
 

@@ -118,6 +118,10 @@ impl InUse {
         Self(own.filter(|shared| shared.stop()).cloned().collect())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Waits until Python has released them, at most for the grace period. Leaves the others to expire.
     pub(crate) async fn wait_or_leave_to_expire(self) {
         #[expect(clippy::disallowed_methods, reason = "an expiry is always safe")]

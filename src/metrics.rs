@@ -28,6 +28,8 @@
 //! | `leasehold_leases`, `leasehold_waiters` | the leases and waiters of the cluster |
 //! | `leasehold_members` | the members of the cluster |
 //! | `leasehold_silent_members` | the members that the leader has not heard for two election timeouts; 0 at the others |
+//! | `leasehold_failure_tolerance` | how many more voters can fail at once; 0 at an agent that hears no majority |
+//! | `leasehold_expected_failure_tolerance` | the same with all voters that `expect` or `voters_min` implies, or else with all present ones |
 //! | `leasehold_behind` | the committed log entries that the agent has not applied yet |
 //! | `leasehold_shortest_remaining_seconds` | the time until the first lease of the cluster expires, if it is not renewed; infinite without leases, and at agents that don't lead |
 //! | `leasehold_disk_used_bytes`, `leasehold_disk_free_bytes` | the size of the data directory, and the free space of its disk |
@@ -205,6 +207,17 @@ pub(crate) fn record_slowdown(slowdown: &crate::rpc::Slowdown, is_present: bool)
         None => ::metrics::gauge!("leasehold_cut_link", "agent" => agent, "target" => target),
     };
     gauge.set(if is_present { slowdown.delay().map_or(1.0, |delay| delay.as_secs_f64()) } else { 0.0 });
+}
+
+/// Reports how safe the cluster is, if this agent knows it.
+#[cfg(feature = "http")]
+pub(crate) fn record_health(agent: &AgentName, health: Option<&crate::rpc::ClusterHealth>) {
+    for (name, failures) in [
+        ("leasehold_failure_tolerance", health.map(|it| it.failure_tolerance)),
+        ("leasehold_expected_failure_tolerance", health.map(|it| it.expected_failure_tolerance())),
+    ] {
+        ::metrics::gauge!(name, "agent" => agent.as_str().to_owned()).set(failures.unwrap_or(0) as f64);
+    }
 }
 
 /// Reports the state of this agent. `certificate_expires` is in seconds since 1970.

@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "The cluster has no leader, so no lease can be acquired or renewed"
           description: "Start the missing agents, or check the network between them."
+      - alert: LeaseholdFailureToleranceLow
+        expr: max(leasehold_failure_tolerance) < max(leasehold_expected_failure_tolerance)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster survives fewer failures than it should: {{ $value }}"
+          description: "Start the missing agents, or add others. `leasehold status` shows the voters."
       - alert: LeaseholdMemberSilent
         expr: max(leasehold_silent_members) > 0
         for: 1m

@@ -30,7 +30,7 @@ pub(super) mod deadlines;
 pub(super) mod leadership;
 
 use std::{
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -72,6 +72,8 @@ pub(crate) struct Lessor {
     expiry_slots: Semaphore,
     deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
+    /// Only a founder has it.
+    earliest_bootstrap: OnceLock<Moment>,
     tasks: Tasks,
 }
 
@@ -96,6 +98,7 @@ impl Lessor {
             expiry_slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
             deadlines,
             confirmations: Mutex::default(),
+            earliest_bootstrap: OnceLock::new(),
             tasks,
         })
     }
@@ -107,6 +110,12 @@ impl Lessor {
     /// Whether this replica has applied the bootstrap of the cluster.
     pub(crate) fn is_bootstrapped(&self) -> bool {
         self.replica.read().table().is_bootstrapped()
+    }
+
+    /// What is left of the wait of a new cluster. `None` after the bootstrap.
+    pub(crate) fn time_to_bootstrap(&self) -> Option<Duration> {
+        let left = self.earliest_bootstrap.get().map(|earliest| earliest.since(self.clock.now()));
+        (!self.is_bootstrapped()).then(|| left.unwrap_or_default())
     }
 
     /// The format version that the cluster uses.

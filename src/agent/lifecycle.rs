@@ -91,6 +91,11 @@ impl Lifecycle {
         });
     }
 
+    /// Whether the start is complete, and no stop has begun.
+    pub(super) fn is_running(&self) -> bool {
+        self.state.borrow().status == Status::Running
+    }
+
     /// The start is complete.
     pub(super) fn transition_to_running(&self) {
         self.change(|state| {

@@ -14,7 +14,7 @@
 //! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
 //! | `fleet/` | discovery; forming a cluster of identical replicas; the leases of the cluster before |
 //! | `events/` | listeners for applied entries, watches, the history |
-//! | `status_report.rs`, `slowdowns.rs` | the answer to `status`; the disks, links and lookups that are slow |
+//! | `status_report.rs`, `health.rs`, `slowdowns.rs` | the answer to `status`; how safe the cluster is; the disks, links and lookups that are slow |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
 //! | `hooks.rs` | additions for the test cluster and the local cluster |
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
@@ -27,6 +27,7 @@ pub mod disaster_recovery;
 mod events;
 mod fleet;
 mod handover;
+mod health;
 mod hooks;
 mod lessor;
 mod lifecycle;
@@ -65,7 +66,7 @@ use crate::{
     config::{ConfigError, ConfigFault},
     error::{InitError, MemberError, ReadError, StartError},
     lease::{ClusterHandle, Requester},
-    rpc::{Slowdown, StatusReport},
+    rpc::{ClusterHealth, Slowdown, StatusReport},
     runtime::{self, BoxFuture},
     state_machine::HolderInfo,
     storage::StorageError,
@@ -173,6 +174,12 @@ impl Agent {
         self.shared.current.get()
     }
 
+    /// Also a node that runs and is not ready. After a restart without a majority, it knows which voters are missing.
+    fn running_node(&self) -> Result<Arc<Node>, ReadError> {
+        let node = self.shared.current.start().node().or_else(|| self.current_node());
+        node.ok_or_else(|| ReadError::Unavailable { detail: STARTING.to_owned() })
+    }
+
     /// Waits until the agent can acquire leases. After [`AgentBuilder::start`], this is so already; use it after
     /// [`AgentBuilder::start_in_background`]. Cancel-safe.
     ///
@@ -271,8 +278,13 @@ impl Agent {
     /// The history from all members, also without a majority.
     #[cfg(feature = "http")]
     pub(crate) async fn history(&self, call: &Call<Page<PastEvent>>) -> Result<ClusterHistory, ReadError> {
-        let starting = || ReadError::Unavailable { detail: STARTING.to_owned() };
-        Ok(self.current_node().ok_or_else(starting)?.router().cluster_history(call).await)
+        Ok(self.running_node()?.router().cluster_history(call).await)
+    }
+
+    /// The members that this agent knows, also while it waits for a majority at its start.
+    #[cfg(feature = "http")]
+    pub(crate) fn known_members(&self) -> Vec<crate::rpc::MemberStatus> {
+        self.running_node().map(|node| node.router().status().members).unwrap_or_default()
     }
 
     /// The name and holder of the lease with this id, if it is held according to this agent's replica.
@@ -424,6 +436,16 @@ impl Agent {
     #[must_use]
     pub fn status(&self) -> StatusReport {
         self.shared.current.status()
+    }
+
+    /// Whether the cluster grants, and how many more failures it survives. Asks the leader once. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ReadError`] if this agent hears no majority, or the leader doesn't answer within about an election timeout. The cluster may
+    /// still work without this agent.
+    pub async fn cluster_health(&self) -> Result<ClusterHealth, ReadError> {
+        self.shared.current.check_running()?;
+        Ok(Box::pin(self.running_node()?.health().report(false)).await?)
     }
 
     /// The disks, links and name lookups that are slow, as this agent sees them. It needs no network. A leader also reports the

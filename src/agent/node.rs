@@ -8,6 +8,7 @@ use super::{
     events::history::HistoryLog,
     fleet::{belonging::Loss, other_clusters::OtherClusters, ttl_limit::TtlLimit},
     handover,
+    health::HealthReporter,
     lessor::{
         Lessor,
         leadership::{self, FirstGrant},
@@ -138,6 +139,15 @@ impl Node {
             let reason = node.consensus().stop_reason();
             node.fail(reason.unwrap_or_else(|| "its Raft node has stopped".to_owned()));
         });
+    }
+
+    pub(super) fn health(&self) -> HealthReporter<'_> {
+        HealthReporter {
+            context: &self.context,
+            router: &self.router,
+            lessor: &self.lessor,
+            manager: &self.manager,
+        }
     }
 
     pub(super) fn slowdowns(&self) -> Vec<Slowdown> {

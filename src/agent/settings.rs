@@ -138,6 +138,13 @@ impl AgentSettings {
         self.membership_policy.voters_min.or(expect).unwrap_or(VOTERS_MIN)
     }
 
+    /// See [`ClusterHealth::expected_voters`](crate::rpc::ClusterHealth::expected_voters).
+    pub(super) fn expected_voters(&self) -> Option<usize> {
+        let expect = self.discovery().and_then(|discovery| discovery.expect);
+        let voters = expect.max(self.membership_policy.voters_min)?.min(self.membership_policy.voters_max);
+        Some(voters - usize::from(voters.is_multiple_of(2)))
+    }
+
     /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
     pub(super) fn departure_on_stop(&self) -> Option<Departure> {
         match self.discovery() {

@@ -35,7 +35,7 @@ pub use self::{builder::ClientBuilder, history::PastEvents};
 use crate::{
     error::{MemberError, ReadError},
     lease::{ClusterHandle, Renewer, Requester as _},
-    rpc::{Call, Slowdown, StatusReport},
+    rpc::{Call, ClusterHealth, Slowdown, StatusReport},
     runtime::{BoxFuture, Host, Tasks},
     types::NodeId,
 };
@@ -147,6 +147,17 @@ impl Client {
     pub async fn slowdowns_of(&self, address: &str) -> Result<Vec<Slowdown>, ReadError> {
         self.shared.requester.check_running()?;
         Ok(self.shared.requester.slowdowns_at(address, STATUS_TIMEOUT).await?)
+    }
+
+    /// Whether the cluster grants, and how many more failures it survives, according to the agent at this address: see
+    /// [`Agent::cluster_health`](crate::Agent::cluster_health). An agent of release 0.1.3 or an older one tells neither the expected
+    /// voters, nor a wait for older leases, nor a change that is only due. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ReadError`] if that agent doesn't answer, or hears no majority.
+    pub async fn cluster_health_at(&self, address: &str) -> Result<ClusterHealth, ReadError> {
+        self.shared.requester.check_running()?;
+        Ok(Box::pin(self.shared.requester.health_at(address, STATUS_TIMEOUT)).await?)
     }
 
     /// The status of a member, which the current agent asks for. So it also works where this client can't reach the member's address,

@@ -5,7 +5,10 @@ use std::time::Duration;
 use crate::{
     config::TtlError,
     expiry::holder::LeaseLost,
-    rpc::words::was_stopped_before,
+    rpc::{
+        Cause,
+        words::{cause_in, was_stopped_before},
+    },
     state_machine::{HolderInfo, RunInfo},
     types::{
         AgentName, Mode, Name, NameError, SetError,
@@ -138,6 +141,13 @@ pub enum AcquireError {
 }
 
 impl AcquireError {
+    /// Whether the cluster has answered that it waits for the leases of an older one. Only for the `leasehold` program.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_wait_for_older_leases(&self) -> bool {
+        matches!(self, Self::Unavailable { detail, .. } | Self::Unknown { detail, .. } if cause_in(detail) == Cause::OlderLeases)
+    }
+
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {

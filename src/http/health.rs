@@ -87,6 +87,7 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Result<Respons
         disk_usage,
         shared.agent.security().certificate_expires(),
     );
+    metrics::record_health(&status.agent, shared.agent.cluster_health().await.ok().as_ref());
     shared.report_slowdowns();
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], render()).into_response())
 }

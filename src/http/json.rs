@@ -9,7 +9,10 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
 
 use crate::{
-    rpc::{Change, ChangeKind, LeaveReason, MemberReport, PastEvent, PastEventKind, Slowdown, StatusReport},
+    rpc::{
+        Change, ChangeKind, ClusterHealth, LeaveReason, MemberReport, MemberStatus, PastEvent, PastEventKind,
+        Slowdown, StatusReport,
+    },
     state_machine::{EndReason, HolderInfo, NameReport, RunInfo, WaiterInfo},
     types::{Mode, Name, SetInfo, floor_ms},
 };
@@ -50,6 +53,23 @@ pub fn status(status: &StatusReport) -> Value {
         "stopped": status.stopped,
         "ttl_ms": milliseconds(status.timing.ttl),
     })
+}
+
+/// The state of an agent, and the health of its cluster if the agent knows it.
+#[must_use]
+pub fn status_with_health(report: &StatusReport, health: Option<&ClusterHealth>) -> Value {
+    let mut json = status(report);
+    json["grants"] = health.map(|it| it.grants_in.is_none()).into();
+    json["grants_in_ms"] = health.and_then(|it| it.grants_in).map(milliseconds).into();
+    json["failure_tolerance"] = health.map(|it| it.failure_tolerance).into();
+    json["expected_failure_tolerance"] = health.map(ClusterHealth::expected_failure_tolerance).into();
+    json
+}
+
+/// A member, as the membership of an agent lists it.
+#[must_use]
+pub fn member_status(member: &MemberStatus) -> Value {
+    json!({ "agent": member.agent, "node": member.node.to_string(), "address": member.address, "voter": member.voter })
 }
 
 /// A disk, link or lookup that is slow.

@@ -78,7 +78,9 @@ pub(super) async fn openapi(State(shared): State<Arc<Shared>>) -> impl IntoRespo
 }
 
 pub(super) async fn status(State(shared): State<Arc<Shared>>) -> Json<Value> {
-    let mut status = json::status(&shared.agent.status());
+    let health = shared.agent.cluster_health().await.ok();
+    let mut status = json::status_with_health(&shared.agent.status(), health.as_ref());
+    status["members"] = shared.agent.known_members().iter().map(json::member_status).collect();
     status["slowdowns"] = shared.agent.slowdowns().iter().map(json::slowdown).collect();
     Json(status)
 }

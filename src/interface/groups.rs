@@ -34,7 +34,7 @@ pub mod events {
 /// The members of a cluster: their names, ids and states.
 pub mod members {
     pub use crate::{
-        rpc::{MemberReport, MemberRole, MemberStatus, Slowdown, StatusReport},
+        rpc::{ClusterHealth, MemberReport, MemberRole, MemberStatus, Slowdown, StatusReport},
         types::{AgentName, ClusterId, NodeId},
     };
 }

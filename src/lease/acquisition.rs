@@ -64,7 +64,10 @@ use super::{
 use crate::{
     error::AcquireError,
     expiry::holder::HolderExpiry,
-    rpc::{RenewResult, RequestError, words::stopped_before},
+    rpc::{
+        RenewResult, RequestError,
+        words::{UNTIL_OLDER_LEASES_END, stopped_before},
+    },
     runtime::{self, BoxFuture, Either, injected_bug::injected, lock},
     state_machine::{CommandError, LockDelayInfo, Outcome},
     types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token},
@@ -292,11 +295,12 @@ impl Acquisition {
                 }
                 Ok(Attempt::Repeat)
             }
-            Outcome::Refused(refusal @ CommandError::NotBootstrapped) => {
+            Outcome::Refused(CommandError::NotBootstrapped) => {
                 cancel.disarm();
                 runtime::sleep(NOT_YET_PAUSE).await;
                 if self.is_wait_over() {
-                    return Err(self.error_of(RequestError::Unavailable(refusal.to_string().into())));
+                    let detail = format!("this cluster is new, and grants nothing {UNTIL_OLDER_LEASES_END}");
+                    return Err(self.error_of(RequestError::Unavailable(detail.into())));
                 }
                 Ok(Attempt::Retry)
             }

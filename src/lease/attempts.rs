@@ -178,6 +178,8 @@ impl<'a> Attempts<'a> {
         // The text of a known cause has its own advice.
         let detail = match last_failure.cause {
             Cause::Other => Cause::NoMajority.with(format_args!("{text}; {CHECK_THE_MAJORITY}")),
+            // The leader has answered.
+            Cause::OlderLeases => last_failure,
             cause => cause.with(text),
         };
         if self.repeated { RequestError::Unknown(detail) } else { RequestError::Unavailable(detail) }

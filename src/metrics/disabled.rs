@@ -41,3 +41,6 @@ pub(crate) fn record_status(
 
 #[cfg(feature = "http")]
 pub(crate) fn record_slowdown(_: &crate::rpc::Slowdown, _: bool) {}
+
+#[cfg(feature = "http")]
+pub(crate) fn record_health(_: &AgentName, _: Option<&crate::rpc::ClusterHealth>) {}

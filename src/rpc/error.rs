@@ -63,17 +63,20 @@ pub(crate) enum Cause {
     NoMajority = 4,
     /// An agent has given up its leases in order to leave, and then could not.
     LeasesReleased = 5,
+    /// The cluster works, and waits for the leases of an older one.
+    OlderLeases = 6,
     /// The response belongs to another kind of request, so asking again won't help. Whoever gets it over the wire reads `Other`.
     UnexpectedResponse = 255,
 }
 
 impl Cause {
-    const ON_THE_WIRE: [Self; 5] = [
+    const ON_THE_WIRE: [Self; 6] = [
         Self::LeasesReleased,
         Self::Overloaded,
         Self::TooManyConnections,
         Self::NoMajority,
         Self::Certificate,
+        Self::OlderLeases,
     ];
 
     fn of_call(error: &CallError) -> Self {
@@ -215,7 +218,10 @@ mod tests {
 
     #[test]
     fn causes_match_their_golden_file_and_an_unknown_one_is_no_error() {
-        golden::check("rpc/causes", &Cause::ON_THE_WIRE.map(|cause| RequestError::Unknown(cause.with("x"))));
+        let [first @ .., older_leases] =
+            Cause::ON_THE_WIRE.map(|cause| RequestError::Unknown(cause.with("x")));
+        golden::check("rpc/causes", &first);
+        golden::check("rpc/cause_older_leases", &older_leases);
         assert_eq!(codec::decode(&[5, 1, b'x', 200]), Ok(Detail::from("x")));
     }
 }

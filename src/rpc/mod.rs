@@ -4,6 +4,7 @@ mod call;
 mod cluster_history;
 mod error;
 mod fleet;
+mod health;
 mod member_calls;
 mod message;
 mod past_event;
@@ -30,6 +31,7 @@ pub(crate) use self::{
     watch_event::{Changes, Filter},
 };
 pub use self::{
+    health::ClusterHealth,
     past_event::{LeaveReason, PastEvent, PastEventKind},
     slowdown::Slowdown,
     status::{MemberReport, MemberRole, MemberStatus, StatusReport},

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{RequestError, Slowdown, code};
+use super::{ClusterHealth, RequestError, Slowdown, code};
 use crate::{
     codec,
     state_machine::HolderInfo,
@@ -23,12 +23,15 @@ pub(crate) enum Query {
     Slowdowns,
     /// Asks for the lease that this id holds. Linearizable. Needs the role `member`.
     Lease(LeaseId),
+    /// Asks how safe the cluster is. An agent forwards it to its leader, once. Since release 0.1.4.
+    Health { is_forwarded: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum QueryReply {
     Slowdowns(Vec<Slowdown>),
     Lease(Result<Option<(Name, HolderInfo)>, RequestError>),
+    Health(Result<ClusterHealth, RequestError>),
 }
 
 impl Query {
@@ -49,9 +52,9 @@ impl Query {
                 address: to.address,
                 reason: NoResponseReason::Failed { detail: error.to_string() },
             }),
-            // An older agent takes an unknown method for one of Raft, which a client may not call.
+            // An older agent takes an unknown method for one of Raft, which a client may not call. And it can't decode a later variant.
             Err(CallError::Refused { refusal, .. })
-                if matches!(refusal.code, code::NO_SUCH_METHOD | code::NOT_PERMITTED) =>
+                if matches!(refusal.code, code::NO_SUCH_METHOD | code::NOT_PERMITTED | code::MALFORMED) =>
             {
                 Ok(None)
             }

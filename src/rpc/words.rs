@@ -10,6 +10,8 @@ use crate::transport::error::{BUSY, TOO_MANY_CONNECTIONS};
 pub(crate) const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
 /// The words of [`Cause::LeasesReleased`].
 pub(crate) const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";
+/// The words of [`Cause::OlderLeases`].
+pub(crate) const UNTIL_OLDER_LEASES_END: &str = "until the leases of an older one have ended";
 /// The start of the refusal of an agent that has no cluster yet. The rest says what it waits for.
 pub(crate) const STILL_STARTING: &str = "this agent is still starting: ";
 const NO_EFFECT: &str = "the call had no effect";
@@ -20,6 +22,7 @@ pub(crate) fn cause_in(text: &str) -> Cause {
         (Cause::LeasesReleased, LEASES_ARE_RELEASED),
         (Cause::Overloaded, BUSY),
         (Cause::TooManyConnections, TOO_MANY_CONNECTIONS),
+        (Cause::OlderLeases, UNTIL_OLDER_LEASES_END),
         (Cause::NoMajority, CHECK_THE_MAJORITY),
         (Cause::Certificate, "no TLS connection: "),
     ];

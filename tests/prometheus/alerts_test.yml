@@ -7,6 +7,9 @@ tests:
       - { series: 'leasehold_ready{agent="a"}', values: 1x10 0x10 }
       - { series: 'leasehold_leader{agent="a"}', values: 1x21 }
       - { series: 'leasehold_silent_members{agent="a"}', values: 0x10 2x10 }
+      - { series: 'leasehold_failure_tolerance{agent="a"}', values: 1x10 0x10 }
+      - { series: 'leasehold_failure_tolerance{agent="cut-off"}', values: 0x21 }
+      - { series: 'leasehold_expected_failure_tolerance{agent="a"}', values: 1x21 }
       - { series: 'leasehold_term{agent="a"}', values: 1x10 2+1x10 }
       - { series: 'leasehold_behind{agent="a"}', values: 0x10 5000x10 }
       - { series: 'leasehold_slow_seconds{agent="a",kind="disk"}', values: 0x10 2x10 }
@@ -33,6 +36,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="LeaseholdAgentNotReady"}', value: 1 }
           - { labels: '{alertname="LeaseholdNoLeader"}', value: 1 }
+          - { labels: '{alertname="LeaseholdFailureToleranceLow"}', value: 1 }
           - { labels: '{alertname="LeaseholdMemberSilent"}', value: 1 }
           - { labels: '{alertname="LeaseholdFrequentElections"}', value: 1 }
           - { labels: '{alertname="LeaseholdAgentBehind"}', value: 1 }

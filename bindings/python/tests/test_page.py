@@ -152,6 +152,42 @@ def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_pat
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
+def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Page, tmp_path: Path) -> None:
+    *addresses, http = free_addresses(5)
+    with ExitStack() as stack:
+
+        def start(index: int) -> subprocess.Popen[str]:
+            flags = {0: ["--http", http], 3: ["--learner-only"]}.get(index, [])
+            return stack.enter_context(
+                program("agent", "--name", f"agent-{index}", "--listen", addresses[index], "--memory-ttl-max", "1ms",
+                        "--founder", ",".join(addresses[:3]), "--data-dir", f"{tmp_path}/{index}", *flags)
+            )  # fmt: skip
+
+        def expect_missing_voters() -> None:
+            expect(tolerance).to_have_text("This agent hears no majority, and grants nothing.")
+            needed = re.compile(r"1 of these voters must return: agent-[12], agent-[12]\.")
+            expect(page.get_by_role("alert")).to_contain_text(needed)
+            expect(column(page, "members", "Role")).to_have_text(["voter", "voter", "voter", "learner"])
+
+        agents = [start(index) for index in range(4)]
+        for agent in agents:
+            assert agent.stdout and agent.stdout.readline().startswith("ready ")
+        page.goto(f"http://{http}/")
+        tolerance = page.locator("#tolerance")
+        expect(tolerance).to_have_text("The cluster grants, and survives 1 more failure.")
+        agents[1].kill()
+        expect(tolerance).to_have_text("The cluster grants, and survives 0 more failures instead of 1.")
+        agents[2].kill()
+        agents[3].kill()
+        expect_missing_voters()
+
+        # An agent that starts without a majority knows them, too.
+        agents[0].kill()
+        expect(tolerance).to_be_empty()
+        start(0)
+        expect_missing_voters()
+
+
 def test_page_has_one_entry_for_a_set_and_shows_who_waits_for_it(page: Page, agent: HttpAgent) -> None:
     markup = "<img src=x onerror=alert(1)>"
     agent.acquire("ada", names=[f"data/{number:03}" for number in range(256)])

@@ -39,9 +39,9 @@ pub(crate) enum Command {
     /// Let waiting agents form a cluster, once
     #[command(after_help = help::INIT)]
     Init(QueryArgs),
-    /// Show the state of every agent
+    /// Show how safe the cluster is, and the state of every agent
     #[command(after_help = help::STATUS)]
-    Status(QueryArgs),
+    Status(StatusArgs),
     /// Show who holds a lease, and who waits for it
     #[command(after_help = help::HOLDER)]
     Holder(HolderArgs),
@@ -252,6 +252,16 @@ pub(crate) struct QueryArgs {
     /// Print JSON, one object per line
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct StatusArgs {
+    /// Wait until the cluster grants, every address in --connect answers as a ready member, all voters that --expect or
+    /// --voters-min implies have caught up, and no change of voters is under way. Exit with 1 if that takes longer than this
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) wait: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) query: QueryArgs,
 }
 
 #[derive(Args)]

@@ -299,7 +299,8 @@ impl ConfigFile<'_> {
             for command in users {
                 let setting = self.setting(command, key, value, line)?;
                 let setting = self.check_value(definition, command, key, setting)?;
-                if command.get_name() == command_name {
+                // At the top, `wait` is the wait for a lease. Health checks with such a file must still answer at once.
+                if command.get_name() == command_name && (command_name, key) != ("status", "wait") {
                     common.insert(key.to_owned(), setting);
                 }
             }

@@ -231,6 +231,10 @@ impl From<AcquireError> for CliError {
                 ),
             ),
             AcquireError::TimedOut { .. } => Self::with_exit_code(NOT_ACQUIRED, error),
+            _ if error.is_wait_for_older_leases() => Self::with_exit_code(
+                UNAVAILABLE,
+                format!("{error}; wait for that: `leasehold status` shows the time left"),
+            ),
             AcquireError::Unavailable { .. } | AcquireError::Unknown { .. } => {
                 Self::with_exit_code(UNAVAILABLE, format!("{error}; {}", if_lost_for_good!()))
             }

@@ -26,6 +26,9 @@ pub(crate) struct FirstGrant {
 
 /// Runs until the Raft node stops.
 pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_grant: Option<FirstGrant>) {
+    if let Some(first_grant) = &first_grant {
+        let _ = lessor.earliest_bootstrap.set(first_grant.earliest);
+    }
     let mut watch = lessor.consensus.watch_leadership();
     let mut reported: Option<(u64, bool)> = None;
     loop {

@@ -438,8 +438,22 @@ impl MembershipManager {
         .await
     }
 
+    /// Whether this leader is changing the voters, is about to, or can't tell yet.
+    pub(crate) fn may_change_voters(&self) -> bool {
+        let membership = self.consensus.membership();
+        let is_at_rest = |view: MembershipView| {
+            view.cluster_view(self)
+                .next_change()
+                .is_none_or(|it| it.promote.is_empty() && it.demote.is_empty())
+        };
+        membership.is_joint
+            || !membership.is_committed
+            || self.stopping_members(&membership).iter().any(|node| membership.members.contains_key(node))
+            || !self.is_fixed && !self.view().is_ok_and(is_at_rest)
+    }
+
     /// Lists the members with the state of their replication. Only the leader knows it.
-    fn list_members(&self) -> Result<Vec<MemberReport>, RequestError> {
+    pub(crate) fn list_members(&self) -> Result<Vec<MemberReport>, RequestError> {
         let leadership = self.consensus.leadership();
         if !leadership.is_leader {
             return Err(not_leader(&leadership));

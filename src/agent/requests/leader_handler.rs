@@ -10,7 +10,7 @@ use crate::{
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{Request, RequestError, Response, Slowdown},
+    rpc::{Cause, Request, RequestError, Response, Slowdown, words::UNTIL_OLDER_LEASES_END},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -170,13 +170,10 @@ impl LeaderHandler {
         self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
         let left = self.settings.older_leases.left(now, &self.replica);
         if !left.is_zero() {
-            return Err(RequestError::Unavailable(
-                format!(
-                    "this cluster grants nothing for {:?}, until the leases of an older one have ended",
-                    round_to_ms(left)
-                )
-                .into(),
-            ));
+            return Err(RequestError::Unavailable(Cause::OlderLeases.with(format_args!(
+                "this cluster grants nothing for {:?}, {UNTIL_OLDER_LEASES_END}",
+                round_to_ms(left)
+            ))));
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())

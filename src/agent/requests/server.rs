@@ -254,6 +254,7 @@ impl AgentServer {
         let reply = match decode(&payload)? {
             // Every caller may ask for the status.
             Query::Slowdowns => QueryReply::Slowdowns(node.slowdowns()),
+            Query::Health { is_forwarded } => QueryReply::Health(node.health().report(is_forwarded).await),
             Query::Lease(id) => {
                 require_member(caller)?;
                 QueryReply::Lease(node.router().find(id, REQUEST_TIMEOUT_MAX).await)

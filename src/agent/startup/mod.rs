@@ -102,17 +102,12 @@ pub(crate) struct StartHandle {
     pub(super) settings: Arc<AgentSettings>,
     /// Weak, because a data directory stays locked while it lives.
     bootstrapper: Weak<Bootstrapper>,
-    #[cfg_attr(
-        not(all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))),
-        expect(dead_code, reason = "only the agent of a host asks for it")
-    )]
     running: Arc<OnceLock<Weak<Node>>>,
     init_requests: Arc<InitRequests>,
 }
 
 impl StartHandle {
     /// The node from when it runs. It can get a vote before it is ready.
-    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(super) fn node(&self) -> Option<Arc<Node>> {
         self.running.get()?.upgrade()
     }

@@ -6,7 +6,7 @@ use crate::{
     agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse, FleetPlan},
     agent::relay::{self, Relayed, RelayedCall},
     raft::{self, Member},
-    rpc::{BOOTSTRAP, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST, Slowdown, code},
+    rpc::{BOOTSTRAP, ClusterHealth, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST, Slowdown, code},
     testing::golden,
     types::{ClusterId, NodeId},
 };
@@ -145,7 +145,11 @@ fn relayed_calls_have_their_golden_encodings() {
 
 #[test]
 fn queries_have_their_golden_encodings() {
-    let queries = [("slowdowns", Query::Slowdowns), ("lease", Query::Lease(crate::LeaseId::from_bits(7)))];
+    let queries = [
+        ("slowdowns", Query::Slowdowns),
+        ("lease", Query::Lease(crate::LeaseId::from_bits(7))),
+        ("health", Query::Health { is_forwarded: true }),
+    ];
     golden::check_all_variants::<Query>(
         &queries.map(|(name, query)| golden::check(&format!("query/{name}"), &query)),
     );
@@ -156,7 +160,20 @@ fn queries_have_their_golden_encodings() {
         Slowdown::CutLink { agent: text("a"), peer: text("b"), relay: text("c") },
         Slowdown::Lookup { agent: text("a"), name: text("app:7100"), delay },
     ];
-    let replies = [("slowdowns", QueryReply::Slowdowns(slowdowns)), ("lease", QueryReply::Lease(Ok(None)))];
+    let health = ClusterHealth {
+        failure_tolerance: 1,
+        voters: 5,
+        reachable_voters: 4,
+        caught_up_voters: 3,
+        expected_voters: Some(7),
+        is_changing: true,
+        grants_in: Some(delay),
+    };
+    let replies = [
+        ("slowdowns", QueryReply::Slowdowns(slowdowns)),
+        ("lease", QueryReply::Lease(Ok(None))),
+        ("health", QueryReply::Health(Ok(health))),
+    ];
     let goldens = replies.map(|(name, reply)| golden::check(&format!("query/{name}_reply"), &reply));
     golden::check_all_variants::<QueryReply>(&goldens);
     golden::check_decoder::<QueryReply>(&goldens);

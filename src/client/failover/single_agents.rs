@@ -13,8 +13,8 @@ use crate::{
     codec,
     lease::{slow_link_allowance, try_call_once},
     rpc::{
-        Call, MEMBER_REQUEST, MEMBER_SLOWDOWNS, Query, QueryReply, RequestError, Response, Slowdown,
-        StatusReport, TimedRequest,
+        Call, ClusterHealth, MEMBER_REQUEST, MEMBER_SLOWDOWNS, Query, QueryReply, RequestError, Response,
+        Slowdown, StatusReport, TimedRequest,
     },
     runtime::{self, Either},
     transport::{ConnectionClass, Method, Payload, Peer},
@@ -67,6 +67,23 @@ impl FailoverClient {
             Ok(_) => Ok(Vec::new()),
             Err(error) => Err(RequestError::from(&error)),
         }
+    }
+
+    /// How safe the cluster is, according to the agent at this address.
+    pub(in crate::client) async fn health_at(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<ClusterHealth, RequestError> {
+        let transport = self.connection().transport.clone();
+        let within = timeout + slow_link_allowance(&*transport);
+        let reply = Query::Health { is_forwarded: false }.ask(&*transport, address, within).await;
+        if let Some(QueryReply::Health(health)) = reply.map_err(|error| RequestError::from(&error))? {
+            return health;
+        }
+        // The agent has an older release.
+        let members = self.call_at(address, &Call::members(), timeout).await?;
+        ClusterHealth::of_members(&members, &self.status_at(address, timeout).await?)
     }
 
     /// The status of the current agent. Behind a load balancer, it prefers an agent with a majority.

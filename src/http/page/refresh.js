@@ -92,11 +92,37 @@ function showOverview() {
   showHistory(past, visible.map(entry => entry.rows), folded, true);
 }
 
-function showNoMajority(past) {
+// The members that the agent knows: the voters first, and of those the silent ones.
+function knownMembers(status, past) {
+  const members = status.members.map(member => ({ ...member, isSilent: past.silent.includes(member.agent) }));
+  return members.sort((a, b) => b.voter - a.voter || b.isSilent - a.isSilent);
+}
+
+// An agent that is cut off can't know whether the others go on.
+function missingVotersText(members) {
+  const voters = members.filter(member => member.voter);
+  const silent = voters.filter(voter => voter.isSilent).map(voter => shown(voter.agent));
+  const needed = Math.floor(voters.length / 2) + 1 - (voters.length - silent.length);
+  return silent.length && needed > 0 ? `Unless this agent is only cut off, ${needed} of these voters must return: ${silent.join(", ")}.` : "";
+}
+
+function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, has_quorum }) {
+  const isLow = failure_tolerance < expected_failure_tolerance;
+  $("tolerance").className = grants === null ? "bad" : grants && !isLow ? "good" : "warn";
+  if (grants === null) {
+    $("tolerance").textContent = has_quorum ? "It is unknown whether the cluster grants." : "This agent hears no majority, and grants nothing.";
+    return;
+  }
+  const answer = grants ? "grants" : `grants in ${span(grants_in_ms)}, when the leases of an older one have ended`;
+  $("tolerance").textContent = `The cluster ${answer}, and survives ${counted(failure_tolerance, "more failure")}`
+    + (isLow ? ` instead of ${expected_failure_tolerance}.` : ".");
+}
+
+function showNoMajority(past, members) {
   overview = null;
   for (const id of ["incomplete", "contended-section", "groups-section", "members-pager", "leases-pager"]) $(id).hidden = true;
   $("leases").replaceChildren(emptyRow(6, "Unknown without a majority."));
-  $("members").replaceChildren(emptyRow(5, "Unknown without a majority. To ask each agent: leasehold status"));
+  $("members").replaceChildren(...members.map(knownMemberRow));
   showHistory(past, [], new Map(), false);
 }
 
@@ -116,13 +142,15 @@ async function load() {
   $("health").className = ready.ok ? "good" : "bad";
   $("summary").textContent = `${shown(status.agent)} (${status.role}), leases: ${status.leases}, waiting: ${status.waiters}, `
     + `term ${status.term}`;
+  showTolerance(status);
   showSlowdowns(status.slowdowns ?? []);
   const prefix = $("filter").value, after = windows.at(-1), details = opened;
   // All agents answer, also without a majority.
   const past = await get("v1/history", { prefix, within_ms: $("period").value });
   if (!ready.ok) {
-    showNoMajority(past);
-    throw new Error(`Leases and members are not up to date: ${await ready.text()}`);
+    const known = knownMembers(status, past);
+    showNoMajority(past, known);
+    throw new Error(`Leases and members are not up to date: ${await ready.text()}${status.grants === null ? missingVotersText(known) : ""}`);
   }
   const [loaded, { members }] = await Promise.all([loadOverview(prefix, after), get("v1/members")]);
   if (details?.name) details.report = await get("v1/holder", { name: details.name });
@@ -148,7 +176,11 @@ async function refresh() {
     await load();
   } catch (error) {
     showFault(error instanceof TypeError ? "The agent doesn't answer. Check that it runs." : error.message);
-    if (error instanceof TypeError) { $("health").textContent = "● no answer"; $("health").className = "bad"; }
+    if (error instanceof TypeError) {
+      $("health").textContent = "● no answer";
+      $("health").className = "bad";
+      $("tolerance").textContent = "";
+    }
   }
   isLoading = false;
   // An open page must not keep a large cluster busy.

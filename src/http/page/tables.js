@@ -199,3 +199,12 @@ function memberRow(member) {
 function showMembers(members) {
   showTable("members", members.toSorted((a, b) => isSilentMember(b) - isSilentMember(a)), memberRow);
 }
+
+// A member as an agent without a majority knows it.
+function knownMemberRow({ agent, address, voter, isSilent }) {
+  const row = make("tr");
+  row.append(cell("Agent", shown(agent)), cell("Address", address, "number"), cell("Role", voter ? "voter" : "learner", "short"),
+    isSilent ? cell("Last heard", "doesn't answer this agent", voter ? "bad" : "quiet") : cell("Last heard", "now", "good"),
+    cell("Behind", "?"));
+  return row;
+}

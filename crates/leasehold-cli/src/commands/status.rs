@@ -1,144 +1,54 @@
-//! `status`: the agents of a cluster, and what is wrong with them.
+//! `status`: how safe a cluster is, its agents, and what is wrong with them.
 
-use std::{collections::BTreeSet, pin::pin, time::Duration};
+mod summary;
+mod survey;
+mod wait;
 
-use chrono::{DateTime, Datelike as _, Utc};
-use futures_util::future::{join, join_all};
+use std::collections::BTreeSet;
+
+use chrono::Datelike as _;
 use leasehold::{
-    Client, Clock as _, MemberStatus, ReadError, StatusReport, SystemClock, http::json,
-    limits::TLS_EXPIRY_WARNING, look_alike::escape, members::Slowdown,
+    MemberStatus, ReadError, StatusReport, http::json, limits::TLS_EXPIRY_WARNING, look_alike::escape,
+    members::Slowdown,
 };
 use serde_json::{Value, json};
 
+use self::survey::{Answer, StatusResult, Survey, has_quorum, statuses};
 use crate::{
-    args::QueryArgs,
+    args::StatusArgs,
     connect::Connector,
     error::{CliError, NO_MAJORITY, NO_MAJORITY_IN_MEMORY},
     output::{self, Table},
-    runtime::{self, Either, select2},
+    runtime,
 };
 
-/// `status` takes at most about this long, also if agents are silent. A cluster with long timeouts or slow links gets more time.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
-/// The time for finding the first agent. The rest is for the others.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
-/// A new connection with TLS and its first answer take this many round trips, and one more is spare.
-const ROUND_TRIPS: u32 = 5;
-/// A round trip that is longer by this much belongs to another link, and not to jitter.
-const SLOWER_LINK: Duration = Duration::from_millis(100);
-/// How long the address of a member may be silent until the connected agent asks it as well.
-const DIRECT_WAIT: Duration = Duration::from_millis(100);
-
-/// What an agent has answered.
-struct Answer {
-    status: StatusReport,
-    /// The expiry of the certificate that it presented.
-    expiry: Option<DateTime<Utc>>,
-    slowdowns: Vec<Slowdown>,
-    /// Whether it has answered at its address. Otherwise another agent has passed the answer on.
-    is_direct: bool,
-}
-
-type StatusResult = Result<Answer, ReadError>;
-
-/// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy.
-pub(crate) async fn status(args: QueryArgs) -> Result<(), CliError> {
-    let start = SystemClock.now();
-    let connector = Connector::new(&args.connect, None)?;
-    let client =
-        match connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await {
-            Ok(client) => client,
-            Err(failure) => {
-                return Err(show_waiting_agents(&connector, args.json).await?.unwrap_or(failure.error));
-            }
-        };
-    // The wait for mDNS says nothing about the agents.
-    let start = if connector.uses_lan() { SystemClock.now() } else { start };
-    // A cluster with longer timeouts has a slower network.
-    let within = STATUS_TIMEOUT.max(client.timing().election_timeout_max * 2);
-    let remaining =
-        || within.saturating_sub(SystemClock.now().since(start)).max(client.timing().election_timeout_min);
-    let silent = || ReadError::Unavailable {
-        detail: format!(
-            "no answer within {} ms; check that the agent runs, and the network to it",
-            json::milliseconds(within + ROUND_TRIPS * client.round_trip())
-        ),
-    };
-    let mut asked: BTreeSet<String> = client.hosts().into_iter().collect();
-    let first = timeout_on_links(&client, remaining(), client.status()).await.ok_or_else(silent)??;
-    let addresses: BTreeSet<String> =
-        first.members.iter().map(|member| member.address.clone()).chain(asked.iter().cloned()).collect();
-    let requests = addresses.into_iter().map(async |address| {
-        let answer = {
-            let mut direct = pin!(async {
-                let answer = timeout_on_links(&client, remaining(), ask(&client, &address)).await;
-                answer.unwrap_or_else(|| Err(silent()))
-            });
-            let indirect = ask_through_agent(&client, &first.members, &address);
-            let mut indirect = pin!(timeout_on_links(&client, remaining(), indirect));
-            let (direct, indirect) = match select2(direct.as_mut(), indirect.as_mut()).await {
-                Either::First(direct) if is_final(&direct, &first, asked.contains(&address)) => {
-                    (direct, None)
-                }
-                Either::First(direct) => (direct, indirect.await.flatten()),
-                Either::Second(indirect) => (direct.await, indirect.flatten()),
-            };
-            indirect.filter(|_| !is_final(&direct, &first, asked.contains(&address))).map_or(direct, Ok)
-        };
-        (address, answer)
-    });
-    let mut results = join_all(requests).await;
-    client.close().await;
-    remove_aliases(&mut results, &mut asked);
-    print_statuses(&results, args.json)?;
-    check_health(&asked, &results)
-}
-
-/// Whether this answer from a member's address counts. In the network of this host, the address may belong to something else.
-fn is_final(direct: &StatusResult, first: &StatusReport, is_asked: bool) -> bool {
-    direct.as_ref().is_ok_and(|answer| is_asked || answer.status.cluster == first.cluster)
-}
-
-/// Lets the connected agent ask the member with this address. A load balancer or a NAT may be this host's only way to the cluster.
-async fn ask_through_agent(client: &Client, members: &[MemberStatus], address: &str) -> Option<Answer> {
-    runtime::sleep(DIRECT_WAIT).await;
-    // A member that has lost its data is listed twice for a while.
-    let requests = members.iter().filter(|member| member.address == address).map(async |member| {
-        let (status, slowdowns) =
-            join(client.status_of_member(member.node), client.slowdowns_of_member(member.node)).await;
-        Some(Answer {
-            status: status.ok()?,
-            expiry: None,
-            slowdowns: slowdowns.unwrap_or_default(),
-            is_direct: false,
-        })
-    });
-    join_all(requests).await.into_iter().flatten().next()
-}
-
-/// A timeout that grows with the round trip. The client may measure a slow link only while it connects over it.
-async fn timeout_on_links<T>(
-    client: &Client,
-    within: Duration,
-    answer: impl Future<Output = T>,
-) -> Option<T> {
-    let (start, mut answer) = (SystemClock.now(), pin!(answer));
-    loop {
-        let limit = within + ROUND_TRIPS * client.round_trip();
-        let left = limit.checked_sub(SystemClock.now().since(start))?;
-        if let Some(answer) = runtime::timeout(left, answer.as_mut()).await {
-            return Some(answer);
-        }
+/// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy, or if the wait times out.
+pub(crate) async fn status(StatusArgs { wait, query }: StatusArgs) -> Result<(), CliError> {
+    let connector = Connector::new(&query.connect, None)?;
+    if let Some(limit) = wait {
+        let (survey, result) = Box::pin(wait::until_ready(&connector, limit)).await;
+        return print_survey(&survey, query.json).and(result);
+    }
+    let survey = Survey::take(&connector, async |_, _| {}).await;
+    print_survey(&survey, query.json)?;
+    match survey.failure {
+        Some(failure) => Err(failure.error),
+        None => check_health(&survey.asked, &survey.results),
     }
 }
 
-fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), CliError> {
+fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
+    let results = &survey.results;
+    if results.is_empty() {
+        return Ok(());
+    }
     if json {
         return output::print_json_lines(
-            results.iter().map(|(address, result)| status_json(address, result)),
+            results.iter().map(|(address, result)| status_json(survey, address, result)),
         );
     }
-    status_table(results).print()?;
+    status_table(survey).print()?;
+    output::print_line(&summary::answer(survey))?;
     describe_cluster(results).map_or(Ok(()), |line| output::print_line(&line))?;
     let indirect = results.iter().flat_map(|(_, result)| result).filter(|answer| !answer.is_direct);
     let indirect: Vec<&str> = indirect.map(|answer| answer.status.agent.as_str()).collect();
@@ -148,59 +58,8 @@ fn print_statuses(results: &[(String, StatusResult)], json: bool) -> Result<(), 
             escape(&indirect.join(", "))
         ))?;
     }
-    find_problems(results).iter().try_for_each(|problem| output::print_line(&format!("! {problem}")))
-}
-
-/// Shows agents that have no cluster yet, and returns the error of the command. `None` if there is no such agent.
-async fn show_waiting_agents(connector: &Connector, json: bool) -> Result<Option<CliError>, CliError> {
-    let Some(builder) = connector.builder() else { return Ok(None) };
-    let asked = builder.short_lived().connect_within(STATUS_TIMEOUT - CONNECT_TIMEOUT).statuses().await;
-    let answer = |status| Answer { status, expiry: None, slowdowns: Vec::new(), is_direct: true };
-    let results: Vec<(String, StatusResult)> =
-        asked.into_iter().flatten().map(|(address, result)| (address, result.map(answer))).collect();
-    let Some(wait) = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for()) else {
-        return Ok(None);
-    };
-    print_statuses(&results, json)?;
-    Ok(Some(CliError::new(format!("no agent is ready: {wait}"))))
-}
-
-async fn ask(client: &Client, address: &str) -> StatusResult {
-    let ask_once = || join(client.status_of(address), client.slowdowns_of(address));
-    let known_round_trip = client.round_trip();
-    let (status, slowdowns) = match ask_once().await {
-        // Its own timeout was set for a quicker link.
-        (Err(_), _) if client.round_trip() > known_round_trip + SLOWER_LINK => ask_once().await,
-        answers => answers,
-    };
-    let expiry = client.certificate_of(address).map(|certificate| certificate.expires);
-    // An agent of another cluster tells only its status.
-    Ok(Answer { status: status?, expiry, slowdowns: slowdowns.unwrap_or_default(), is_direct: true })
-}
-
-fn statuses(results: &[(String, StatusResult)]) -> impl Iterator<Item = (&String, &StatusReport)> {
-    results.iter().filter_map(|(address, result)| Some((address, &result.as_ref().ok()?.status)))
-}
-
-/// Keeps one result for each agent: that at its own address, which counts as asked if a name for it was.
-fn remove_aliases(results: &mut Vec<(String, StatusResult)>, asked: &mut BTreeSet<String>) {
-    let mut aliases = BTreeSet::new();
-    for (address, status) in statuses(results) {
-        let same = statuses(results)
-            .filter(|(_, other)| (other.cluster, other.node) == (status.cluster, status.node));
-        let kept = same.map(|(at, _)| at).min_by_key(|at| **at != status.address).unwrap_or(address);
-        if kept != address {
-            aliases.insert(address.clone());
-            asked.extend(asked.contains(address).then(|| kept.clone()));
-        }
-    }
-    results.retain(|(address, _)| !aliases.contains(address));
-}
-
-/// Whether the agent belongs to a majority. One that hears a leader of release 0.1.1 may not know that this one has lost it.
-fn has_quorum(status: &StatusReport, results: &[(String, StatusResult)]) -> bool {
-    let mut leaders = statuses(results).filter(|(_, other)| Some(other.node) == status.leader);
-    status.has_quorum && leaders.all(|(_, leader)| leader.has_quorum)
+    let mut problems = summary::find_problems(survey).into_iter().chain(find_problems(survey));
+    problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))
 }
 
 /// Whether this agent lacks a majority, and its cluster has one.
@@ -289,7 +148,12 @@ fn format_size(bytes: u64) -> String {
     }
 }
 
-fn status_table(results: &[(String, StatusResult)]) -> Table {
+fn voter_or_learner(member: &MemberStatus) -> &'static str {
+    if member.voter { "voter" } else { "learner" }
+}
+
+fn status_table(survey: &Survey) -> Table {
+    let results = &survey.results;
     let has_tls = results.iter().any(|(_, result)| matches!(result, Ok(Answer { expiry: Some(_), .. })));
     let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "BEHIND", "STORAGE", "VERSION", "CERT UNTIL"]);
     for (address, result) in results {
@@ -316,7 +180,14 @@ fn status_table(results: &[(String, StatusResult)]) -> Table {
             Err(error) if error.waiting_for().is_some() => {
                 table.add_row(["?".to_owned(), address.clone(), "starting".to_owned()]);
             }
-            Err(_) => table.add_row(["?".to_owned(), address.clone(), "no answer".to_owned()]),
+            Err(_) => table.add_row(match survey.member_at(address) {
+                Some(member) => [
+                    member.agent.clone(),
+                    address.clone(),
+                    format!("{}, no answer", voter_or_learner(member)),
+                ],
+                None => ["?".to_owned(), address.clone(), "no answer".to_owned()],
+            }),
         }
     }
     table
@@ -337,7 +208,8 @@ fn describe_cluster(results: &[(String, StatusResult)]) -> Option<String> {
 }
 
 /// The problems of single agents, and their remedies.
-fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
+fn find_problems(survey: &Survey) -> Vec<String> {
+    let results = &survey.results;
     let mut problems = Vec::new();
     for (address, result) in results {
         if let Some(wait) = result.as_ref().err().and_then(ReadError::waiting_for) {
@@ -379,10 +251,10 @@ fn find_problems(results: &[(String, StatusResult)]) -> Vec<String> {
     problems
 }
 
-fn status_json(address: &str, result: &StatusResult) -> Value {
+fn status_json(survey: &Survey, address: &str, result: &StatusResult) -> Value {
     match result {
         Ok(Answer { status, expiry, slowdowns, is_direct }) => {
-            let mut json = json::status(status);
+            let mut json = json::status_with_health(status, survey.health_for(status));
             json["slowdowns"] = slowdowns.iter().map(json::slowdown).collect();
             json["address"] = address.into();
             json["reachable"] = true.into();
@@ -391,7 +263,13 @@ fn status_json(address: &str, result: &StatusResult) -> Value {
             json
         }
         Err(error) => {
-            json!({ "address": address, "reachable": false, "detail": error.to_string(), "waiting_for": error.waiting_for() })
+            json!({
+                "address": address,
+                "reachable": false,
+                "detail": error.to_string(),
+                "waiting_for": error.waiting_for(),
+                "member": survey.member_at(address).map(json::member_status),
+            })
         }
     }
 }

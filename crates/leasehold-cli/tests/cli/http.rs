@@ -25,7 +25,7 @@ fn start(listen: &str, founders: &str, data_dir: &Path) -> (Process, String) {
 }
 
 /// The status and the body of an answer.
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -35,7 +35,7 @@ fn get(address: &str, path: &str) -> (u16, String) {
 }
 
 /// The current value of a metric, given with its labels and without `leasehold_`.
-fn metric(address: &str, name: &str) -> Option<f64> {
+pub(crate) fn metric(address: &str, name: &str) -> Option<f64> {
     let start = format!("leasehold_{name} ");
     get(address, "/metrics").1.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
 }

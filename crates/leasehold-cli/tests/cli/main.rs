@@ -66,6 +66,7 @@ mod sets;
 mod signal_exit;
 mod single_agent;
 mod stalled_guard;
+mod status;
 mod terminal;
 mod ticket_files;
 mod time_limits;

@@ -1,0 +1,65 @@
+//! [`ClusterHealth`]: whether a cluster grants, and how many failures it survives. It is public, and part of the wire format.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{MemberReport, MemberRole, RequestError, StatusReport};
+use crate::types::{NodeId, limits::CAUGHT_UP_LAG_MAX};
+
+/// How safe a cluster is, according to a leader that has a majority.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// How many more voters can fail at once, before the cluster loses its majority. Learners don't count.
+    pub failure_tolerance: usize,
+    /// The number of voters.
+    pub voters: usize,
+    /// How many of them answered the leader a moment ago, with a disk that works.
+    pub reachable_voters: usize,
+    /// How many of those have caught up with the leader's log.
+    pub caught_up_voters: usize,
+    /// The number of voters that the settings imply: the larger of `expect` and `voters_min`, at most `voters_max`, and rounded down to
+    /// an odd number. `None` if neither is set.
+    pub expected_voters: Option<usize>,
+    /// Whether a change of the voters is under way or may be due: also while the leader is new, a member stops, or the asked agent starts.
+    pub is_changing: bool,
+    /// For how long the cluster still grants nothing, because it waits for the leases of an older one. `None` if it grants.
+    pub grants_in: Option<Duration>,
+}
+
+impl ClusterHealth {
+    /// The [failure tolerance](Self::failure_tolerance) with all expected voters, or with all present ones if no number is expected.
+    #[must_use]
+    pub fn expected_failure_tolerance(&self) -> usize {
+        self.expected_voters.unwrap_or(self.voters).saturating_sub(1) / 2
+    }
+
+    /// What the leader's list of members and the status of an agent show. Every release has these two.
+    pub(crate) fn of_members(members: &[MemberReport], status: &StatusReport) -> Result<Self, RequestError> {
+        let voters = || members.iter().filter(|member| member.role != MemberRole::Learner);
+        let reachable = || voters().filter(|voter| voter.is_reachable(&status.timing));
+        let spare = reachable().count().checked_sub(voters().count() / 2 + 1);
+        // During a change, the list has the old voters, and the status also the new ones.
+        let latest: BTreeSet<NodeId> =
+            status.members.iter().filter(|it| it.voter).map(|it| it.node).collect();
+        Ok(Self {
+            failure_tolerance: spare.filter(|_| status.has_quorum).ok_or_else(Self::unknown)?,
+            voters: voters().count(),
+            reachable_voters: reachable().count(),
+            caught_up_voters: reachable()
+                .filter(|it| it.log_index > 0 && it.behind <= CAUGHT_UP_LAG_MAX)
+                .count(),
+            expected_voters: None,
+            is_changing: latest != voters().map(|voter| voter.node).collect(),
+            grants_in: None,
+        })
+    }
+
+    /// The answer of an agent without a majority. The cluster may work without that agent.
+    pub(crate) fn unknown() -> RequestError {
+        RequestError::Unavailable(
+            "the agent has no contact to a majority of the voters with working disks".into(),
+        )
+    }
+}

@@ -7,6 +7,14 @@ use super::{Agent, AgentBuilder, node::Node};
 use crate::{raft::ApplyListener, rpc::Call, runtime, types::NodeId};
 
 impl AgentBuilder {
+    /// Takes back the short `dead_after` of a simulation.
+    #[cfg(feature = "test-support")]
+    #[doc(hidden)]
+    pub fn default_dead_after(mut self) -> Self {
+        self.dead_after = None;
+        self
+    }
+
     /// Uses a simulated network and storage.
     pub(crate) fn backend(mut self, backend: Arc<dyn Backend>) -> Self {
         self.backends.backend = Some(backend);

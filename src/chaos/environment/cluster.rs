@@ -6,6 +6,9 @@ mod hints;
 #[cfg(feature = "test-support")]
 #[path = "tests/machine_events.rs"]
 mod machine_events;
+#[cfg(feature = "test-support")]
+#[path = "tests/new_address.rs"]
+mod new_address;
 mod process;
 
 use std::{

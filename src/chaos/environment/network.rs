@@ -21,6 +21,10 @@
 //! A message on its way belongs to the harness, so it outlives its sender. After its arrival it belongs to the
 //! receiving process: it waits while that is paused, and is lost when that ends.
 
+#[cfg(feature = "test-support")]
+#[path = "tests/moved_listener.rs"]
+mod moved_listener;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,

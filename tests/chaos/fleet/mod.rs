@@ -7,6 +7,8 @@
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
+//! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
+//! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
 //! | `name_services.rs` | short answers, and addresses that have gone to another fleet |
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
@@ -28,8 +30,10 @@ mod observer;
 mod older_clusters;
 mod returning;
 mod scaling;
+mod sleeping_peers;
 mod small_sizes;
 mod unlisted;
+mod votes_at_stops;
 mod wrong_clocks;
 
 /// The bugs that have a story here.

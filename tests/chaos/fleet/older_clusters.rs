@@ -89,7 +89,11 @@ fn founder_whose_clock_is_ahead_does_not_take_its_new_cluster_for_an_old_one() {
         assert_eq!(leader.status().role, MemberRole::Leader);
         fleet.apply(NemesisOp::Rejoin(CLIENT));
         fleet.sleep(10 * S).await;
-        assert!(leader.lease("orders.db").wait_at_most(S).acquire().await.is_err(), "it grants too early");
+        let refusal =
+            leader.lease("orders.db").wait_at_most(S).acquire().await.expect_err("it grants too early");
+        assert!(refusal.is_wait_for_older_leases() && !refusal.to_string().contains("majority"), "{refusal}");
+        let left = fleet.ready(1).await.cluster_health().await.unwrap().grants_in.unwrap();
+        assert!(left > S && left < LONG_TTL, "{left:?}");
     });
 }
 

@@ -1,0 +1,82 @@
+//! The votes of peers with data directories that stop in order.
+
+use leasehold::chaos::NemesisOp;
+
+use super::{
+    harness::{Fleet, Setup, Storage},
+    hints::create,
+};
+use crate::{
+    S,
+    seeds::{run_seeds, seeds},
+};
+
+fn tell(story: impl AsyncFn(&Fleet) + Sync) {
+    run_seeds(seeds(1, 50), |seed| Setup { seed, storage: Storage::Disks, bug: None }.run_with_hints(&story));
+}
+
+async fn create_five_that_keep_their_votes(fleet: &Fleet) {
+    (0..5).for_each(|peer| fleet.configure(peer, |builder| builder.voters_min(5)));
+    create(fleet, 5).await;
+    fleet.until(10 * S, "five voters", || (0..5).all(|peer| fleet.voters(peer).len() == 5)).await;
+}
+
+fn shuffled_peers(fleet: &Fleet) -> [usize; 5] {
+    let mut peers = [0, 1, 2, 3, 4];
+    peers.sort_by_cached_key(|_| fleet.random_below(1_000));
+    peers
+}
+
+#[test]
+fn any_three_of_five_restart_the_cluster_with_a_minimum_of_five_voters() {
+    tell(async |fleet| {
+        create_five_that_keep_their_votes(fleet).await;
+        let cluster = fleet.settled().await;
+        let evening = shuffled_peers(fleet);
+        for morning in [evening, shuffled_peers(fleet)] {
+            for peer in evening {
+                fleet.stop([peer]);
+                fleet.stopped().await;
+                fleet.sleep(S).await;
+            }
+            for peers in [&morning[..3], &morning[3..]] {
+                fleet.start(peers.iter().copied());
+                assert_eq!(fleet.settled().await, cluster);
+            }
+        }
+    });
+}
+
+#[test]
+fn dead_voters_stay_for_the_minimum_and_every_agent_knows_the_failure_tolerance() {
+    tell(async |fleet| {
+        create_five_that_keep_their_votes(fleet).await;
+        for (peer, tolerance) in [(0, Some(1)), (1, Some(0)), (2, None)] {
+            fleet.apply(NemesisOp::PowerLoss(peer));
+            // Longer than `dead_after` in the simulation.
+            fleet.sleep(10 * S).await;
+            for survivor in fleet.running() {
+                let health = fleet.ready(survivor).await.cluster_health().await.ok();
+                let figures =
+                    health.map(|it| (it.voters, it.failure_tolerance, it.expected_failure_tolerance()));
+                assert_eq!(figures, tolerance.map(|tolerance| (5, tolerance, 2)));
+            }
+        }
+    });
+}
+
+#[test]
+fn only_voter_of_two_peers_hands_its_vote_over_and_returns() {
+    tell(async |fleet| {
+        let cluster = create(fleet, 2).await;
+        for _ in 0..3 {
+            let [voter] = fleet.voters(0)[..] else { panic!("not one voter") };
+            fleet.stop([voter]);
+            fleet.stopped().await;
+            assert_eq!(fleet.voters(1 - voter), [1 - voter]);
+            assert_eq!(fleet.settled().await, cluster);
+            fleet.start([voter]);
+            assert_eq!(fleet.settled().await, cluster);
+        }
+    });
+}

@@ -64,7 +64,9 @@ fn voters_that_must_return_are_named_and_told_from_learners() {
     let [address] = free_addresses();
     let first = cluster.addresses()[0].clone();
     let args = ["agent", "--name", "spare", "--learner-only", "--listen", &address, "--join", &first];
-    let learner = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER));
+    let learner = Process::spawn(
+        leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(cluster.path("spare")),
+    );
     let both = format!("{first},{address}");
     assert_prints(&cluster.output(&[&WAIT[..], &["--connect", &both]].concat()), 0, "spare");
 

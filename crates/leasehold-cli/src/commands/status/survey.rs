@@ -130,6 +130,7 @@ impl Survey {
     /// The leader counts a voter for a moment after its end.
     fn discount_missing_voters(&mut self) {
         let present = self.members().filter(|member| member.voter && !self.is_missing(member)).count();
+        self.health.take_if(|health| present <= health.voters / 2);
         if let Some(health) = &mut self.health {
             health.reachable_voters = health.reachable_voters.min(present);
             health.caught_up_voters = health.caught_up_voters.min(present);

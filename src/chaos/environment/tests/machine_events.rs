@@ -29,7 +29,7 @@ impl Sim {
     /// If the disk has no cluster.
     pub async fn recover(&self, agent: usize) -> Result<ClusterId, Box<dyn Error>> {
         let disk = &self.cluster().0.disks[agent];
-        let name = AgentName::new(&format!("agent-{agent}"))?;
+        let name = AgentName::new(format!("agent-{agent}"))?;
         let old = disk.identity(&name, NodeId::default());
         let next = old.cluster_id.and_then(|cluster| cluster.next_generation(runtime::random_u64() as u32));
         let cluster = next.ok_or("the disk has no cluster")?;

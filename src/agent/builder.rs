@@ -47,7 +47,8 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
 /// | [`voters_max`](Self::voters_max) | 5 | the largest number of voters |
-/// | [`dead_after`](Self::dead_after) | 30 s | when an unreachable voter is replaced |
+/// | [`voters_min`](Self::voters_min) | at a stop: `expect`, or 3 | the number below which the voters don't shrink |
+/// | [`dead_after`](Self::dead_after) | 30 s; about 3 s if a learner is ready | when an unreachable voter loses its vote |
 /// | [`forget_after`](Self::forget_after) | 5 min | when an unreachable learner is removed |
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
 /// | [`ttl`](Self::ttl) | 10 s | the default ttl of leases |
@@ -66,7 +67,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`stream_network`](Self::stream_network) | TCP | the program's own network instead |
 ///
 /// Give all agents of a cluster the same `discover`, `expect`, `founders`, `timing`,
-/// `voters_max`, `dead_after`, `forget_after`, `allow` and
+/// `voters_max`, `voters_min`, `dead_after`, `forget_after`, `allow` and
 /// `permissions`.
 #[must_use = "call start() to start the agent"]
 #[derive(Clone)]
@@ -88,7 +89,8 @@ pub struct AgentBuilder {
     join: Vec<String>,
     learner_only: bool,
     voters_max: usize,
-    dead_after: Duration,
+    voters_min: Option<usize>,
+    pub(super) dead_after: Option<Duration>,
     forget_after: Duration,
     fixed_membership: bool,
     timing: Timing,
@@ -123,7 +125,8 @@ impl Default for AgentBuilder {
             join: Vec::new(),
             learner_only: false,
             voters_max: DEFAULT_VOTERS_MAX,
-            dead_after: DEFAULT_DEAD_AFTER,
+            voters_min: None,
+            dead_after: None,
             forget_after: DEFAULT_FORGET_AFTER,
             fixed_membership: false,
             timing: Timing::default(),
@@ -277,12 +280,30 @@ impl AgentBuilder {
         self
     }
 
-    /// How long a voter may be unreachable before the leader replaces it with a learner. At least ten times the longest
-    /// election timeout. The leader's setting applies.
+    /// The number below which the voters don't shrink when agents with data directories stop or die, from 1 to
+    /// [`voters_max`](Self::voters_max). With 5 on exactly five machines, any three of them can restart the cluster. The price is that
+    /// the last two grant nothing.
+    ///
+    /// Without it, stops leave [`expect`](Self::expect) voters, or three, and dead voters are removed whenever the others then
+    /// tolerate more failures. At a stop, the setting of the stopping agent applies, and otherwise the leader's.
+    ///
+    /// It doesn't hold back an agent that leaves or is removed, and an agent in memory leaves its fleet at each stop. It adds no voters:
+    /// they still grow only to odd numbers.
+    pub fn voters_min(mut self, voters: usize) -> Self {
+        self.voters_min = Some(voters);
+        self
+    }
+
+    /// How long a voter may be unreachable before the leader replaces it with a learner, or shrinks the voters. At least ten
+    /// times the longest election timeout. The leader's setting applies.
+    ///
+    /// Without this setting the time is 30 s, but a learner that has caught up replaces a silent voter sooner: after six of the longest
+    /// election timeouts (3.3 s), and at least 3 s. That takes 15 s if both have had several brief outages lately. A voter that still
+    /// answers, as with a hung disk, has the full 30 s.
     ///
     /// Hazard: with a short time, voters lose their vote when they restart. That costs a membership change, not safety.
     pub fn dead_after(mut self, span: Duration) -> Self {
-        self.dead_after = span;
+        self.dead_after = Some(span);
         self
     }
 

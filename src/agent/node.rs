@@ -10,6 +10,7 @@ use super::{
     events::history::HistoryLog,
     fleet::{older_leases, ttl_limit::TtlLimit},
     handover,
+    health::HealthReporter,
     lessor::{
         Lessor,
         leadership::{self, FirstGrant},
@@ -142,6 +143,15 @@ impl Node {
         });
     }
 
+    pub(super) fn health(&self) -> HealthReporter<'_> {
+        HealthReporter {
+            context: &self.context,
+            router: &self.router,
+            lessor: &self.lessor,
+            manager: &self.manager,
+        }
+    }
+
     pub(super) fn slowdowns(&self) -> Vec<Slowdown> {
         slowdowns::find(&self.context)
     }
@@ -264,9 +274,11 @@ impl Node {
     /// its leases.
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, lifecycle, .. } = &self.context;
+        // The recall already ends the leases with a grace period.
+        let mut had_leases = settings.renewer.has_entries();
         settings.renewer.recall_all(&LossReason::AgentStopped).await;
         lifecycle.transition_to_leaving();
-        let had_leases = settings.renewer.has_entries();
+        had_leases |= settings.renewer.has_entries();
         let releases = settings.renewer.end_all(&LossReason::AgentStopped);
         self.release_all(releases).await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;

@@ -114,6 +114,7 @@ impl From<&ConfigError> for CliError {
             ConfigFault::NoAdvertisedAddress { .. } => Some("--advertise"),
             ConfigFault::AllowWithoutTls => Some("LEASEHOLD_SECRET or --secret-file, or --tls-ca, --tls-cert and --tls-key"),
             ConfigFault::VotersMax { .. } => Some("--voters-max"),
+            ConfigFault::VotersMin { .. } => Some("--voters-min or --voters-max"),
             ConfigFault::DeadAfter { .. } => Some("--dead-after and --forget-after"),
             ConfigFault::MemoryTtl { .. } => Some("--data-dir, --ttl or --memory-ttl-max"),
             ConfigFault::Duration { setting: "memory_ttl_max", .. } => Some("--memory-ttl-max"),
@@ -230,6 +231,10 @@ impl From<AcquireError> for CliError {
                 ),
             ),
             AcquireError::TimedOut { .. } => Self::with_exit_code(NOT_ACQUIRED, error),
+            _ if error.is_wait_for_older_leases() => Self::with_exit_code(
+                UNAVAILABLE,
+                format!("{error}; wait for that: `leasehold status` shows the time left"),
+            ),
             AcquireError::Unavailable { .. } | AcquireError::Unknown { .. } => {
                 Self::with_exit_code(UNAVAILABLE, format!("{error}; {}", if_lost_for_good!()))
             }

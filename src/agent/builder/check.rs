@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::AgentBuilder;
+use super::{AgentBuilder, DEFAULT_DEAD_AFTER};
 use crate::{
     admission::Admission,
     agent::{
@@ -27,6 +27,8 @@ use crate::{
 
 /// The shortest allowed `dead_after`, in multiples of the longest election timeout.
 const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
+/// Without `dead_after`, a learner replaces a voter that is silent for this many of the longest election timeouts.
+const REPLACE_AFTER_ELECTION_TIMEOUTS: u32 = 6;
 
 impl AgentBuilder {
     /// Splits the texts that have several addresses. Only the network knows whether a comma separates any.
@@ -87,8 +89,12 @@ impl AgentBuilder {
             is_standby: false.into(),
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
+                voters_min: self.voters_min,
                 reachable_within: timing.reachable_within(),
-                dead_after: self.dead_after,
+                replace_after: self
+                    .dead_after
+                    .unwrap_or(timing.election_timeout_max * REPLACE_AFTER_ELECTION_TIMEOUTS),
+                dead_after: self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER),
                 forget_after: self.forget_after,
             },
             fixed_membership: self.fixed_membership,
@@ -279,6 +285,18 @@ impl AgentBuilder {
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
         }
+        match self.voters_min {
+            Some(voters_min) if !(1..=self.voters_max).contains(&voters_min) => {
+                faults.push(ConfigFault::VotersMin { voters_min, voters_max: self.voters_max });
+            }
+            Some(_) if !self.learner_only && (self.leaves_on_stop || !self.backends.is_durable()) => {
+                tracing::warn!(
+                    "--voters-min (AgentBuilder::voters_min) can't keep the vote of this agent over a stop; give the agent a data \
+                 directory, and no --leave-on-stop"
+                )
+            }
+            _ => {}
+        }
     }
 
     /// The timing, and the longest ttl if there is one.
@@ -287,7 +305,8 @@ impl AgentBuilder {
         let ttl_max = self.ttl_max.or(self.expect.map(|_| memory_ttl_max));
         let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
         let timing = Timing { ttl, memory_ttl_max, ..self.timing };
-        let (dead_after, forget_after) = (self.dead_after, self.forget_after);
+        let dead_after = self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER);
+        let forget_after = self.forget_after;
         let min = timing.election_timeout_max.saturating_mul(DEAD_AFTER_ELECTION_TIMEOUTS_MIN);
         if dead_after < min || dead_after > forget_after {
             faults.push(ConfigFault::DeadAfter { dead_after, min, forget_after });

@@ -15,6 +15,7 @@
 //! moment, nor while the leader has no contact to a quorum. The silence of a member counts from the start of the
 //! observation, or from the moment when the leader first saw this member.
 
+mod outages;
 mod stops;
 mod view;
 
@@ -29,6 +30,7 @@ use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::stops::Handover;
 use self::{
+    outages::Outages,
     stops::Stopping,
     view::{MembershipView, Observation},
 };
@@ -65,6 +67,7 @@ pub(crate) struct MembershipManager {
     /// Locked during a change.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
+    outages: Mutex<BTreeMap<NodeId, Outages>>,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// The addresses of those of them that discovery no longer lists.
@@ -93,6 +96,7 @@ impl MembershipManager {
             is_fixed: settings.fixed_membership,
             change_lock: Arc::default(),
             observation: Mutex::default(),
+            outages: Mutex::default(),
             unreachable: Mutex::default(),
             unlisted: Mutex::default(),
             stopping: Mutex::default(),
@@ -434,8 +438,22 @@ impl MembershipManager {
         .await
     }
 
+    /// Whether this leader is changing the voters, is about to, or can't tell yet.
+    pub(crate) fn may_change_voters(&self) -> bool {
+        let membership = self.consensus.membership();
+        let is_at_rest = |view: MembershipView| {
+            view.cluster_view(self)
+                .next_change()
+                .is_none_or(|it| it.promote.is_empty() && it.demote.is_empty())
+        };
+        membership.is_joint
+            || !membership.is_committed
+            || self.stopping_members(&membership).iter().any(|node| membership.members.contains_key(node))
+            || !self.is_fixed && !self.view().is_ok_and(is_at_rest)
+    }
+
     /// Lists the members with the state of their replication. Only the leader knows it.
-    fn list_members(&self) -> Result<Vec<MemberReport>, RequestError> {
+    pub(crate) fn list_members(&self) -> Result<Vec<MemberReport>, RequestError> {
         let leadership = self.consensus.leadership();
         if !leadership.is_leader {
             return Err(not_leader(&leadership));

@@ -18,4 +18,4 @@ mod goldens;
 #[cfg(test)]
 mod lifecycle;
 #[cfg(test)]
-mod planner;
+pub(super) mod planner;

@@ -112,10 +112,12 @@ def main() -> None:
         try:
             agent.command("memory-budget", "300")
             agent.create_every_kind("snapshot")
-            with ThreadPoolExecutor(16) as pool:
-                list(pool.map(agent.write_two_entries, range(10_100)))
-            while not any((folder / "data/snapshots").iterdir()):
-                time.sleep(0.2)
+            # Commands can share a log entry, so their number doesn't say when the snapshot comes.
+            written = 0
+            with ThreadPoolExecutor(4) as pool:
+                while not any((folder / "data/snapshots").iterdir()):
+                    list(pool.map(agent.write_two_entries, range(written, written + 200)))
+                    written += 200
             agent.create_every_kind("log")
             names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
             reports = {

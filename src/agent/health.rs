@@ -33,6 +33,11 @@ impl HealthReporter<'_> {
             _ => return Err(ClusterHealth::unknown()),
         };
         health.expected_voters = health.expected_voters.or(settings.expected_voters());
+        let conflict = settings.belonging().conflict();
+        match conflict {
+            Some(other) if other.has_same_origin(self.context.cluster) => health.rival_generation = conflict,
+            _ => health.second_cluster = health.second_cluster.or(conflict),
+        }
         health.is_changing |= !lifecycle.is_running();
         Ok(health)
     }

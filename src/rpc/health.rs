@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{MemberReport, MemberRole, RequestError, StatusReport};
-use crate::types::{NodeId, limits::CAUGHT_UP_LAG_MAX};
+use crate::types::{ClusterId, NodeId, limits::CAUGHT_UP_LAG_MAX};
 
 /// How safe a cluster is, according to a leader that has a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,12 @@ pub struct ClusterHealth {
     pub is_changing: bool,
     /// For how long the cluster still grants nothing, because it waits for the leases of an older one. `None` if it grants.
     pub grants_in: Option<Duration>,
+    /// Another generation of this cluster that has a quorum too, after a disaster recovery. A name can have a holder in each, until an
+    /// operator stops one of them.
+    pub rival_generation: Option<ClusterId>,
+    /// With founders, or members to join: a working cluster that shares an address with this one. The founders may have formed it after a
+    /// loss of their data, or it may be that of another deployment.
+    pub second_cluster: Option<ClusterId>,
 }
 
 impl ClusterHealth {
@@ -53,6 +59,8 @@ impl ClusterHealth {
             expected_voters: None,
             is_changing: latest != voters().map(|voter| voter.node).collect(),
             grants_in: None,
+            rival_generation: None,
+            second_cluster: None,
         })
     }
 

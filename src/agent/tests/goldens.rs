@@ -175,6 +175,8 @@ fn queries_have_their_golden_encodings() {
         caught_up_voters: 3,
         expected_voters: Some(7),
         is_changing: true,
+        rival_generation: Some(cluster()),
+        second_cluster: None,
         grants_in: Some(delay),
     };
     let replies = [

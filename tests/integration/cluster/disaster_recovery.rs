@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use leasehold::{
-    Agent, ChangeKind, Client, LossReason, MemberRole, RecoverError, StartError, Token,
+    Agent, ChangeKind, Client, LossReason, MemberRole, RecoverError, Token,
     disaster_recovery::{self, Holders, Recovery},
 };
 
@@ -142,29 +142,22 @@ async fn recovered_agent_keeps_its_leases_and_other_agents_join_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovered_cluster_and_old_majority_stay_separate() {
-    let StoppedCluster { mut cluster, survivor, .. } = stop_survivor_first().await;
+async fn recovered_cluster_and_old_majority_stay_separate_while_both_have_a_quorum() {
+    let StoppedCluster { cluster, survivor, .. } = stop_survivor_first().await;
     let dir = cluster.data_dir(survivor).unwrap();
-    let backup = dir.parent().unwrap().join("backup");
-    copy_directory(&dir, &backup);
     let recovered = recover(&dir).await;
-    let one = with_timeout("the survivor to start", cluster.builder(survivor).start()).await.unwrap();
     let old: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
-    // A single old member finds no leader, and learns of the recovery from the recovered agent.
-    let refused = with_timeout("the refusal", cluster.builder(old[0]).start()).await.unwrap_err();
-    assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
-    let id = recovered.cluster.to_string();
-    for part in ["to generation 0", "generation 1", &id, "move its data directory away"] {
-        assert!(refused.to_string().contains(part), "{part:?} is missing: {refused}");
-    }
-    // Two old members are a majority of the old cluster, so they continue it.
+    // Two old members are a majority of the old cluster. They continue it, because the recovered agent doesn't run yet.
     let starts = old.iter().map(|n| cluster.builder(*n).start());
     let again =
         with_timeout("the old majority to start", futures_util::future::try_join_all(starts)).await.unwrap();
     assert!(again.iter().all(|agent| agent.status().cluster.generation() == 0));
     let old_lease = with_timeout("a grant by the old majority", again[0].acquire("x")).await.unwrap();
+    let old_token = old_lease.token();
+    old_lease.release().await.unwrap();
+    let one = with_timeout("the survivor to start", cluster.builder(survivor).start()).await.unwrap();
     let new_lease = with_timeout("a grant by the recovered agent", one.acquire("x")).await.unwrap();
-    assert!(new_lease.token() > old_lease.token(), "a fence must refuse the old cluster's holder");
+    assert!(new_lease.token() > old_token, "a fence must refuse the old cluster's holder");
     // A client with addresses of both clusters connects to the recovered one.
     let addresses = [&cluster.addresses[survivor], &cluster.addresses[old[0]]];
     let client = Client::builder("c").agents(addresses).connect().await.unwrap();
@@ -178,12 +171,27 @@ async fn recovered_cluster_and_old_majority_stay_separate() {
     let _ = client.lease("y").wait_at_most(Duration::from_secs(10)).acquire().await.unwrap();
     assert_eq!(client.status().await.unwrap().cluster, recovered.cluster);
     client.close().await;
-    drop((old_lease, new_lease));
-    one.shutdown().await;
-    for agent in &again {
+    drop(new_lease);
+    // Without a quorum, that member follows the recovery. The other one does so at its start.
+    wait_until("the last old member to follow", || again[0].status().cluster == recovered.cluster).await;
+    let last = with_timeout("the other old member", cluster.builder(old[1]).start()).await.unwrap();
+    assert_eq!(last.status().cluster, recovered.cluster);
+    for n in old {
+        let mut files = std::fs::read_dir(cluster.data_dir(n).unwrap()).unwrap();
+        assert!(files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with("before-member-")));
+    }
+    for agent in [&one, &again[0], &last] {
         agent.shutdown().await;
     }
-    // With its data directory from before the recovery, the survivor is a member of the old cluster again.
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn survivor_returns_to_the_old_cluster_with_its_directory_from_before_the_recovery() {
+    let StoppedCluster { mut cluster, survivor, .. } = stop_survivor_first().await;
+    let dir = cluster.data_dir(survivor).unwrap();
+    let backup = dir.parent().unwrap().join("backup");
+    copy_directory(&dir, &backup);
+    recover(&dir).await;
     std::fs::rename(&dir, dir.with_extension("recovered")).unwrap();
     std::fs::rename(&backup, &dir).unwrap();
     cluster.start_all().await;
@@ -192,7 +200,7 @@ async fn recovered_cluster_and_old_majority_stay_separate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_recovery_starts_a_generation_that_refuses_older_members() {
+async fn each_recovery_starts_a_generation_that_older_members_follow() {
     let mut cluster = Cluster::new_durable(1);
     // A client with longer leases than this looks for a new cluster. Otherwise only its next renewal would meet one.
     cluster.timing.memory_ttl_max = Duration::from_millis(1);
@@ -221,9 +229,10 @@ async fn each_recovery_starts_a_generation_that_refuses_older_members() {
         let recovered = recover(&dir).await;
         assert_eq!(recovered.cluster.generation(), generation);
         let again = with_timeout("the recovered agent", cluster.builder(0).start()).await.unwrap();
-        let refused =
-            with_timeout("the refusal", joining_agent(folder.path(), &address).start()).await.unwrap_err();
-        assert!(refused.to_string().contains(&format!("generation {generation}")), "{refused}");
+        let member =
+            with_timeout("the older member", joining_agent(folder.path(), &address).start()).await.unwrap();
+        assert_eq!(member.status().cluster, recovered.cluster);
+        member.shutdown().await;
         let lease = with_timeout("a grant", again.acquire("x")).await.unwrap();
         assert!(lease.token() > last);
         // The client follows, and loses its lease, although the recovered directory contains it.
@@ -239,7 +248,8 @@ async fn each_recovery_starts_a_generation_that_refuses_older_members() {
     let again = with_timeout("the recovered agent", cluster.builder(0).start()).await.unwrap();
     let empty = tempfile::tempdir().unwrap();
     let new = with_timeout("the new member", joining_agent(empty.path(), &address).start()).await.unwrap();
-    wait_until("the local replica", || new.status().members.len() == 2).await;
+    wait_until("the local replica", || new.status().members.iter().any(|it| it.node == new.status().node))
+        .await;
     new.shutdown().await;
     again.shutdown().await;
 }

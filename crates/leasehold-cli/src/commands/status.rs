@@ -4,8 +4,6 @@ mod summary;
 mod survey;
 mod wait;
 
-use std::collections::BTreeSet;
-
 use chrono::Datelike as _;
 use leasehold::{
     MemberStatus, ReadError, StatusReport, http::json, limits::TLS_EXPIRY_WARNING, look_alike::escape,
@@ -33,7 +31,7 @@ pub(crate) async fn status(StatusArgs { wait, query }: StatusArgs) -> Result<(),
     print_survey(&survey, query.json)?;
     match survey.failure {
         Some(failure) => Err(failure.error),
-        None => check_health(&survey.asked, &survey.results),
+        None => check_health(&survey),
     }
 }
 
@@ -77,11 +75,9 @@ fn describe_cut_off(status: &StatusReport) -> String {
     )
 }
 
-/// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs.
-fn check_health(
-    asked_addresses: &BTreeSet<String>,
-    results: &[(String, StatusResult)],
-) -> Result<(), CliError> {
+/// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs or is its rival.
+fn check_health(survey: &Survey) -> Result<(), CliError> {
+    let Survey { asked: asked_addresses, results, .. } = survey;
     let statuses = || statuses(results);
     let has_quorum = |status| has_quorum(status, results);
     let asked: Vec<&StatusReport> = statuses()
@@ -102,11 +98,17 @@ fn check_health(
             format!("{} (generation {})", status.cluster, status.cluster.generation())
         };
         return Err(CliError::new(format!(
-            "agent {} belongs to cluster {}, but agent {} to {}; if the cluster was recovered by force, stop the agents of the earlier generation at once; otherwise, give only addresses of one cluster",
+            "agent {} belongs to cluster {}, but agent {} to {}; if the cluster was recovered by force, stop the agents of the earlier generation at once, or those of the recovery if it was a rehearsal; otherwise, give only addresses of one cluster",
             one.agent,
             describe(one),
             other.agent,
             describe(other),
+        )));
+    }
+    if let Some(rival) = survey.health.as_ref().and_then(|health| health.rival_generation) {
+        return Err(CliError::new(format!(
+            "split brain after a disaster recovery: the rival cluster {rival} (generation {}) has a quorum too; if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier generation, and then start them again",
+            rival.generation()
         )));
     }
     if asked.iter().any(|status| status.is_healthy() && has_quorum(status)) {

@@ -93,7 +93,7 @@ async fn plain_founders_form_a_second_cluster(site: &Site<'_>) {
     let cluster = site.form(&[0]).await;
     site.observer(|observer| observer.allows_two_clusters = true);
     site.boot_early(&joined).await;
-    site.sleep(20 * S).await; // SAY_SECOND
+    site.all_report(|health| health.second_cluster).await;
     site.wipe(joined);
     site.boot_early(&joined).await;
     assert_eq!(site.settled().await, cluster);
@@ -156,7 +156,7 @@ pub(super) async fn rivals(site: &Site<'_>) {
     site.switch_off(&[recovered]).await;
     let new_cluster = site.recover(recovered).await.unwrap();
     site.boot_early(&[recovered]).await;
-    site.sleep(20 * S).await; // SAY_RIVAL
+    site.all_report(|health| health.rival_generation).await;
     let restarted = site.pick(&old);
     site.apply(NemesisOp::Crash(restarted));
     site.boot_early(&[restarted]).await;

@@ -3,7 +3,7 @@
 use std::{ops::Deref, time::Duration};
 
 use futures_util::future::join_all;
-use leasehold::{ClusterId, NodeId, chaos::NemesisOp, errors::InitError};
+use leasehold::{ClusterId, NodeId, chaos::NemesisOp, errors::InitError, members::ClusterHealth};
 
 use super::Source;
 use crate::{
@@ -114,6 +114,23 @@ impl<'a> Site<'a> {
 
     pub(super) fn nodes(&self, agents: &[usize]) -> Vec<NodeId> {
         agents.iter().map(|agent| self.agent(*agent).unwrap().status().node).collect()
+    }
+
+    /// Waits until each running agent names another cluster in its health.
+    pub(super) async fn all_report(&self, other: fn(ClusterHealth) -> Option<ClusterId>) {
+        let reports = self.running().into_iter().map(async |agent| {
+            let handle = self.ready(agent).await;
+            loop {
+                let handle = handle.clone();
+                let health =
+                    self.spawn_on(agent, async move { handle.cluster_health().await }).await.unwrap();
+                if health.ok().and_then(other).is_some() {
+                    return;
+                }
+                self.sleep(S).await;
+            }
+        });
+        self.within(30 * S, "all agents name the other cluster", join_all(reports)).await;
     }
 
     /// Waits until each of these agents gives this as the reason why it waits, or has not started.

@@ -69,7 +69,12 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
             counted(health.failure_tolerance, "failure")
         )
     });
-    health.grants_in.map(describe_wait).into_iter().chain(too_few).collect()
+    let second = health.second_cluster.map(|cluster| {
+        format!(
+            "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their data, stop the agents of the older cluster"
+        )
+    });
+    health.grants_in.map(describe_wait).into_iter().chain(too_few).chain(second).collect()
 }
 
 /// For agents without a majority. During a change, both the old and the new voters are listed as voters.

@@ -44,7 +44,7 @@ async fn look(connector: &Connector) -> (Survey, Result<(), String>) {
 }
 
 async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Result<(), String> {
-    check_health(&survey.asked, &survey.results).map_err(|error| error.message().to_owned())?;
+    check_health(survey).map_err(|error| error.message().to_owned())?;
     check_voters(survey.health.as_ref().ok_or_else(|| summary::answer(survey))?)?;
     // mDNS also lists peers that have gone to sleep.
     let given = if connector.uses_lan() { client.addresses().to_vec() } else { client.hosts() };

@@ -24,12 +24,12 @@
 //!    clock is behind the last token in this directory, the clock is or was wrong. Then the recovery needs a start from
 //!    the operator ([`Recovery::tokens_above`]).
 //! 3. **Old members don't mix with new ones.** The id of the cluster gets the next [generation](ClusterId::generation).
-//!    Agents of different generations refuse to talk to each other, and the error names the older one. To bring an old
-//!    agent back, move its data directory away. It then joins as a new member.
+//!    Agents of different generations refuse to talk to each other, and the error names the older one. An old agent
+//!    whose settings lead it to the new generation keeps its data aside, and joins as a new member.
 //! 4. **Old requests have no effect,** and watchers notice that they missed changes. `state_machine/disaster_recovery.rs`
 //!    explains both.
 //!
-//! **If the majority was not lost after all,** it continues as the old generation when it comes back. Then there are
+//! **If the majority was not lost after all,** it continues as the old generation if it can't reach the new one at its start. Then there are
 //! two clusters, and a name can have a holder in each. Only a protected resource that checks tokens is safe: after a
 //! token of the new cluster, it refuses those of the old one. So be sure that the majority can't come back.
 //!
@@ -231,7 +231,7 @@ fn accept_copy_boxed(path: PathBuf) -> BoxFuture<'static, Result<(), RecoverErro
 /// **Danger.** Makes the stopped agent of this data directory the only member of a new cluster, which continues the old
 /// one. Read the [module documentation](self) first: it describes the risks.
 ///
-/// After that, start the agent as before, and let the others join with empty directories.
+/// After that, start the agent as before, and then the others, which join it.
 ///
 /// Needs a tokio runtime with time enabled. The directory is locked during the recovery. Dropping the future while it
 /// waits for old leases changes nothing. After the wait, the directory then has either its old or its new content.

@@ -304,3 +304,21 @@ fn new_cluster_has_the_newest_format_from_its_first_entry() {
         Sim::builder().agents(agents).run(script).unwrap();
     }
 }
+
+#[test]
+fn ttl_max_of_founders_in_memory_counts_from_the_first_grant_and_their_wait_covers_it() {
+    for agents in [1, 3] {
+        let script = async |sim: Sim| {
+            for agent in 0..agents {
+                sim.configure(agent, |builder| builder.ttl_max(12 * S));
+                sim.nemesis(NemesisOp::Restart(agent));
+            }
+            let client = sim.client(agents, "client").connect_within(30 * S).connect().await.unwrap();
+            let _lease = client.lease("allowed").ttl(12 * S).acquire().await.unwrap();
+            assert!(sim.now() > 12 * S, "{:?}", sim.now());
+            let refused = client.lease("longer").ttl(13 * S).acquire().await.unwrap_err();
+            assert!(refused.to_string().contains("the longest in this cluster is 12s"), "{refused}");
+        };
+        Sim::builder().agents(agents).spares(1).in_memory().start_no_agents().run(script).unwrap();
+    }
+}

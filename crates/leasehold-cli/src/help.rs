@@ -473,7 +473,7 @@ Example:
 pub(crate) const RECOVER: &str = "\
 The directory becomes a cluster of one agent, with the leases and queues that it
 contains. Changes that only the lost members had are lost. Start the agent as
-before, then let others join it with empty directories.
+before, then the others. They keep their old data aside, and join it.
 
 Two dangers:
   - If the lost majority comes back, there are two clusters, and each may grant

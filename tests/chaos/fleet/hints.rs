@@ -198,3 +198,34 @@ fn newer_cluster_of_strangers_among_the_hints_is_neither_joined_nor_replaces_our
         fleet.assert_nothing_lost().await;
     });
 }
+
+#[test]
+fn recovered_cluster_waits_only_for_the_leases_that_the_old_one_has_granted_since() {
+    for has_granted_since in [false, true] {
+        tell(Storage::Disks, async |fleet| {
+            fleet.observer(|observer| observer.allows_two_clusters = true);
+            for agent in 0..3 {
+                fleet.configure(agent, |builder| builder.ttl_max(40 * S));
+                fleet.delay_hints(agent, 0);
+            }
+            create(fleet, 3).await;
+            let client = fleet.connect(CLIENT).await;
+            let long_lease = async |name: &str| client.lease(name).ttl(40 * S).acquire().await.unwrap();
+            let _before = long_lease("before").await;
+            fleet.sleep(S).await;
+            fleet.apply(NemesisOp::PowerLoss(0));
+            let cluster = fleet.recover(0).await.unwrap();
+            fleet.sleep(S).await;
+            let since = if has_granted_since { Some(long_lease("orders.db").await) } else { None };
+            fleet.sleep(S).await;
+            fleet.apply(NemesisOp::Isolate(CLIENT));
+            fleet.start(0..3);
+            let has_joined = |agent| fleet.agent(agent).is_some_and(|it| it.status().cluster == cluster);
+            fleet.until(20 * S, "all join the recovered cluster", || (0..3).all(has_joined)).await;
+            let agent = fleet.ready(0).await;
+            let limit = if has_granted_since { 45 * S } else { 15 * S };
+            let _new = fleet.within(limit, "a grant", agent.acquire("orders.db")).await.unwrap();
+            assert!(since.is_none_or(|lease| lease.check().is_err()), "two holders");
+        });
+    }
+}

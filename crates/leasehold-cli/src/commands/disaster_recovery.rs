@@ -146,7 +146,7 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
         "recovered: the cluster is now {cluster}, generation {generation}\n\
          new tokens are larger than {}\n\
          the old content is in {:?}\n\
-         Next: start agent {} as before, then start the others with empty directories and --join {}",
+         Next: start agent {} as before, then the others, which keep their old data aside and join it; if their settings don't lead to it, give them --join {}",
         recovered.tokens_above, recovered.old_content, survey.agent, recovered.address
     ))
 }

@@ -95,16 +95,26 @@ fn status_fails_if_the_lost_majority_comes_back() {
     let args = ["--data-dir", dir, "--holders-gone", "--yes", "--cluster", &id];
     let recovered = output(&[&["disaster-recovery", "recover"], &args[..]].concat());
     assert_eq!(recovered.code, 0, "{recovered:?}");
-    cluster.start_all();
+    // The old majority gets its quorum before it can find the recovered agent.
+    cluster.spawn_agent(1);
+    cluster.restart(2);
+    cluster.restart(0);
     for order in [[0, 1, 2], [1, 0, 2]] {
         let connect = order.map(|index: usize| cluster.addresses()[index].as_str()).join(",");
         let status = output(&["status", "--connect", &connect]);
         let explains = status.stderr.contains("generation 0") && status.stderr.contains("generation 1");
         assert!(status.code == 1 && explains && !status.stdout.contains("no answer"), "{status:?}");
     }
-    // The recovered cluster itself is healthy.
-    let status = output(&["status", "--connect", &cluster.addresses()[0]]);
-    assert_eq!(status.code, 0, "{status:?}");
+    for index in 0..3 {
+        wait_for("the error in the log", || cluster.log(index).contains("split brain").then_some(()));
+    }
+    output(&["status", "--connect", &cluster.addresses()[0]]).assert(1, &["rival", "generation 0"]);
+
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.spawn_agent(1);
+    cluster.restart(2);
+    cluster.output(&["status", "--wait", "50s"]).assert(0, &[]);
 }
 
 /// After a crash at any moment, the directory has the old or the new content.

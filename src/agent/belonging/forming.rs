@@ -191,14 +191,16 @@ impl Newcomer<'_> {
             all.into_iter().partition(|it| matches!(it.verdict, Verdict::Ours | Verdict::Unconfirmed));
         others.retain(|it| it.verdict == Verdict::Plausible);
         let mut clusters = if vouched.is_empty() { others } else { vouched };
+        // The rehearsal of a recovery may only have called this agent.
+        let in_source: Vec<ClusterId> =
+            clusters.iter().filter(|it| it.is_in_source).map(|it| it.known.id).collect();
+        clusters.retain(|it| {
+            it.is_in_source
+                || self.view.round.former_cluster == Some(it.known.id)
+                || !in_source.iter().any(|other| other.has_same_origin(it.known.id))
+        });
         if has_rivals(&clusters) {
-            // The rehearsal of a recovery may only have called this agent.
-            if clusters.iter().any(|it| it.is_in_source) {
-                clusters.retain(|it| it.is_in_source);
-            }
-            if has_rivals(&clusters) {
-                return Some(Decision::Wait(wait_for_rivals(&clusters)));
-            }
+            return Some(Decision::Wait(wait_for_rivals(&clusters)));
         }
         if let Some(wait) = wait_for_provisional(&clusters) {
             return Some(Decision::Wait(wait));
@@ -402,7 +404,7 @@ impl Newcomer<'_> {
 }
 
 /// Whether two generations of one cluster have a leader.
-fn has_rivals(clusters: &[SeenCluster<'_>]) -> bool {
+pub(super) fn has_rivals(clusters: &[SeenCluster<'_>]) -> bool {
     let working = || clusters.iter().filter(|it| it.known.has_leader).map(|it| it.known.id);
     working().any(|one| working().any(|other| one != other && one.has_same_origin(other)))
 }

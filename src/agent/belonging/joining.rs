@@ -46,7 +46,7 @@ impl Joining {
         let successor = context.successor.take();
         match commitment {
             Commitment::Member => context.proceed(),
-            _ if context.rules.has_discovery() => Seeking::enter(context),
+            _ if context.rules.has_discovery() => Seeking::enter(context, successor),
             Commitment::Promised { is_coordinator: false } => context.proceed(),
             // It may not have all promises yet.
             Commitment::Promised { is_coordinator: true } => Self::agree(context),
@@ -90,8 +90,9 @@ impl Joining {
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
         let can_start_over = context.rules.can_forget(false);
         match event {
-            Event::Agreed { are_all_in_memory } => {
-                context.stance.may_give_way = are_all_in_memory && context.rules.list == ListKind::Hints;
+            Event::Agreed { are_all_in_memory, has_older_release } => {
+                context.stance.may_give_way =
+                    are_all_in_memory && !has_older_release && context.rules.list == ListKind::Hints;
                 context.proceed()
             }
             // The other founders have the same list and a cluster. So this founder has lost its data, or keeps none.

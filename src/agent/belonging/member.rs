@@ -115,7 +115,10 @@ impl Membership {
             }
             _ if node.has_leader => {
                 reports.extend(
-                    succession::later_generations(view, cluster).iter().map(succession::report_to_generation),
+                    succession::later_generations(view, cluster)
+                        .iter()
+                        .filter(|it| it.known.tokens_above.is_some())
+                        .map(succession::report_to_generation),
                 );
             }
             _ => {}

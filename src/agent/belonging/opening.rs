@@ -26,6 +26,8 @@ use crate::{
 
 /// A data directory goes on after this time, also if new hints keep coming.
 const SETTLING_MAX: Duration = Duration::from_secs(30);
+/// A cluster that may have replaced the stored one counts for this many of the longest election timeouts after its last answer.
+const SUCCESSOR_ELECTIONS: u32 = 20;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Step {
@@ -53,6 +55,8 @@ pub(super) struct Opening {
     check: Option<CopyCheck>,
     unsettled: Streak,
     recovery: RecoveryWatch,
+    /// Since a cluster that may have replaced the stored one has answered.
+    successor_silence: Option<Streak>,
 }
 
 impl Opening {
@@ -157,6 +161,10 @@ impl Opening {
         let mut newer = succession::newer_clusters(view, stored);
         newer.retain(|it| it.verdict != Verdict::Plausible && !(it.is_provisional && has_leader));
 
+        if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|it| !it.is_provisional) {
+            self.successor_silence = Some(Streak::since(context.now));
+        }
+
         if let Some(loss) = succession::replacement(&newer) {
             return Some(Obstacle::Lost(loss, Vec::new()));
         }
@@ -176,7 +184,11 @@ impl Opening {
             return Some(Obstacle::Lost(Loss::NeverFormed, Vec::new()));
         }
         if newer.is_empty() {
-            return None;
+            let silence = self.successor_silence.as_mut()?.length(context.now);
+            let what = "waiting for another answer of a cluster that may have replaced the one in this data directory";
+            return (!has_leader
+                && silence < context.rules.timing.election_timeout_max * SUCCESSOR_ELECTIONS)
+                .then(|| Obstacle::Wait(Wait::new(what, "this ends by itself", round.silent.clone())));
         }
         Some(Obstacle::Wait(succession::wait_for_provisional(&newer).unwrap_or_else(|| {
             Wait::new(
@@ -196,6 +208,7 @@ impl Opening {
     fn handle_check(&mut self, context: &mut Context, mut answers: CheckAnswers) -> Transition {
         if let Some(stored) = answers.outdated.take().filter(|_| self.stored.is_none()) {
             self.set_stored(context, stored);
+            self.successor_silence = Some(Streak::since(context.now));
             self.step = Step::Looking;
             context.ask(Pause::None, Question::Meet);
             return None;

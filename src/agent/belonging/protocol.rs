@@ -41,6 +41,8 @@ pub(crate) enum Event {
     /// The founders have a plan.
     Agreed {
         are_all_in_memory: bool,
+        /// Whether one of them knows no provisional clusters.
+        has_older_release: bool,
     },
     NotAgreed {
         error: StartError,

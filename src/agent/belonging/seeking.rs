@@ -11,16 +11,18 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, State, Streak, Transition,
-    forming::{Decision, Founders, Founding, Newcomer},
+    forming::{Decision, Founders, Founding, Newcomer, has_rivals},
     joining::Joining,
     kinship::{Kinship, Verdict, View},
     protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question, Wait},
+    succession::LEADERLESS_ELECTIONS,
 };
 use crate::{
     agent::{membership::manager::timing_difference, progress_log::Failures},
     error::StartError,
     rpc::InitReply,
     runtime::injected_bug::injected,
+    types::ClusterId,
 };
 
 /// The pause of a founder whom another one has told of a cluster. The rounds find that cluster, too.
@@ -36,13 +38,18 @@ pub(super) struct Seeking {
     steady: Streak,
     /// Whether it lets another agent with a command go first.
     steps_back: bool,
+    /// The cluster for which the agent has given up its own.
+    successor: Option<ClusterId>,
+    /// Since it has known of two clusters. One election, or one missed answer, must not make it join the wrong one.
+    doubt: Option<Streak>,
 }
 
 impl Seeking {
-    pub(super) fn enter(context: &mut Context) -> Transition {
+    pub(super) fn enter(context: &mut Context, successor: Option<ClusterId>) -> Transition {
         context.ask_only(Question::Promise);
         context.ask(Pause::None, Question::Meet);
-        Some(State::Seeking(Self::default()))
+        let doubt = successor.map(|_| Streak::since(context.now));
+        Some(State::Seeking(Self { successor, doubt, ..Self::default() }))
     }
 
     pub(super) fn handle_command(&self, context: &mut Context) {
@@ -144,7 +151,20 @@ impl Seeking {
         };
         context.stance.listed =
             own.listed.clone().filter(|_| round.listing.is_complete() || newcomer.is_ready_to_form());
-        newcomer.decide()
+        let decision = newcomer.decide();
+        if matches!(decision, Decision::Wait(_)) && has_rivals(&view.clusters()) {
+            self.doubt = Some(Streak::since(context.now));
+        }
+        self.doubt.take_if(|it| {
+            it.length(context.now) >= context.rules.timing.election_timeout_max * LEADERLESS_ELECTIONS
+        });
+        match decision {
+            Decision::Join { cluster, .. } if self.doubt.is_some() && self.successor != Some(cluster) => {
+                let what = "waiting whether another cluster, which had a leader a moment ago, has ended";
+                Decision::Wait(Wait::new(what, "this ends by itself", Failures::new()))
+            }
+            decision => decision,
+        }
     }
 
     /// `None` if no other agent can be creating a plan. The commands wait meanwhile.

@@ -9,7 +9,8 @@
 //! has seen anything of it, so it gives way to a cluster that works. With a complete list it doesn't: that cluster could be one of old
 //! directories, whose tokens the storage has long passed.
 //!
-//! The two never both give up. The members of a provisional cluster say that it has no leader, so no agent of any release gives up
+//! The two never both give up. A cluster is provisional only if no founder has release 0.1.3 or an older one.
+//! The members of a provisional cluster say that it has no leader, so no agent of any release gives up
 //! for it before its bootstrap entry is committed. And only its leader gives way, while it has neither stored nor proposed that entry.
 //! The working cluster reports its leases, which keeps the provisional one in its wait until each of its leaders has left.
 //!
@@ -39,7 +40,7 @@ use crate::{
 };
 
 /// In multiples of the longest election timeout.
-const LEADERLESS_ELECTIONS: u32 = 10;
+pub(super) const LEADERLESS_ELECTIONS: u32 = 10;
 
 /// What an operator does about rivals.
 pub(crate) const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier \
@@ -131,7 +132,10 @@ impl RecoveryWatch {
         let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
         let may_elect = 2 * voters.intersection(&running).count() > voters.len();
-        let leaderless_for = self.leaderless.update(context.now, !later.is_empty() && !may_elect);
+        // One missed answer of the later generation doesn't restart the time.
+        let has_seen_it = !later.is_empty() || self.leaderless.0.is_some();
+        let leaderless_for =
+            self.leaderless.update(context.now, has_seen_it && !has_leader(view, own.id) && !may_elect);
         if later.is_empty() {
             return Recovery::Irrelevant;
         }

@@ -19,7 +19,7 @@ use crate::{
     lease::{slow_link_allowance, try_call_once},
     rpc::Call,
     runtime,
-    types::ClusterId,
+    types::{ClusterId, NodeId},
 };
 
 impl Driver {
@@ -31,7 +31,15 @@ impl Driver {
     pub(super) async fn agree(&self) -> Event {
         match self.bootstrapper.agree_on_plan(&*self.transport, &*self.settings.clock, &self.progress).await {
             Ok(plan) => {
-                Event::Agreed { are_all_in_memory: plan.members.values().all(|member| member.in_memory) }
+                let are_all_in_memory = plan.members.values().all(|member| member.in_memory);
+                // Only a provisional cluster depends on the releases.
+                let is_asked = |node: &NodeId| {
+                    are_all_in_memory && self.settings.discovery().is_some() && *node != self.node_id
+                };
+                let others = plan.members.iter().filter(|(node, _)| is_asked(node));
+                let answers = join_all(others.map(|(_, founder)| self.meetings.meet(&founder.addr))).await;
+                let has_older_release = answers.iter().flatten().any(|founder| founder.standing.is_none());
+                Event::Agreed { are_all_in_memory, has_older_release }
             }
             Err(error) => Event::NotAgreed { error, has_promised: self.bootstrapper.plan().is_some() },
         }

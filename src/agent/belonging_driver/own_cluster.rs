@@ -14,6 +14,7 @@ use crate::{
     error::StartError,
     raft::StoppedMember,
     rpc::{LeasesSince, OlderLeases},
+    runtime::clock,
     state_machine::LeaseTable,
     storage::RecoveredState,
 };
@@ -84,7 +85,8 @@ impl Driver {
 
     /// The leases of this cluster, for a newer one. See [`Report::granted_after`].
     fn leases(&self, data: Data<'_>, granted_after: Option<u64>) -> Option<OlderLeases> {
-        let longest = |table: &LeaseTable| match granted_after {
+        // Tokens from the future don't show the time of the recovery, so all leases count.
+        let longest = |table: &LeaseTable| match granted_after.filter(|at| *at <= clock::wall_unix_ms()) {
             Some(unix_ms) => table.longest_ttl_granted_after_ms(unix_ms),
             None => table.longest_ttl_ms(),
         };

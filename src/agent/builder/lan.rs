@@ -29,6 +29,9 @@ impl AgentBuilder {
     /// | [`listen`](Self::listen) | all interfaces, at the port of [`advertise`](Self::advertise), or at a free one from 7100 to 7199 |
     /// | [`name`](Self::name) | that of the certificate, or of the data directory, or that of the host with a suffix |
     ///
+    /// A name with a suffix changes if the start gives the data directory to a new member, because other machines may have the same copy.
+    /// So read the name when the agent is ready.
+    ///
     /// ```no_run
     /// # async fn start(secret: leasehold::Secret) -> leasehold::Result<()> {
     /// let agent = leasehold::AgentBuilder::default().lan(true).secret(secret).data_dir("data").start().await?;
@@ -87,8 +90,10 @@ impl AgentBuilder {
         let new = name_with_suffix(&config::host_name(), None);
         let Some(stored) = stored.map_err(|_| StartError::Stopped)? else { return Ok(new) };
         if has_suffix(stored.agent.as_str()) {
+            let address = self.advertise.as_ref().or(self.listen.as_ref());
+            let is_founder = address.is_some_and(|address| self.founders.contains(address));
             // No cluster knows this name, and other machines may have booted from the same image.
-            if stored.cluster_id.is_none() && self.founders.is_empty() {
+            if stored.cluster_id.is_none() && !is_founder {
                 return Ok(new);
             }
             self.spare_name = AgentName::new(new).ok();

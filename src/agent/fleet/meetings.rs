@@ -148,7 +148,7 @@ impl Meetings {
     }
 
     /// Asks the agent at this address who it is. The error is the reason why it didn't say so.
-    async fn meet(&self, address: &str) -> Result<Introduction, String> {
+    pub(crate) async fn meet(&self, address: &str) -> Result<Introduction, String> {
         self.meet_as(address, self.bootstrapper.cluster()).await
     }
 

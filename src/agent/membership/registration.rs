@@ -131,6 +131,7 @@ impl Registration {
         let silence_max = self.settings.timing.election_timeout_max * SILENT_ELECTIONS;
         let (mut start, last_message) = (self.settings.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
+        let mut outdated_since = None;
         loop {
             let membership = self.consensus.membership();
             if membership.has_start_after(self.node_id, self.start_number()) {
@@ -158,8 +159,11 @@ impl Registration {
                 if self.request_registration(&membership, &mut failures, &mut outdated).await? {
                     accepted_at = Some(now);
                 }
-                // If the majority of this generation still exists, the generation continues. It may be starting.
-                if let Some(detail) = outdated.filter(|_| is_silent) {
+                // If the majority of this generation still exists, the generation continues. It may be starting. Otherwise the agent
+                // follows the later generation meanwhile, if its settings lead there (`belonging/succession.rs`).
+                if let Some(detail) = outdated
+                    && now.since(*outdated_since.get_or_insert(now)) >= 2 * silence_max
+                {
                     return Err(RegistrationError::Refused(detail));
                 }
                 let (wait, remedy) = if is_registered {

@@ -121,7 +121,7 @@ impl Script {
         self.start(host, Founding::AsFounder);
         self.meet(host, "", "Agree");
         self.expect(host, Event::Promised { is_of_founders: true }, "Agree");
-        self.expect(host, Event::Agreed { are_all_in_memory: true }, "proceed");
+        self.expect(host, Event::Agreed { are_all_in_memory: true, has_older_release: false }, "proceed");
         self.expect(host, Event::Running(id), "Meet");
         let peer = self.peer(host);
         peer.cluster = Some(OwnCluster { id, last_token: None });
@@ -256,7 +256,9 @@ fn lost_majority_follows_a_recovery_with_every_source_of_peers() {
         script.meet('a', "bc", "waiting for a leader of the generation");
         script.peer('c').has_leader = true;
         script.meet('b', "ac", "whether the earlier one still has a leader");
-        script.pass(6);
+        script.pass(3);
+        script.meet('a', "b", "waiting for another answer");
+        script.pass(3);
         script.meet('a', "bc", "granted_after: Some(20), ttl_min: 0ns }]); give up: Recovered");
         script.meet('b', "c", "give up: Recovered");
     }
@@ -274,6 +276,7 @@ fn cluster_with_a_quorum_outlasts_a_rehearsal_also_in_a_long_election() {
 
     script.restart('a', old());
     "bc".chars().for_each(|host| script.peer(host).has_leader = false);
+    script.meet('n', "bcx", "had a leader a moment ago");
     for _ in 0..3 {
         script.meet('a', "bcx", "whether the earlier one still has a leader");
         script.meet('b', "acx", "Meet");

@@ -52,6 +52,12 @@ impl Meetings {
         round
     }
 
+    /// Whether that agent is this one, or a clone. A recovery keeps the node id, so another generation can have it, too.
+    fn is_same_member(&self, agent: &Introduction) -> bool {
+        agent.node == self.node_id
+            && agent.cluster.zip(self.bootstrapper.cluster()).is_none_or(|(theirs, own)| theirs.id == own)
+    }
+
     fn members(&self, consensus: &Consensus) -> Members {
         let has_leader = consensus.has_quorum();
         let (replication, _) = consensus.replication();
@@ -75,6 +81,10 @@ impl Meetings {
         let listed: BTreeSet<String> = settings.start_mode.addresses().into_iter().collect();
         let mut round =
             Round { listing: Listing { list: ListKind::Fixed, ..Listing::default() }, ..Round::default() };
+        let callers = settings.belonging().contacts().callers();
+        // These calls name no cluster. Otherwise two clusters would call each other back for ever, and an agent of another fleet at a
+        // retired address would form none.
+        let mut unnamed = callers.clone();
         let mut hosts = match running {
             None => &listed | &settings.belonging().contacts().beyond_hints(),
             Some(consensus) if consensus.replica_age() >= settings.timing.reachable_within() => {
@@ -87,25 +97,26 @@ impl Meetings {
             Some(_) => {
                 let now = settings.clock.now();
                 let mut belonging = settings.belonging();
-                let is_due = belonging.conflict().is_some() || belonging.contacts().is_rare_turn(now);
                 // The call also tells an agent without a cluster where this one is.
                 let mut hosts = if settings.fixed_membership { BTreeSet::new() } else { missed };
-                hosts.extend(listed.iter().filter(|_| is_due).cloned());
+                if belonging.conflict().is_some() {
+                    hosts.extend(listed.clone());
+                } else if belonging.contacts().is_rare_turn(now) {
+                    unnamed.extend(&listed - &known);
+                }
                 &hosts - &known
             }
         };
         hosts.remove(&settings.address.get());
-        let callers = settings.belonging().contacts().callers();
-        // A call back names no cluster. Otherwise two clusters would call each other for ever.
         let ask = |host| self.meet_as(host, self.bootstrapper.cluster().filter(|_| hosts.contains(host)));
-        let answers = join_all(hosts.union(&callers).map(String::as_str).map(ask)).await;
-        for (host, answer) in hosts.union(&callers).zip(answers) {
+        let answers = join_all(hosts.union(&unnamed).map(String::as_str).map(ask)).await;
+        for (host, answer) in hosts.union(&unnamed).zip(answers) {
             if callers.contains(host) {
                 settings.belonging().contacts().note_answer(host, false);
             }
             round.beyond_source.extend((!listed.contains(host)).then(|| host.clone()));
             match answer {
-                Ok(agent) if agent.node == self.node_id => {}
+                Ok(agent) if self.is_same_member(&agent) => {}
                 Ok(agent) => drop(round.agents.insert(host.clone(), agent)),
                 Err(reason) => drop(round.silent.insert(host.clone(), reason)),
             }
@@ -129,7 +140,7 @@ impl Meetings {
         let mut silent = BTreeSet::new();
         for (host, answer) in turn.addresses.into_iter().zip(answers) {
             silent.extend(answer.is_err().then(|| host.clone()));
-            if let Some(agent) = answer.as_ref().ok().filter(|agent| agent.node == self.node_id) {
+            if let Some(agent) = answer.as_ref().ok().filter(|agent| self.is_same_member(agent)) {
                 settings.belonging().contacts().note_answer(&host, false);
                 if agent.standing.is_none_or(|it| it.start != self.start) {
                     round.clones.insert(host);

@@ -152,7 +152,16 @@ pub(super) async fn rivals(site: &Site<'_>) {
     let all: Vec<usize> = (0..5).collect();
     let old_cluster = site.form(&all).await;
     let mut old = all.clone();
-    let recovered = old.remove(site.pick(&all));
+    let from = site.pick(&all);
+    // No list of founders leads to a copy on another machine.
+    let recovered = if site.source != Source::Founders && site.pick(&[false, true]) {
+        site.apply(NemesisOp::CopyDisk(from));
+        site.apply(NemesisOp::RestoreDisk { agent: OTHER, from, method: CopyMethod::Files });
+        site.name_founders(&[OTHER], &all);
+        OTHER
+    } else {
+        old.remove(from)
+    };
     site.switch_off(&[recovered]).await;
     let new_cluster = site.recover(recovered).await.unwrap();
     site.boot_early(&[recovered]).await;

@@ -1,6 +1,9 @@
 // Shows the history: as a timeline, and as a list of events.
 
 const LANES_MAX = 30;
+// A lane shows this many simultaneous leases. One more row counts the others.
+const LEASE_ROWS_MAX = 8;
+const LEASE_ROW_REM = 1.2;
 let shownEvents = "";
 
 // Joins the events for the names of one set into one, which has all of them as `rows`.
@@ -114,6 +117,27 @@ function chooseLanes(lanes) {
     .sort((a, b) => b.rank - a.rank || (a.name < b.name ? -1 : 1));
 }
 
+// Gives the bar of each lease a `level`: the first row of its lane that is free. Shared leases and permits overlap.
+function stack(bars) {
+  const isLease = bar => !["waiting", "mark"].includes(bar.className);
+  const ends = [], placed = [], crowds = [];
+  for (const bar of bars.filter(isLease).sort((a, b) => a.from - b.from)) {
+    const free = ends.findIndex(end => end <= bar.from);
+    const level = free < 0 ? ends.length : free;
+    if (level < LEASE_ROWS_MAX) {
+      ends[level] = bar.to;
+      placed.push({ ...bar, level });
+      continue;
+    }
+    if (!(crowds.at(-1)?.to > bar.from)) crowds.push({ ...bar, className: "unsure", level, count: 0 });
+    const crowd = crowds.at(-1);
+    crowd.to = Math.max(crowd.to, bar.to);
+    crowd.count += 1;
+    crowd.text = counted(crowd.count, "more lease");
+  }
+  return [...placed, ...crowds, ...bars.filter(bar => !isLease(bar))];
+}
+
 function showTimeline(events, isComplete, leases, isSure) {
   const now = Math.max(Date.now(), ...events.slice(-1).map(event => Date.parse(event.time)));
   // A young cluster doesn't show an empty week.
@@ -121,14 +145,20 @@ function showTimeline(events, isComplete, leases, isSure) {
   const start = Math.max(now - Number($("period").value), Math.min(...known.map(time => Date.parse(time)), now - 10_000));
   const rows = chooseLanes(lanes(events, leases, start, now, isSure)).map(({ name, bars }) => {
     const row = make("div", undefined, "lane"), track = make("div", undefined, "track");
-    for (const { className, from, to, text } of bars) {
+    const stacked = stack(bars);
+    const lastLevel = stacked.reduce((last, bar) => Math.max(last, bar.level ?? 0), 0);
+    track.style.height = `${1.5 + lastLevel * LEASE_ROW_REM}rem`;
+    for (const { className, from, to, text, level } of stacked) {
       const width = 100 * (to - from) / (now - start);
-      const hasRoom = !["waiting", "mark"].includes(className) && width > text.length;
+      const hasRoom = level !== undefined && width > text.length;
       const bar = make("div", hasRoom ? text : "", `bar ${className}`);
       bar.title = text;
       // A bar that has just begun stays inside its track.
       bar.style.left = `min(${100 * (from - start) / (now - start)}%, 100% - 3px)`;
-      if (className !== "mark") bar.style.width = `${width}%`;
+      if (className !== "mark") {
+        bar.style.width = `${width}%`;
+        bar.style.marginTop = `${(level ?? lastLevel) * LEASE_ROW_REM}rem`;
+      }
       track.append(bar);
     }
     row.append(make("div", name), track);

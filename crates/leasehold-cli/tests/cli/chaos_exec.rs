@@ -1,8 +1,10 @@
-//! `chaos exec`: a short run, and its end after `kill -9`. `.ci/planted-bugs` has the long runs.
+//! `chaos exec`: short runs, and their end after `kill -9`. `.ci/planted-bugs` has the long runs.
 
 use std::{fs, path::Path};
 
-use crate::harness::{Process, leasehold, report_skipped, wait_for};
+use rustix::process::Signal;
+
+use crate::harness::{Process, command, leasehold, report_skipped, wait_for};
 
 /// The exit code on a system that can't create hosts.
 const NO_HOSTS: i32 = 69;
@@ -61,8 +63,8 @@ fn fault_takes_the_lease_from_its_holder_and_a_failed_check_tells_its_story() {
 fn hosts_have_no_way_out_and_no_process_outlives_kill_9() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().canonicalize().unwrap();
-    let script =
-        "setsid sleep 600 & cat /proc/net/route > $HOSTNAME.new; mv $HOSTNAME.new $(uname -n); sleep 600";
+    let script = "LC_ALL=C bash -c ': > /dev/tcp/192.0.2.1/9' 2> $HOSTNAME.error
+        setsid sleep 600 & cat /proc/net/route > $HOSTNAME.new; mv $HOSTNAME.new $(uname -n); sleep 600";
     let routes = ["replica-1", "replica-2"].map(|host| dir.join(host));
     // Without a grant, the run would end by itself before this test gives up.
     let run = start(&dir, &["--replicas", "2", "--grants-within", "90s"], script);
@@ -71,12 +73,107 @@ fn hosts_have_no_way_out_and_no_process_outlives_kill_9() {
         return;
     };
     for file in routes {
+        let error = fs::read_to_string(file.with_extension("error")).unwrap();
+        assert!(error.contains("unreachable"), "{error}");
         let table = fs::read_to_string(file).unwrap();
         let destinations: Vec<_> =
             table.lines().skip(1).map(|line| line.split('\t').nth(1).unwrap()).collect();
-        assert_eq!(destinations, [format!("{:08X}", u32::from_ne_bytes([10, 78, 0, 0]))]);
+        assert_eq!(
+            destinations,
+            ["00000000".to_owned(), format!("{:08X}", u32::from_ne_bytes([10, 78, 0, 0]))]
+        );
     }
     assert!(processes_in(&dir) >= 7);
     run.kill();
     wait_for("all processes to end", || (processes_in(&dir) == 0).then_some(()));
+}
+
+/// Waits for each of these lines of progress in turn. `None` if the test is skipped.
+fn follow(run: Process, progress: &[&str]) -> Option<Process> {
+    progress
+        .iter()
+        .try_fold(run, |run, text| wait_unless_skipped(run, text, |run| run.stderr().contains(text)))
+}
+
+#[test]
+fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answer() {
+    if command("python3").arg("--version").output().is_err() {
+        return report_skipped("chaos exec --service-faults", "python3 is missing");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("store.py"), include_str!("chaos_exec_store.py")).unwrap();
+    let flags = [
+        "--agents",
+        "--restart",
+        "--grants-within",
+        "30s",
+        "--service-faults",
+        "--service",
+        "python3 store.py serve",
+    ];
+    let run = start(dir.path(), &flags, r#"exec "$0" run job -- python3 store.py write"#);
+    let Some(run) = follow(run, &["late write:", "after those of the next holder", "lost answer:"]) else {
+        return;
+    };
+    let ledger = wait_for("a repeated write", || {
+        let ledger = fs::read_to_string(dir.path().join("ledger")).unwrap();
+        ledger.lines().zip(ledger.lines().skip(1)).any(|(one, next)| one == next).then_some(ledger)
+    });
+    assert!(!ledger.lines().is_sorted_by_key(|line| line.split(' ').next()), "{ledger}");
+    run.signal(Signal::TERM);
+    let output = run.wait();
+    assert!(output.stdout.contains("late writes: 1;"), "{output:?}");
+}
+
+#[test]
+fn pass_warns_of_a_dead_scheduler_of_killed_processes_and_of_untested_windows() {
+    let dir = tempfile::tempdir().unwrap();
+    // The scheduler gets the first grant, so that the first fault can't miss it.
+    let script = r#"mkdir once && "$0" run scheduler -- sh -c 'touch runs; exec sleep 600' &
+        until [ -e runs ]; do sleep 0.1; done
+        sleep 600 &
+        while :; do "$0" run "alive/$HOSTNAME" -- sleep 600; done"#;
+    let run = start(dir.path(), &["--agents", "--for", "3s", "--seed", "7", "--check", "true"], script);
+    let Some(run) = follow(run, &["round 1", "quiet", "get SIGTERM"]) else { return };
+    let output = run.wait();
+    output.assert(0, &[]);
+    for text in
+        ["warning: \"scheduler\" expired", "give --restart instead of a loop", "give --service-faults"]
+    {
+        assert!(output.stdout.contains(text), "{text:?} is missing in {output:?}");
+    }
+}
+
+#[test]
+fn service_is_awaited_and_stopped_gracefully_and_a_program_that_ends_is_restarted() {
+    let dir = tempfile::tempdir().unwrap();
+    // The outer shell passes no signal on.
+    let service = r#"sh -c 'trap "sleep 0.2; touch saved; exit" TERM; until [ -e asked ]; do sleep 0.1; done
+        readlink /proc/self/ns/ipc > up; while :; do sleep 0.1; done'; true"#;
+    let ready = "test -s up && echo table > schema || { touch asked; false; }";
+    let flags = ["--restart", "--grants-within", "90s", "--service", service, "--service-ready", ready];
+    let run = start(dir.path(), &flags, "cat schema >> $HOSTNAME 2>&1; exit 1");
+    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
+    let Some(run) = wait_unless_skipped(run, "a restart", |_| read("replica-1").lines().count() > 1) else {
+        return;
+    };
+    assert!(read("replica-1").starts_with("table\ntable"), "{}", read("replica-1"));
+    assert_ne!(Path::new(read("up").trim()), fs::read_link("/proc/self/ns/ipc").unwrap());
+    run.signal(Signal::TERM);
+    let output = run.wait();
+    assert!(dir.path().join("saved").exists(), "{output:?}");
+}
+
+#[test]
+fn run_that_has_shown_nothing_names_the_likely_causes_with_their_flags() {
+    let cases: [(&[&str], &[&str]); 2] = [
+        (&[], &["no lease was granted", "give --agents", "with --service", "raise --grants-within"]),
+        (&["--service", "sleep 600", "--service-ready", "false"], &["--service-ready didn't succeed"]),
+    ];
+    for (flags, expected) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let run = start(dir.path(), &[&["--grants-within", "100ms"], flags].concat(), "exec sleep 600");
+        let Some(run) = follow(run, &["shown nothing"]) else { return };
+        run.wait().assert(3, expected);
+    }
 }

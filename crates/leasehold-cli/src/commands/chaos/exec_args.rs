@@ -15,12 +15,16 @@ Rounds of faults hit mostly the holders and the leader: partitions, delay, loss,
 pauses beyond the ttl, kills, stops and restarts. After each round, leases must
 be granted again. At the end, the replicas are stopped, and --check runs.
 
+These faults seldom fall between a check of the lease and the next write. To
+find a write without a fence, run your database with --service, and give
+--service-faults.
+
 It needs Linux, and root or user namespaces. No packet leaves the hosts.
 
 Exit codes:
   0    the program has passed
   1    --check failed, a process ended by itself, or grants didn't return
-  2    a mistake on the command line, or COMMAND or --check can't be run
+  2    a mistake on the command line, or COMMAND or a script can't be run
   3    the run has shown nothing: no lease was granted, or no holder was hit
   69   this system can't create the hosts; the message says what is missing
 
@@ -50,9 +54,18 @@ pub(super) struct ExecArgs {
     /// Run an agent on each replica, for a program that is only a client
     #[arg(long)]
     pub(super) agents: bool,
-    /// A shell command, such as a database server, for the host "service", which has no faults
+    /// A shell command, such as a database server, for the host "service"
     #[arg(long, value_parser = parse_script, value_name = "SCRIPT")]
     pub(super) service: Option<String>,
+    /// A shell command that is repeated until it exits with 0, before the replicas start: it waits for the service, and sets it up
+    #[arg(long, requires = "service", value_parser = parse_script, value_name = "SCRIPT")]
+    pub(super) service_ready: Option<String>,
+    /// Deliver a holder's requests to the service after those of the next holder, and lose answers
+    #[arg(long, requires = "service")]
+    pub(super) service_faults: bool,
+    /// Start a replica's program again when it ends, as a service manager does
+    #[arg(long)]
+    pub(super) restart: bool,
     /// How long the first grant, and one after each round, may take beyond the cluster's own waits [default: 30s]
     #[arg(long, value_parser = parse_span, value_name = "DURATION")]
     pub(super) grants_within: Option<Duration>,

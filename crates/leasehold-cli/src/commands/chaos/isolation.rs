@@ -1,4 +1,4 @@
-//! `__isolate COMMAND…`: runs a command in new namespaces for the network, mounts and process ids. The help doesn't show it.
+//! `__isolate COMMAND…`: runs a command in new namespaces for the network, mounts, System V IPC and process ids. The help doesn't show it.
 //!
 //! ```text
 //! leasehold __isolate      outside; the process that the user has started
@@ -8,6 +8,7 @@
 //!
 //! **No process stays behind:** the kernel kills all processes of the namespace when its first one ends. That one ends with the
 //! command, and gets SIGKILL when its parent dies. **No packet leaves:** no device leads out of the network namespace.
+//! The shared memory and the semaphores of System V end with their namespace, too.
 //!
 //! A user without root also gets a user namespace, with the same user id, because some programs refuse to run as root. The
 //! command keeps the capabilities that it needs there as ambient ones.
@@ -151,6 +152,8 @@ fn prepare_namespaces() -> io::Result<()> {
             remedy()
         ))
     })?;
+    unshare(CloneFlags::CLONE_NEWIPC)
+        .map_err(failed_to("create a namespace for shared memory; see `sysctl user.max_ipc_namespaces`"))?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
         .and_then(|()| mount("proc", "/proc", "proc", flags, None))

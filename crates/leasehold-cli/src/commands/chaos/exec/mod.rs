@@ -2,15 +2,16 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `trial.rs` | the phases of a run, and its verdict |
+//! | `trial.rs`, `trial/` | the phases of a run, and its verdict |
 //! | `launch.rs` | the commands on the hosts, and their variables |
 //! | `capture.rs` | reads their output |
 //! | `observer.rs` | learns holders and the leader from the agents |
-//! | `record.rs`, `tenures.rs` | what has happened |
+//! | `record.rs`, `tenures.rs`, `names.rs` | what has happened |
 //! | `report.rs`, `timeline.rs` | shows it in the terminal, and in an HTML file |
 
 mod capture;
 mod launch;
+mod names;
 mod observer;
 mod record;
 mod report;

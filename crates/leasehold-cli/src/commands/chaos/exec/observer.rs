@@ -6,15 +6,10 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{
-    Change, ChangeKind, Client, EndReason, MemberRole, Name, StatusReport, Ticket, leases::SetInfo,
-};
+use leasehold::{Change, ChangeKind, Client, EndReason, MemberRole, StatusReport, Ticket};
 
 use super::{launch::agent_address, record::Record, tenures::End};
-use crate::{
-    output,
-    runtime::{self, select2},
-};
+use crate::runtime::{self, select2};
 
 /// The pause between two requests for the status, and after a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,13 +73,11 @@ fn add_status(record: &mut Record, host: usize, status: &StatusReport) {
 }
 
 fn add_change(record: &mut Record, change: &Change) {
-    let describe =
-        |name: &Name, set: Option<&SetInfo>| format!("{:?}{}", name.as_str(), output::set_suffix(set));
     match &change.kind {
         ChangeKind::Granted { name, agent, token, ttl, .. } => {
             record.add_grant(
                 token.get(),
-                describe(name, change.set.as_ref()),
+                (name.as_str(), change.set.as_ref()),
                 agent.as_str(),
                 *ttl,
                 change.index,
@@ -108,7 +101,7 @@ fn add_change(record: &mut Record, change: &Change) {
                 }
             }
             for (name, holder) in leases {
-                let name = describe(name, holder.set.as_ref());
+                let name = (name.as_str(), holder.set.as_ref());
                 record.add_grant(holder.token.get(), name, holder.agent.as_str(), holder.ttl, change.index);
             }
         }

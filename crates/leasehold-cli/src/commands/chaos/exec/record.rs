@@ -1,16 +1,25 @@
 //! What has happened in a run: phases, faults, leaders, leases and output. Times count from the start of the run.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
-use super::tenures::{End, Tenure, Tenures};
-use crate::commands::chaos::harness::{
-    self,
-    fault::{Fault, Role},
-    hosts::replica_name,
-    injector::Targets,
+use leasehold::leases::SetInfo;
+
+use super::{
+    names::Names,
+    tenures::{End, Tenure, Tenures},
+};
+use crate::{
+    commands::chaos::harness::{
+        self,
+        fault::{Fault, Kind, Role},
+        hosts::replica_name,
+        injector::Targets,
+    },
+    output::set_suffix,
 };
 
 /// Of each command, the last lines are kept.
@@ -41,6 +50,8 @@ pub(super) struct InjectedFault {
     pub(super) from: Duration,
     /// A lease of a program that it has hit.
     pub(super) held: Option<String>,
+    /// Whether a request has reached the service at its end, after those of the next holder.
+    pub(super) has_late_write: bool,
 }
 
 impl InjectedFault {
@@ -77,6 +88,11 @@ pub(super) struct Record {
     /// For each replica; `None` until its agent is a member.
     pub(super) agent_names: Vec<Option<String>>,
     pub(super) tenures: Tenures,
+    pub(super) names: Names,
+    /// Each text once.
+    pub(super) warnings: Vec<String>,
+    /// How often a program has ended by itself, and was started again.
+    pub(super) restarts: u64,
     pub(super) faults: Vec<InjectedFault>,
     pub(super) leaders: Vec<Leadership>,
     /// Phases, repairs, starts and the like.
@@ -110,8 +126,9 @@ impl Record {
 
     pub(super) fn add_fault(&mut self, fault: Fault) -> Row {
         let is_hit = |tenure: &&Tenure| tenure.host.is_some_and(|host| fault.hits(host, Role::Program));
-        let held = self.tenures.open().find(is_hit).map(|tenure| tenure.name.clone());
-        let fault = InjectedFault { fault, from: self.now, held };
+        let held = self.movable().chain(self.tenures.open()).find(is_hit).map(|tenure| tenure.name.clone());
+        self.tenures.open().filter(is_hit).for_each(|tenure| self.names.add_hit(tenure.token));
+        let fault = InjectedFault { fault, from: self.now, held, has_late_write: false };
         let row = fault.row();
         self.faults.push(fault);
         row
@@ -137,9 +154,28 @@ impl Record {
         self.add_note(RowKind::Note, &replica_name(host), format!("leads the cluster, in term {term}"));
     }
 
-    pub(super) fn add_grant(&mut self, token: u64, name: String, holder: &str, ttl: Duration, index: u64) {
-        let (host, holder) = (self.host_of(holder), holder.to_owned());
-        self.tenures.grant(Tenure { token, name, holder, host, ttl, index, from: self.now, end: None });
+    /// A set has one call for each of its names.
+    pub(super) fn add_grant(
+        &mut self,
+        token: u64,
+        (name, set): (&str, Option<&SetInfo>),
+        holder: &str,
+        ttl: Duration,
+        index: u64,
+    ) {
+        self.tenures.grant(Tenure {
+            token,
+            name: format!("{name:?}{}", set_suffix(set)),
+            holder: holder.to_owned(),
+            host: self.host_of(holder),
+            ttl,
+            index,
+            from: self.now,
+            end: None,
+        });
+        if let Some(tenure) = self.tenures.held(token) {
+            self.names.grant(name, tenure);
+        }
     }
 
     pub(super) fn add_end(&mut self, token: u64, end: End) {
@@ -149,7 +185,15 @@ impl Record {
         };
         if tenure.host.is_none() && tenure.has_expired() && self.faults.iter().any(could_be_the_cause) {
             self.hits_without_host += 1;
+            self.names.add_hit(token);
         }
+        let stops_holder = |injected: &InjectedFault| {
+            injected.fault.kind == Kind::Stop
+                && injected.from >= tenure.from
+                && tenure.host.is_some_and(|host| injected.fault.hits(host, Role::Program))
+        };
+        let is_lost = tenure.has_expired() || self.faults.iter().any(stops_holder);
+        self.names.end(tenure, is_lost.then_some(self.now));
     }
 
     /// The only replica whose agent has this name, or else the one whose name it contains, as the default name of a client does.
@@ -162,11 +206,58 @@ impl Record {
         }
     }
 
+    /// Prefers the holders of leases that another replica may take over.
     pub(super) fn targets(&self) -> Targets {
-        let mut holders: Vec<usize> = self.tenures.open().filter_map(|tenure| tenure.host).collect();
-        holders.sort_unstable();
-        holders.dedup();
-        Targets { holders, leader: self.leaders.last().map(|leader| leader.host) }
+        let mut holders: BTreeSet<usize> = self.movable().filter_map(|tenure| tenure.host).collect();
+        if holders.is_empty() {
+            holders.extend(self.tenures.open().filter_map(|tenure| tenure.host));
+        }
+        Targets {
+            holders: holders.into_iter().collect(),
+            leader: self.leaders.last().map(|leader| leader.host),
+        }
+    }
+
+    fn movable(&self) -> impl Iterator<Item = &Tenure> {
+        self.tenures.open().filter(|tenure| self.names.can_move(tenure.token))
+    }
+
+    /// The replica of a holder, or all replicas if it is unknown.
+    fn possible_hosts(&self, host: Option<usize>) -> Range<usize> {
+        host.map_or(0..self.agent_names.len(), |host| host..host + 1)
+    }
+
+    /// The replicas whose writes can become late, without those that hold only ignored names.
+    pub(super) fn writers(&self, ignored: &BTreeSet<String>) -> BTreeSet<usize> {
+        let counts = |tenure: &&Tenure| self.names.of_lease(tenure.token).any(|name| !ignored.contains(name));
+        self.movable().filter(counts).flat_map(|tenure| self.possible_hosts(tenure.host)).collect()
+    }
+
+    /// The names that this replica may hold, with their tokens.
+    pub(super) fn tokens_on(&self, host: usize) -> Vec<(String, u64)> {
+        let held = self.movable().filter(|tenure| self.possible_hosts(tenure.host).contains(&host));
+        held.flat_map(|tenure| self.names.of_lease(tenure.token).map(|name| (name.clone(), tenure.token)))
+            .collect()
+    }
+
+    /// The replicas that may have got this name last, if the lease with this token has ended before.
+    pub(super) fn successors(&self, name: &str, token: u64) -> Range<usize> {
+        let next =
+            self.names.latest(name).filter(|(next, _)| *next > token && self.tenures.held(token).is_none());
+        next.map_or(0..0, |(_, host)| self.possible_hosts(host))
+    }
+
+    /// The last fault ends now. Its write arrives after those of the next holders of these names.
+    pub(super) fn end_late_write(&mut self, names: &BTreeSet<String>) {
+        if let Some(injected) = self.faults.last_mut() {
+            injected.fault.length = self.now - injected.from;
+            injected.has_late_write = !names.is_empty();
+        }
+        names.iter().for_each(|name| self.names.counts(name).late_writes += 1);
+    }
+
+    pub(super) fn late_writes(&self) -> usize {
+        self.faults.iter().filter(|fault| fault.has_late_write).count()
     }
 
     /// How often a severe fault has hit a holder.
@@ -226,7 +317,6 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::chaos::harness::fault::Kind;
 
     const TTL: Duration = Duration::from_secs(3);
 
@@ -237,11 +327,11 @@ mod tests {
         }
 
         pub(crate) fn grant(&mut self, token: u64, holder: &str) {
-            self.add_grant(token, "\"ledger\"".to_owned(), holder, TTL, token);
+            self.add_grant(token, ("ledger", None), holder, TTL, token);
         }
 
         pub(crate) fn inject(&mut self, kind: Kind, host: usize) {
-            self.add_fault(Fault { kind, host, peers: Vec::new(), role: None, length: 2 * TTL });
+            self.add_fault(Fault::of_host(kind, host, 2 * TTL));
         }
     }
 

@@ -8,9 +8,12 @@ use super::{
     trial::{CHECK, Failure},
 };
 use crate::{
-    commands::chaos::{exec_args::ExecArgs, harness::fault::Role},
+    commands::chaos::{
+        exec_args::ExecArgs,
+        harness::fault::{Kind, Role},
+    },
     error::FAILURE,
-    output::quote_for_shell,
+    output::{Table, quote_for_shell},
 };
 
 /// The report shows this many of the last lines of a command that has failed.
@@ -58,8 +61,33 @@ pub(super) fn summary(record: &Record, failure: Option<&Failure>) -> Vec<String>
             lines.extend(story(record, tenure, &tenures).iter().map(format_row).chain([String::new()]));
         }
     }
+    lines.extend(name_table(record));
     lines.push(counts(record));
+    let lost_answers = record
+        .faults
+        .iter()
+        .filter(|injected| matches!(injected.fault.kind, Kind::LostAnswer { .. }))
+        .count();
+    lines.push(format!(
+        "late writes: {}; lost answers: {lost_answers}; restarts after an exit: {}",
+        record.late_writes(),
+        record.restarts
+    ));
+    lines.extend(record.warnings.iter().cloned());
     lines
+}
+
+fn name_table(record: &Record) -> Vec<String> {
+    let rows = record.names.rows();
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let mut table = Table::new(&["NAME", "GRANTS", "TAKEOVERS", "HITS", "LATE WRITES"]);
+    for (label, counts) in rows {
+        let numbers = [counts.grants, counts.takeovers, counts.hits, counts.late_writes];
+        table.add_row([label].into_iter().chain(numbers.map(|number| number.to_string())));
+    }
+    [table.lines(), vec![String::new()]].concat()
 }
 
 /// The leases whose tokens the check has printed. Without any, the last ones that expired. Expired ones come first, because their
@@ -86,7 +114,9 @@ fn story(record: &Record, tenure: &Tenure, tenures: &[&Tenure]) -> Vec<Row> {
     let concerns = |fault: &&InjectedFault| {
         let is_hit =
             tenure.host.map_or(fault.fault.kind.is_severe(), |host| fault.fault.hits(host, Role::Program));
-        is_hit && fault.from <= end && fault.until() >= tenure.from
+        let has_lost_answer = matches!(fault.fault.kind, Kind::LostAnswer { .. })
+            && tenure.host.is_none_or(|host| host == fault.fault.host);
+        (is_hit || has_lost_answer) && fault.from <= end && fault.until() >= tenure.from
     };
     let faults: Vec<&InjectedFault> = record.faults.iter().filter(concerns).collect();
     let next = tenures.iter().find(|next| next.token > tenure.token && next.name == tenure.name);
@@ -96,6 +126,11 @@ fn story(record: &Record, tenure: &Tenure, tenures: &[&Tenure]) -> Vec<Row> {
     let mut rows: Vec<Row> =
         events.map(|(at, text)| Row { at, kind: RowKind::Lease, source: String::new(), text }).collect();
     rows.extend(faults.iter().map(|fault| fault.row()));
+    rows.extend(faults.iter().filter(|fault| fault.has_late_write).map(|fault| Row {
+        at: fault.until(),
+        text: "the held request reaches the service".to_owned(),
+        ..fault.row()
+    }));
     let (source, hit_at) = (tenure.source(), faults.first().map_or(end, |fault| fault.from));
     let before = record.output_rows(&source).rev().filter(|row| row.at <= hit_at && row.at >= tenure.from);
     rows.extend(before.take(STORY_LINES).collect::<Vec<_>>().into_iter().rev());
@@ -118,8 +153,12 @@ pub(super) fn repeat_command(args: &ExecArgs, seed: u64, variables: &[(&str, Str
         span(args.length)
     ));
     words.extend(args.agents.then(|| "--agents".to_owned()));
+    words.extend(args.restart.then(|| "--restart".to_owned()));
+    words.extend(args.service_faults.then(|| "--service-faults".to_owned()));
     words.extend(args.grants_within.map(|within| format!("--grants-within {}", span(within))));
-    for (flag, script) in [("service", &args.service), ("check", &args.check)] {
+    for (flag, script) in
+        [("service", &args.service), ("service-ready", &args.service_ready), ("check", &args.check)]
+    {
         words.extend(script.iter().map(|script| format!("--{flag} {}", quote_for_shell(script))));
     }
     words.push("--".to_owned());
@@ -130,7 +169,7 @@ pub(super) fn repeat_command(args: &ExecArgs, seed: u64, variables: &[(&str, Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::chaos::{exec::tenures::End, harness::fault::Kind};
+    use crate::commands::chaos::exec::tenures::End;
 
     #[test]
     fn failed_check_gets_the_story_of_the_token_that_it_names() {
@@ -157,7 +196,11 @@ The lease with token 700, which the check names:
     6.0 s  "ledger" is granted to replica-2, token 701
     9.0 s  replica-1 | written
 
-faults: 2; holders hit: 1; leases granted: 2, expired: 2"#;
+NAME    GRANTS  TAKEOVERS  HITS  LATE WRITES
+ledger  2       1          1     0
+
+faults: 2; holders hit: 1; leases granted: 2, expired: 2
+late writes: 0; lost answers: 0; restarts after an exit: 0"#;
         assert_eq!(summary(&record, Some(&failure)).join("\n"), expected);
     }
 
@@ -171,12 +214,15 @@ faults: 2; holders hit: 1; leases granted: 2, expired: 2"#;
             agents: true,
             service: Some("db".to_owned()),
             grants_within: Some(Duration::from_secs(60)),
+            service_ready: Some("ping".to_owned()),
+            service_faults: true,
+            restart: true,
             out: None,
             command: ["app", "", "$x"].map(Into::into).to_vec(),
         };
         assert_eq!(
             repeat_command(&args, 7, &[("LEASEHOLD_TTL", "1m 5s".to_owned())]),
-            r"LEASEHOLD_TTL='1m 5s' leasehold chaos exec --replicas 5 --for 1.5s --seed 7 --agents --grants-within 60s --service db --check 'test -s '\''a b'\''' -- app '' '$x'"
+            r"LEASEHOLD_TTL='1m 5s' leasehold chaos exec --replicas 5 --for 1.5s --seed 7 --agents --restart --service-faults --grants-within 60s --service db --service-ready ping --check 'test -s '\''a b'\''' -- app '' '$x'"
         );
     }
 }

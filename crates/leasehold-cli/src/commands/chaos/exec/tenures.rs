@@ -91,6 +91,10 @@ impl Tenures {
         ended.back()
     }
 
+    pub(super) fn held(&self, token: u64) -> Option<&Tenure> {
+        self.open.get(&token)
+    }
+
     pub(super) fn open(&self) -> impl Iterator<Item = &Tenure> {
         self.open.values()
     }

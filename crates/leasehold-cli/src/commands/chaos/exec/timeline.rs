@@ -15,11 +15,13 @@ const HEAD: &str = r#"<!DOCTYPE html>
 "#;
 const STYLE: &str = include_str!("timeline.css");
 const LEGEND: &str = r#"<p class="legend"><span class="held">holds a lease</span> <span class="expired">holds a lease that expires</span>
-<span class="leads">leads the cluster</span> <span class="severe">pause, kill, stop or partition</span>
-<span class="mild">cut link, delay or loss</span> A click on a bar shows its place in the list.</p>
+<span class="leads">leads the cluster</span> <span class="severe">pause, kill, stop, partition or late write</span>
+<span class="mild">cut link, delay, loss or lost answer</span> A click on a bar shows its place in the list.</p>
 "#;
 /// The axis has about this many marks.
 const MARKS: u64 = 12;
+/// A lane shows this many simultaneous leases. One more row counts the others.
+const LEASE_ROWS_MAX: usize = 12;
 
 pub(super) fn page(record: &Record, verdict: &str, summary: &[String], repeat_command: &str) -> String {
     let rows = record.rows();
@@ -61,22 +63,67 @@ struct Chart<'a> {
     record: &'a Record,
     rows: &'a [Row],
     /// The bars of each replica, and of each holder whose replica is unknown.
-    lanes: BTreeMap<String, String>,
+    lanes: BTreeMap<String, Lane>,
+}
+
+#[derive(Default)]
+struct Lane {
+    bars: String,
+    /// For each row of leases, the end of its last bar.
+    ends: Vec<Duration>,
+    /// The times with leases that have found no row, and their number.
+    crowds: Vec<((Duration, Duration), usize)>,
+}
+
+impl Lane {
+    /// Takes the first free row. Call it in the order of the grants.
+    fn place(&mut self, (from, until): (Duration, Duration)) -> Option<usize> {
+        if let Some(row) = self.ends.iter().position(|end| *end <= from) {
+            self.ends[row] = until;
+            return Some(row);
+        }
+        if self.ends.len() < LEASE_ROWS_MAX {
+            self.ends.push(until);
+            return Some(self.ends.len() - 1);
+        }
+        match self.crowds.last_mut() {
+            Some(((_, end), count)) if *end > from => {
+                *end = until.max(*end);
+                *count += 1;
+            }
+            _ => self.crowds.push(((from, until), 1)),
+        }
+        None
+    }
 }
 
 impl Chart<'_> {
     fn write(mut self, page: &mut String) {
         let record = self.record;
         let replicas = 0..record.agent_names.len();
-        self.lanes.extend(replicas.clone().map(|host| (replica_name(host), String::new())));
+        self.lanes.extend(replicas.clone().map(|host| (replica_name(host), Lane::default())));
         for tenure in record.tenures.kept() {
             let class = if tenure.has_expired() { "expired" } else { "held" };
             let span = (tenure.from, tenure.end.as_ref().map_or(record.now, |(at, _)| *at));
             let lane = tenure.host.map_or_else(|| "unknown".to_owned(), replica_name);
-            self.add_bar(lane, class, span, &tenure.describe_grant());
+            if let Some(row) = self.lanes.entry(lane.clone()).or_default().place(span) {
+                self.add_bar((lane, row), class, span, &tenure.describe_grant());
+            }
+        }
+        let crowds: Vec<_> =
+            self.lanes.iter().map(|(name, lane)| (name.clone(), lane.crowds.clone())).collect();
+        for (name, crowds) in crowds {
+            for (span, count) in crowds {
+                self.add_bar(
+                    (name.clone(), LEASE_ROWS_MAX),
+                    "held",
+                    span,
+                    &format!("further leases: {count}"),
+                );
+            }
         }
         for leader in &record.leaders {
-            self.add_bar(replica_name(leader.host), "leads", (leader.from, leader.until), "leader");
+            self.add_bar((replica_name(leader.host), 0), "leads", (leader.from, leader.until), "leader");
         }
         for injected in &record.faults {
             let fault = &injected.fault;
@@ -84,7 +131,7 @@ impl Chart<'_> {
             for host in replicas.clone().filter(|&host| host == fault.host || fault.hits(host, Role::Program))
             {
                 self.add_bar(
-                    replica_name(host),
+                    (replica_name(host), 0),
                     class,
                     (injected.from, injected.until()),
                     &fault.to_string(),
@@ -100,18 +147,28 @@ impl Chart<'_> {
             let _ = write!(page, r#"<span style="left:{left:.2}%">{seconds} s</span>"#);
         }
         page.push_str("</div></div>\n");
-        for (name, bars) in &self.lanes {
-            let _ = writeln!(page, "<div class=\"lane\"><b>{name}</b><div>\n{bars}</div></div>");
+        for (name, Lane { bars, ends, crowds }) in &self.lanes {
+            let rows = ends.len().max(1) + usize::from(!crowds.is_empty());
+            let _ = writeln!(
+                page,
+                "<div class=\"lane\" style=\"--rows:{rows}\"><b>{name}</b><div>\n{bars}</div></div>"
+            );
         }
         page.push_str("</section>\n");
     }
 
-    fn add_bar(&mut self, lane: String, class: &str, (from, until): (Duration, Duration), text: &str) {
+    fn add_bar(
+        &mut self,
+        (lane, lease_row): (String, usize),
+        class: &str,
+        (from, until): (Duration, Duration),
+        text: &str,
+    ) {
         let (row, left) = (self.rows.partition_point(|row| row.at < from), self.percent(from));
         let (width, text) = (self.percent(until) - left, escape(text));
         let _ = writeln!(
-            self.lanes.entry(lane).or_default(),
-            r##"<a href="#r{row}" class="{class}" style="left:{left:.2}%;width:{width:.2}%" title="{text}">{text}</a>"##
+            self.lanes.entry(lane).or_default().bars,
+            r##"<a href="#r{row}" class="{class}" style="--row:{lease_row};left:{left:.2}%;width:{width:.2}%" title="{text}">{text}</a>"##
         );
     }
 
@@ -133,10 +190,23 @@ mod tests {
     fn text_of_the_program_stays_text_in_every_place() {
         const MARKUP: &str = "\"><script>&lt;";
         let mut record = Record::new(2);
-        record.at(1).add_grant(1, MARKUP.to_owned(), MARKUP, Duration::ZERO, 1);
+        record.at(1).add_grant(1, (MARKUP, None), MARKUP, Duration::ZERO, 1);
         record.at(2).add_lines("replica-1", vec![format!("printed {MARKUP}")]);
         let page = page(&record, MARKUP, &[MARKUP.to_owned()], MARKUP);
         assert!(!page.contains("<script"), "{page}");
         assert!(page.contains("<span>printed &quot;&gt;&lt;script&gt;&amp;lt;</span>"), "{page}");
+    }
+
+    #[test]
+    fn simultaneous_leases_get_rows_of_their_own() {
+        let mut record = Record::new(2);
+        (1..=LEASE_ROWS_MAX as u64 + 3).for_each(|token| record.at(1).grant(token, "replica-1"));
+        record.at(2).add_end(2, super::super::tenures::End::Expired);
+        record.grant(99, "replica-1");
+        let page = page(record.at(3), "", &[], "");
+        let rows =
+            page.split("--row:").skip(1).map(|bar| bar.split(';').next().unwrap().parse::<usize>().unwrap());
+        assert!(rows.eq((0..LEASE_ROWS_MAX).chain([1, LEASE_ROWS_MAX])), "{page}");
+        assert!(page.contains("--rows:13") && page.contains("further leases: 3"), "{page}");
     }
 }

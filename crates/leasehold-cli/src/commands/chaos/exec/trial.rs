@@ -1,5 +1,9 @@
 //! The phases of a run: the start, rounds of faults with a quiet phase after each, the stop, and the check.
 
+mod service;
+mod service_faults;
+mod verdict;
+
 use std::{
     collections::BTreeMap, io, os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration,
 };
@@ -15,11 +19,11 @@ use crate::{
     commands::chaos::{
         exec_args::{ExecArgs, GRANTS_WITHIN, SPAN_MAX},
         harness::{
-            fault::Role,
+            fault::{Fault, Role},
             hosts::{Hosts, SERVICE, replica_name},
             injector::{Event, Injector, STOP_TIMEOUT},
             process::Process,
-            schedule::Schedule,
+            schedule::{Schedule, ServiceRound, service_rounds},
         },
         isolation::unavailable,
     },
@@ -39,6 +43,10 @@ const QUIET_MIN: Duration = Duration::from_secs(1);
 const WORK_TIME: Duration = Duration::from_millis(1_500);
 /// A longer time without a sign of the leader, or without a step of this process, is no mere delay.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The pause before `--restart` starts a program again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// Without `--grants-within`, the wait for a request or a takeover. It is shorter than that for a grant, because the run goes on without.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Why a run has not passed.
 pub(super) struct Failure {
@@ -53,6 +61,12 @@ impl Failure {
         Self { exit_code, message, sources: sources.into_iter().collect() }
     }
 
+    fn shown_nothing(reason: &str, causes: &[&str], sources: impl IntoIterator<Item = String>) -> Self {
+        let message =
+            format!("the run has shown nothing, because {reason}. Likely causes:\n- {}", causes.join("\n- "));
+        Self::new(SHOWN_NOTHING, message, sources)
+    }
+
     fn cant_start(error: io::Error) -> Self {
         Self::new(USAGE, format!("{error}; check the command"), None)
     }
@@ -61,6 +75,7 @@ impl Failure {
 pub(super) struct Trial<'a> {
     args: &'a ExecArgs,
     fleet: Fleet,
+    seed: u64,
     schedule: Schedule,
     service: Option<Process>,
     injector: Injector,
@@ -85,6 +100,11 @@ fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
+/// Whether a shell has failed to start a command.
+fn is_unrunnable(status: ExitStatus) -> bool {
+    matches!(status.code().and_then(|code| u8::try_from(code).ok()), Some(NOT_EXECUTABLE | COMMAND_NOT_FOUND))
+}
+
 impl<'a> Trial<'a> {
     /// Creates the hosts, and begins to observe them. Starts no command.
     pub(super) fn prepare(args: &'a ExecArgs, seed: u64, signals: Signals) -> Result<Self, CliError> {
@@ -93,8 +113,9 @@ impl<'a> Trial<'a> {
         let fleet = Fleet::new(replicas, hosts.dir(), &args.command);
         let roles: &[Role] = if args.agents { &[Role::Agent, Role::Program] } else { &[Role::Program] };
         let sources = roles.iter().flat_map(|&role| (0..replicas).map(move |host| source(host, role)));
-        let captures =
-            sources.chain([SERVICE, CHECK].map(str::to_owned)).map(|name| Ok((name, Capture::new()?)));
+        let captures = sources
+            .chain([SERVICE, service::READY, CHECK].map(str::to_owned))
+            .map(|name| Ok((name, Capture::new()?)));
         let captures: BTreeMap<String, Capture> = captures.collect::<io::Result<_>>().map_err(unavailable)?;
         let sinks: BTreeMap<String, Sink> =
             captures.iter().map(|(name, capture)| (name.clone(), capture.sink.clone())).collect();
@@ -110,6 +131,7 @@ impl<'a> Trial<'a> {
         Ok(Self {
             args,
             fleet,
+            seed,
             schedule: Schedule::new(seed),
             service: None,
             injector: Injector::new(hosts, roles, Box::new(launcher)),
@@ -120,32 +142,22 @@ impl<'a> Trial<'a> {
     }
 
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
+        let result = self.run_phases().await;
+        self.stop_service().await;
+        result
+    }
+
+    async fn run_phases(&mut self) -> Result<(), Failure> {
         self.start_service().await?;
         self.start_agents().await?;
         self.start_programs().await?;
         self.inject_rounds().await?;
+        self.judge_takeovers().await?;
         self.begin_phase("the replicas get SIGTERM".to_owned());
         self.injector.retire(Role::Program);
         self.wait_until(Duration::MAX, |trial| trial.injector.is_quiet()).await?;
         self.check().await?;
-        let record = self.record.lock();
-        if record.hits() > 0 {
-            let ttl = record.tenures.ttl();
-            if ttl <= self.args.length || record.tenures.kept().iter().any(|tenure| tenure.has_expired()) {
-                return Ok(());
-            }
-            let message = format!(
-                "the run has shown nothing, because no fault has outlasted the ttl of {ttl:?}; raise --for"
-            );
-            return Err(Failure::new(SHOWN_NOTHING, message, None));
-        }
-        let advice = match &record.tenures.latest {
-            Some(latest) if latest.host.is_none() => "put the name of the host into the names of the holders",
-            _ => "let the program hold its leases for longer",
-        };
-        let message =
-            format!("the run has shown nothing, because no fault has hit a holder; {advice}, or raise --for");
-        Err(Failure::new(SHOWN_NOTHING, message, None))
+        self.judge_coverage()
     }
 
     /// Kills what still runs, and returns what has happened.
@@ -162,19 +174,6 @@ impl<'a> Trial<'a> {
             format!("the end; packets delivered: {delivered}, dropped: {lost}"),
         );
         std::mem::replace(&mut *record, Record::new(self.args.replicas.into()))
-    }
-
-    /// The replicas would fail if they started before the service.
-    async fn start_service(&mut self) -> Result<(), Failure> {
-        let Some(script) = &self.args.service else { return Ok(()) };
-        self.begin_phase("the service starts; the replicas wait until it listens on a TCP port".to_owned());
-        self.service = Some(self.start_script(SERVICE, script)?);
-        if !self.wait_until(self.grants_within(), |_| is_service_listening()).await? {
-            self.warn(
-                "the service listens on no TCP port that the replicas can reach; let it listen on 0.0.0.0",
-            );
-        }
-        Ok(())
     }
 
     /// A client expects a cluster that runs.
@@ -195,10 +194,15 @@ impl<'a> Trial<'a> {
         if self.wait_until(limit, |trial| unready(trial).is_none()).await? {
             return Ok(());
         }
-        let message = format!(
-            "the run has shown nothing, because the agents weren't ready within {limit:?}; see their output"
-        );
-        Err(Failure::new(SHOWN_NOTHING, message, unready(self)))
+        let causes = [
+            "they refuse a variable of yours: see their output",
+            "the machine is busy: raise --grants-within",
+        ];
+        Err(Failure::shown_nothing(
+            &format!("the agents weren't ready within {limit:?}"),
+            &causes,
+            unready(self),
+        ))
     }
 
     async fn start_programs(&mut self) -> Result<(), Failure> {
@@ -214,14 +218,7 @@ impl<'a> Trial<'a> {
         if self.wait_until(limit, |trial| trial.record.lock().tenures.latest.is_some()).await? {
             return Ok(());
         }
-        let cause = if self.record.lock().leaders.is_empty() {
-            "the replicas have formed no cluster; let the program start its agent with `from_env`, or give --agents if it is only a client"
-        } else {
-            "the cluster runs; let the program connect with `from_env`, and raise --grants-within if it needs more time"
-        };
-        let message =
-            format!("the run has shown nothing, because no lease was granted within {limit:?}: {cause}");
-        Err(Failure::new(SHOWN_NOTHING, message, [replica_name(0)]))
+        Err(self.no_grant(limit))
     }
 
     async fn inject_rounds(&mut self) -> Result<(), Failure> {
@@ -236,17 +233,18 @@ impl<'a> Trial<'a> {
             ));
         }
         let end = start + self.args.length;
-        for number in 1_u64.. {
+        for (number, service_round) in (1_u64..).zip(service_rounds(self.seed)) {
+            let service_round = service_round.filter(|_| self.args.service_faults);
             self.wait_until(WORK_TIME, |_| false).await?;
             // A program may hold its leases only now and then.
             self.wait_until(self.grants_within(), |trial| {
                 let record = trial.record.lock();
-                record.tenures.open().next().is_some() || record.now >= end
+                service_round.is_some() || record.tenures.open().next().is_some() || record.now >= end
             })
             .await?;
             // The last quiet phase asks for more than the others.
             if number == 1 || self.record.lock().now < end {
-                self.inject_round(number, start).await?;
+                self.inject_round(number, start, service_round).await?;
             }
             if self.quiet_phase(end).await? {
                 break;
@@ -255,7 +253,12 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    async fn inject_round(&mut self, number: u64, start: Duration) -> Result<(), Failure> {
+    async fn inject_round(
+        &mut self,
+        number: u64,
+        start: Duration,
+        service_round: Option<ServiceRound>,
+    ) -> Result<(), Failure> {
         let (now, ttl) = {
             let record = self.record.lock();
             (record.now, record.tenures.ttl())
@@ -267,7 +270,13 @@ impl<'a> Trial<'a> {
         }
         let (elapsed, length) = ((now - start).as_secs(), self.args.length.as_secs_f64());
         self.begin_phase(format!("round {number}, after {elapsed} s of {length} s"));
-        self.injector.add_round(self.schedule.next_round(ttl.min(self.args.length)));
+        let ttl = ttl.min(self.args.length);
+        if let Some(round) = service_round
+            && self.inject_service_round(round, ttl).await?
+        {
+            return Ok(());
+        }
+        self.injector.add_round(self.schedule.next_round(ttl));
         self.wait_until(Duration::MAX, |trial| trial.injector.is_quiet()).await.map(drop)
     }
 
@@ -308,9 +317,10 @@ impl<'a> Trial<'a> {
         let mut check = self.start_script(CHECK, script)?;
         self.wait_until(Duration::MAX, |_| check.exit_status().is_some()).await?;
         let Some(status) = check.exit_status().filter(|status| !status.success()) else { return Ok(()) };
-        let (exit_code, verdict) = match status.code().and_then(|code| u8::try_from(code).ok()) {
-            Some(NOT_EXECUTABLE | COMMAND_NOT_FOUND) => (USAGE, "the shell can't run a command of --check"),
-            _ => (FAILURE, "the program has failed"),
+        let (exit_code, verdict) = if is_unrunnable(status) {
+            (USAGE, "the shell can't run a command of --check")
+        } else {
+            (FAILURE, "the program has failed")
         };
         let message = format!("{verdict}: the check has ended {}", describe_exit(status));
         Err(Failure::new(exit_code, message, [CHECK.to_owned()]))
@@ -356,27 +366,53 @@ impl<'a> Trial<'a> {
         }
         let targets = self.record.lock().targets();
         let events = self.injector.step(&targets).map_err(Failure::cant_start)?;
-        let mut record = self.record.lock();
-        for event in events {
-            let (name, text) = match event {
-                Event::Injected(fault) => {
-                    show_progress(&record.add_fault(fault));
-                    continue;
-                }
-                Event::Repaired(fault) => (replica_name(fault.host), format!("the fault is over ({fault})")),
-                Event::Started(host, role) => (source(host, role), "starts".to_owned()),
-                Event::StopTimedOut(host, role) => (
-                    source(host, role),
-                    format!("gets SIGKILL, because it still runs {STOP_TIMEOUT:?} after SIGTERM"),
-                ),
-                Event::Exited(host, role, status) => {
-                    let advice = "a replica must run until it gets SIGTERM, also after a lost lease";
-                    return Err(ended_by_itself(source(host, role), status, advice));
-                }
-            };
-            record.add_note(RowKind::Note, &name, text);
-        }
+        events.into_iter().try_for_each(|event| self.handle_event(event))
+    }
+
+    fn handle_event(&mut self, event: Event) -> Result<(), Failure> {
+        let (name, text) = match event {
+            Event::Injected(fault) => {
+                self.add_fault(fault);
+                return Ok(());
+            }
+            Event::Repaired(fault) => (replica_name(fault.host), format!("the fault is over ({fault})")),
+            Event::Started(host, role) => (source(host, role), "starts".to_owned()),
+            Event::StopTimedOut(host, role) => {
+                let name = source(host, role);
+                self.warn(&format!("{name} had to be killed, because it still ran {STOP_TIMEOUT:?} after SIGTERM; let it end at that signal"));
+                (name, "gets SIGKILL".to_owned())
+            }
+            Event::OrphansKilled(host, role) => {
+                self.warn("processes of the program had to be killed, because its first one didn't pass SIGTERM on; in a shell, start the program with `exec`, and give --restart instead of a loop");
+                (source(host, role), "has ended, and its other processes get SIGKILL".to_owned())
+            }
+            Event::Exited(host, Role::Program, status) if self.args.restart => {
+                self.injector.delay_restart(host, Role::Program, RESTART_DELAY);
+                self.record.lock().restarts += 1;
+                (replica_name(host), format!("has ended by itself, {}", describe_exit(status)))
+            }
+            Event::Exited(host, role, status) => {
+                let may_be_early = self.service.is_some()
+                    && self.args.service_ready.is_none()
+                    && self.record.lock().faults.is_empty();
+                let advice = match role {
+                    Role::Agent => "see its output",
+                    Role::Program if may_be_early => {
+                        "give --service-ready if the service wasn't ready or set up, or --restart if the program ends on purpose"
+                    }
+                    Role::Program => {
+                        "a replica must run until it gets SIGTERM, also after a lost lease; give --restart if it ends on purpose"
+                    }
+                };
+                return Err(ended_by_itself(source(host, role), status, advice));
+            }
+        };
+        self.record.lock().add_note(RowKind::Note, &name, text);
         Ok(())
+    }
+
+    fn add_fault(&self, fault: Fault) {
+        show_progress(&self.record.lock().add_fault(fault));
     }
 
     fn read_output(&mut self) {
@@ -392,12 +428,20 @@ impl<'a> Trial<'a> {
         self.args.grants_within.unwrap_or(GRANTS_WITHIN)
     }
 
+    fn patience(&self) -> Duration {
+        self.args.grants_within.unwrap_or(PATIENCE)
+    }
+
     fn begin_phase(&self, text: String) {
         self.announce(RowKind::Phase, text);
     }
 
     fn warn(&self, text: &str) {
-        self.announce(RowKind::Note, format!("warning: {text}"));
+        let text = format!("warning: {text}");
+        if !self.record.lock().warnings.contains(&text) {
+            self.record.lock().warnings.push(text.clone());
+            self.announce(RowKind::Note, text);
+        }
     }
 
     fn announce(&self, kind: RowKind, text: String) {
@@ -408,24 +452,14 @@ impl<'a> Trial<'a> {
 }
 
 fn ended_by_itself(source: String, status: ExitStatus, advice: &str) -> Failure {
-    let message =
-        format!("the program has failed: {source} has ended by itself, {}; {advice}", describe_exit(status));
+    let subject = if source == SERVICE { "run" } else { "program" };
+    let message = format!(
+        "the {subject} has failed: {source} has ended by itself, {}; {advice}",
+        describe_exit(status)
+    );
     Failure::new(FAILURE, message, [source])
 }
 
 fn show_progress(row: &Row) {
     standard_error::write(Kind::Message, report::format_row(row) + "\n");
-}
-
-/// Whether a socket of the service host accepts connections from other hosts.
-fn is_service_listening() -> bool {
-    const LISTENING: &str = "0A";
-    let tables =
-        ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
-    let loopback = format!("{:08X}:", u32::from_ne_bytes([127, 0, 0, 1]));
-    let loopback_v6 = format!("{:032X}:", u32::from_ne_bytes([0, 0, 0, 1]));
-    tables.iter().flat_map(|table| table.lines()).any(|line| {
-        matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, LISTENING, ..]
-            if !local.contains(&loopback) && !local.starts_with(&loopback_v6))
-    })
 }

@@ -1,6 +1,6 @@
 //! Network devices. Each host has one end of a veth pair. The other end is a *port*, whose frames this process reads and writes.
 //!
-//! A TUN device would be simpler, but many systems have none, or let only root open it. The three requests are written out here,
+//! A TUN device would be simpler, but many systems have none, or let only root open it. The few requests are written out here,
 //! so that the program `ip` isn't needed; linux/rtnetlink.h and linux/if_link.h define their numbers.
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 use nix::{ifaddrs::getifaddrs, net::if_::if_nametoindex};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, eth, socket_with, sockopt};
 
-use super::failed_to;
+use super::{failed_to, network::ROUTER};
 
 /// The device of each host.
 const DEVICE: &str = "eth0";
@@ -25,6 +25,7 @@ const PORT_BUFFER_BYTES: usize = 4 << 20;
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_NEWADDR: u16 = 20;
+const RTM_NEWROUTE: u16 = 24;
 const NLM_F_REQUEST_AND_ACK: u16 = 0x5;
 const NLM_F_CREATE: u16 = 0x400;
 const HEADER_BYTES: usize = 16;
@@ -37,11 +38,15 @@ const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const VETH_INFO_PEER: u16 = 1;
 const IFA_LOCAL: u16 = 2;
+const RTA_GATEWAY: u16 = 5;
+const RT_TABLE_MAIN: u8 = 254;
+const RTPROT_STATIC: u8 = 4;
+const RTN_UNICAST: u8 = 1;
 const IFF_UP: u32 = 0x1;
 const IFF_NOARP: u32 = 0x80;
 const AF_INET: u8 = 2;
 
-/// Gives this thread's network namespace its devices and its address. The port appears in the namespace `switch`.
+/// Gives this thread's network namespace its devices, its address and a default route. The port appears in the namespace `switch`.
 pub(super) fn connect_host(address: Ipv4Addr, port: &str, switch: &File) -> io::Result<()> {
     let peer = [link(port, 0), attribute(IFLA_NET_NS_FD, &switch.as_raw_fd().to_ne_bytes())].concat();
     let veth =
@@ -59,7 +64,10 @@ pub(super) fn connect_host(address: Ipv4Addr, port: &str, switch: &File) -> io::
     request(RTM_NEWLINK, 0, &link(DEVICE, IFF_UP | IFF_NOARP))?;
     let index = if_nametoindex(DEVICE)?.to_ne_bytes();
     let body = [&[AF_INET, PREFIX_BITS, 0, 0][..], &index, &attribute(IFA_LOCAL, &address.octets())].concat();
-    request(RTM_NEWADDR, NLM_F_CREATE, &body)
+    request(RTM_NEWADDR, NLM_F_CREATE, &body)?;
+    let route = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, 0, RTN_UNICAST, 0, 0, 0, 0];
+    request(RTM_NEWROUTE, NLM_F_CREATE, &[&route[..], &attribute(RTA_GATEWAY, &ROUTER.octets())].concat())
+        .map_err(failed_to("add a default route"))
 }
 
 /// A socket that receives the IPv4 frames of the host at this port, and sends frames to that host. It never blocks.

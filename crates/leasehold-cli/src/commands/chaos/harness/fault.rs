@@ -37,6 +37,14 @@ pub(crate) enum Kind {
     Loss {
         percent: u8,
     },
+    /// A partition of the host, while this request of an exchange with the service is held back. It ends after a takeover.
+    LateWrite {
+        request: u64,
+    },
+    /// The service has answered this request of an exchange, and the connection is reset instead.
+    LostAnswer {
+        request: u64,
+    },
 }
 
 impl Kind {
@@ -46,7 +54,8 @@ impl Kind {
 
     /// Whether it can cost a holder its lease. The cluster works around the other faults.
     pub(crate) fn is_severe(self) -> bool {
-        self.is_of_process() || matches!(self, Self::Partition | Self::CantSend | Self::CantReceive)
+        self.is_of_process()
+            || matches!(self, Self::Partition | Self::CantSend | Self::CantReceive | Self::LateWrite { .. })
     }
 }
 
@@ -62,6 +71,10 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
+    pub(crate) fn of_host(kind: Kind, host: usize, length: Duration) -> Self {
+        Self { kind, host, peers: Vec::new(), role: None, length }
+    }
+
     /// Whether it is a severe fault for this command.
     pub(crate) fn hits(&self, host: usize, role: Role) -> bool {
         if self.kind.is_of_process() {
@@ -79,7 +92,9 @@ impl Fault {
     pub(super) fn apply(&self, from: usize, to: usize, link: &mut LinkConditions) {
         let is_own = from == self.host || to == self.host;
         match self.kind {
-            Kind::Partition => link.is_cut |= self.is_on_own_side(from) != self.is_on_own_side(to),
+            Kind::Partition | Kind::LateWrite { .. } => {
+                link.is_cut |= self.is_on_own_side(from) != self.is_on_own_side(to)
+            }
             Kind::CantSend => link.is_cut |= from == self.host,
             Kind::CantReceive => link.is_cut |= to == self.host,
             Kind::CutLink => link.is_cut |= is_own && self.is_on_own_side(from) && self.is_on_own_side(to),
@@ -118,6 +133,18 @@ impl fmt::Display for Fault {
                 write!(f, "delay: packets of {host} take up to {milliseconds} ms")
             }
             Kind::Loss { percent } => write!(f, "loss: {host} loses {percent} % of its packets"),
+            Kind::LateWrite { request } => {
+                return write!(
+                    f,
+                    "late write: {host} is cut off, and request {request} of its exchange with the service is held back"
+                );
+            }
+            Kind::LostAnswer { request } => {
+                return write!(
+                    f,
+                    "lost answer: the service has answered request {request} of an exchange, but {host} doesn't get that"
+                );
+            }
         }?;
         write!(f, " for {:.1} s", self.length.as_secs_f64())
     }

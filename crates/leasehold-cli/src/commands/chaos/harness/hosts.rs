@@ -1,5 +1,5 @@
 //! Hosts: network namespaces, each with a name and an address. The replicas are the first ones. The last one is the *service
-//! host*, which has no faults. It is the namespace of this process, so this process reaches all hosts.
+//! host*, which never fails. It is the namespace of this process, so this process reaches all hosts.
 
 use std::{
     fs::{self, File},

@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    os::unix::process::ExitStatusExt as _,
     process::{Command, ExitStatus},
     time::Duration,
 };
@@ -17,6 +18,7 @@ use super::{
     now,
     process::Process,
     schedule::{PlannedFault, Target},
+    service_link::ServiceLink,
 };
 
 /// The time between SIGTERM and SIGKILL, as in Docker.
@@ -40,6 +42,8 @@ pub(crate) enum Event {
     Exited(usize, Role, ExitStatus),
     /// A command was killed, because it hasn't ended after SIGTERM.
     StopTimedOut(usize, Role),
+    /// The descendants of a command were killed, because SIGTERM has ended it before it could stop them.
+    OrphansKilled(usize, Role),
 }
 
 pub(crate) struct Injector {
@@ -62,6 +66,8 @@ struct Slot {
     kill_at: Option<Duration>,
     /// Whether it runs when no fault keeps it down.
     is_wanted: bool,
+    /// After it has ended by itself.
+    restart_at: Option<Duration>,
 }
 
 impl Injector {
@@ -74,6 +80,7 @@ impl Injector {
             is_paused: false,
             kill_at: None,
             is_wanted: false,
+            restart_at: None,
         };
         let slots = roles.iter().flat_map(|&role| (0..hosts.replicas()).map(move |host| slot(host, role)));
         Self { slots: slots.collect(), hosts, launcher, planned: Vec::new(), active: Vec::new() }
@@ -88,6 +95,8 @@ impl Injector {
     /// Whether all faults are over, the started commands run, and the retired ones have ended.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_settled = |slot: &Slot| match &slot.process {
+            // Commands that keep ending may never run all at once.
+            _ if slot.is_wanted && slot.restart_at.is_some() => true,
             Some(process) => !process.is_killed() && slot.kill_at.is_none(),
             None => !slot.is_wanted,
         };
@@ -107,6 +116,25 @@ impl Injector {
         }
     }
 
+    /// Delays the next start of a command that has ended by itself.
+    pub(crate) fn delay_restart(&mut self, host: usize, role: Role, delay: Duration) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.host == host && slot.role == role) {
+            slot.restart_at = Some(now() + delay);
+        }
+    }
+
+    /// Ends the active faults now, without an event.
+    pub(crate) fn repair_all(&mut self) {
+        self.active.clear();
+        self.apply_active_faults();
+    }
+
+    /// Kills all commands for good, and lets the ends of their connections reach the service.
+    pub(crate) fn abort(&mut self) {
+        self.slots.clear();
+        (0..self.hosts.replicas()).for_each(|host| self.hosts.network.service_link(host, ServiceLink::open));
+    }
+
     /// Does what is due. Call it every few milliseconds.
     ///
     /// # Errors
@@ -123,10 +151,12 @@ impl Injector {
             if slot.process.is_some() {
                 events.extend(slot.watch(now));
             } else if slot.is_wanted
+                && slot.restart_at.is_none_or(|at| at <= now)
                 && !faults.any(|fault| fault.kind.is_of_process() && fault.hits(slot.host, slot.role))
             {
                 let mut command = (self.launcher)(slot.host, slot.role)?;
                 slot.process = Some(self.hosts.spawn(slot.host, &mut command)?);
+                slot.restart_at = None;
                 events.push(Event::Started(slot.host, slot.role));
             }
         }
@@ -225,7 +255,9 @@ impl Slot {
         }
         let event = match (process.exit_status(), self.kill_at) {
             (Some(status), None) => Some(Event::Exited(self.host, self.role, status)),
-            (Some(_), Some(_)) => None,
+            (Some(status), Some(_)) => (status.signal() == Some(Signal::TERM.as_raw())
+                && process.has_members())
+            .then_some(Event::OrphansKilled(self.host, self.role)),
             (None, Some(kill_at)) if kill_at <= now => Some(Event::StopTimedOut(self.host, self.role)),
             (None, _) => return None,
         };

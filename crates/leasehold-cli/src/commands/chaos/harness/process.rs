@@ -62,6 +62,13 @@ impl Process {
         }
     }
 
+    /// Sends SIGTERM once to each process that runs now. A second one may mean "hurry", and a new process may do the cleaning up.
+    pub(crate) fn terminate_all(&self) {
+        for pid in self.members().into_iter().filter_map(Pid::from_raw) {
+            let _ = kill_process(pid, Signal::TERM);
+        }
+    }
+
     /// Sends a signal to all processes, and returns their ids. Repeats the search, because they may fork meanwhile.
     pub(super) fn signal_all(&mut self, signal: Signal) -> BTreeSet<i32> {
         // First, because a killed process leaves its namespace before it has closed its files.
@@ -101,6 +108,11 @@ impl Process {
                 .killed
                 .as_ref()
                 .is_some_and(|all| all.iter().copied().filter_map(Pid::from_raw).all(has_ended))
+    }
+
+    /// Whether the command or any of its descendants runs.
+    pub(crate) fn has_members(&self) -> bool {
+        !self.members().is_empty()
     }
 
     fn members(&self) -> BTreeSet<i32> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use super::fault::Kind;
+use super::{fault::Kind, service_link::Trap};
 
 /// A long fault outlasts the ttl by this many milliseconds: for an election, which restarts the ttl, and for the next holder's work.
 const BEYOND_TTL_MS: std::ops::Range<u64> = 3_000..4_500;
@@ -36,6 +36,31 @@ pub(crate) struct PlannedFault {
     pub(crate) target: Target,
     /// Chooses among the hosts that fit the target, and the peers.
     pub(crate) choice: u64,
+}
+
+/// A round of faults between a holder and the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServiceRound {
+    LateWrite(Trap),
+    LostAnswers([Trap; 3]),
+}
+
+/// The rounds with faults of the service. `None` stands for a round of the [`Schedule`], whose partitions leave the way to the service open.
+pub(crate) fn service_rounds(seed: u64) -> impl Iterator<Item = Option<ServiceRound>> {
+    /// Every seed tries the first request and the last three. Then the seeds go on at different places of a long exchange.
+    const COMMON_TRAPS: u64 = 4;
+    let mut random = StdRng::seed_from_u64(seed);
+    let offset = random.random_range(0..12);
+    let mut trap = move |number: u64| Trap {
+        skip: random.random_range(0..2),
+        from_end: if number < COMMON_TRAPS { number } else { number + offset },
+    };
+    (0..).flat_map(move |cycle: u64| {
+        let [first, second, third] =
+            [0, 1, 2].map(|place| Some(ServiceRound::LateWrite(trap(3 * cycle + place))));
+        let lost = ServiceRound::LostAnswers([1, 2, 3].map(|place| trap(3 * cycle + place)));
+        [first, Some(lost), second, third, None]
+    })
 }
 
 pub(crate) struct Schedule {

@@ -1,0 +1,111 @@
+//! What a run has not shown, and the likely causes.
+
+use super::{Failure, Trial};
+use crate::commands::chaos::harness::hosts::replica_name;
+
+impl Trial<'_> {
+    pub(super) fn no_grant(&self, limit: std::time::Duration) -> Failure {
+        let args = self.args;
+        let record = self.record.lock();
+        let has_cluster = !record.leaders.is_empty();
+        let causes = applying([
+            (record.restarts > 0, "the program fails at its start, and --restart hides that: see its output"),
+            (
+                !has_cluster && !args.agents,
+                "the program is only a client, so the replicas have formed no cluster: give --agents",
+            ),
+            (true, "the program has addresses or a secret of its own: let it use `from_env`"),
+            (
+                args.service.is_none(),
+                "the program waits for a server outside of the hosts: run that with --service",
+            ),
+            (
+                args.service.is_some(),
+                "the program doesn't find the server of --service: let it connect to the host \"service\"",
+            ),
+            (
+                args.service.is_some() && args.service_ready.is_none(),
+                "the service wasn't ready or set up: give --service-ready",
+            ),
+            (has_cluster, "the program asks for a ttl above the cluster's limit: set LEASEHOLD_TTL_MAX"),
+            (true, "the program acquires only when it is called: send it requests from --service"),
+            (true, "the program starts slowly, or seldom acquires: raise --grants-within"),
+        ]);
+        Failure::shown_nothing(&format!("no lease was granted within {limit:?}"), &causes, [replica_name(0)])
+    }
+
+    /// Judges a run whose check has passed.
+    pub(super) fn judge_coverage(&self) -> Result<(), Failure> {
+        let args = self.args;
+        let record = self.record.lock();
+        let has_unknown_host = record.tenures.latest.as_ref().is_some_and(|latest| latest.host.is_none());
+        if record.hits() == 0 {
+            let causes = applying([
+                (
+                    has_unknown_host,
+                    "the holder's name doesn't show its replica: put the name of the host into it",
+                ),
+                (
+                    !args.service_faults,
+                    "the program holds its leases only briefly: give --service and --service-faults, which waits for a holder's request",
+                ),
+                (
+                    args.service_faults,
+                    "the program holds its leases only briefly, and sends nothing to the host of --service meanwhile",
+                ),
+                (true, "the program seldom acquires: raise --grants-within"),
+                (true, "the run is too short: raise --for"),
+            ]);
+            return Err(Failure::shown_nothing("no fault has hit a holder", &causes, None));
+        }
+        let ttl = record.tenures.ttl();
+        if ttl > args.length && record.tenures.expired_count == 0 {
+            let causes = [
+                "the run is too short: raise --for",
+                "the ttl is too long: lower LEASEHOLD_TTL, or the program's own ttl",
+            ];
+            return Err(Failure::shown_nothing(
+                &format!("no fault has outlasted the ttl of {ttl:?}"),
+                &causes,
+                None,
+            ));
+        }
+        if record.late_writes() > 0 {
+            return Ok(());
+        }
+        drop(record);
+        let remedy = match args.service {
+            None => "run the program's storage with --service, and give --service-faults",
+            Some(_) if !args.service_faults => "give --service-faults",
+            Some(_) if args.replicas == 2 => "give --replicas 3, so that a majority can pass a lease on",
+            Some(_) => {
+                "let the holders write to the host \"service\" over TCP or UDP, and raise --grants-within if they seldom write or take over slowly"
+            }
+        };
+        self.warn(&format!(
+            "no write was delayed, so short windows between a check and a write were not tested; {remedy}"
+        ));
+        Ok(())
+    }
+
+    /// Warns of names without a takeover. Another lease of the program may have kept the run going.
+    pub(super) async fn judge_takeovers(&mut self) -> Result<(), Failure> {
+        let patience = self.patience();
+        self.wait_until(patience, |trial| {
+            let record = trial.record.lock();
+            record.names.last_vacancy().is_none_or(|since| record.now >= since + patience)
+        })
+        .await?;
+        let labels = self.record.lock().names.without_takeover();
+        for label in labels {
+            self.warn(&format!(
+                "{label:?} expired or lost its holder in a stop, and was never taken over; if its work must go on, let every replica keep acquiring it, or raise --grants-within"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn applying<const N: usize>(causes: [(bool, &str); N]) -> Vec<&str> {
+    causes.into_iter().filter_map(|(applies, cause)| applies.then_some(cause)).collect()
+}

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{runtime::clock::Clock, types::Moment};
+use crate::{raft::JournalSummary, runtime::clock::Clock, types::Moment};
 
 /// A shorter wait is not logged, because agents often start one after the other.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -31,11 +31,26 @@ struct Progress {
     description: Option<String>,
     /// What an operator can do about it.
     remedy: Option<String>,
+    /// The names of the voters in the data directory.
+    voters: Vec<String>,
 }
 
 impl ProgressLog {
     pub(crate) fn new(clock: &dyn Clock) -> Self {
-        Self(Mutex::new(Progress { last: clock.now(), logged: None, description: None, remedy: None }))
+        Self(Mutex::new(Progress {
+            last: clock.now(),
+            logged: None,
+            description: None,
+            remedy: None,
+            voters: Vec::new(),
+        }))
+    }
+
+    /// Lets each report name the voters. An agent that restarts without a majority has no status that could list them.
+    pub(crate) fn name_voters(&self, journal: &JournalSummary) {
+        let voters = journal.voters.iter().filter_map(|node| journal.members.get(node));
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).voters =
+            voters.map(|it| it.agent.clone()).collect();
     }
 
     /// Reports the present wait, and what an operator can do. Call it again and again: it logs a line after a few seconds,
@@ -50,6 +65,10 @@ impl ProgressLog {
         let reasons: Vec<String> =
             by_reason.iter().map(|(reason, agents)| format!("{}: {reason}", agents.join(", "))).collect();
         let mut progress = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait = match &progress.voters[..] {
+            [] => wait.to_owned(),
+            voters => format!("{wait}; a majority of the last known voters must run: {}", voters.join(", ")),
+        };
         let interval = if progress.logged.as_ref() == Some(&agents) { REPEAT_INTERVAL } else { QUIET_TIME };
         // If the clock goes back, the lost time doesn't count.
         progress.last = progress.last.min(now);
@@ -62,11 +81,8 @@ impl ProgressLog {
             }
         }
         progress.remedy = Some(remedy.to_owned());
-        progress.description = Some(if reasons.is_empty() {
-            wait.to_owned()
-        } else {
-            format!("{wait} ({})", reasons.join("; "))
-        });
+        progress.description =
+            Some(if reasons.is_empty() { wait } else { format!("{wait} ({})", reasons.join("; ")) });
     }
 
     /// Notes the present wait without logging it, because it is ordinary.

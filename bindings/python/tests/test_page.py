@@ -163,12 +163,6 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
                         "--founder", ",".join(addresses[:3]), "--data-dir", f"{tmp_path}/{index}", *flags)
             )  # fmt: skip
 
-        def expect_missing_voters() -> None:
-            expect(tolerance).to_have_text("This agent hears no majority, and grants nothing.")
-            needed = re.compile(r"1 of these voters must return: agent-[12], agent-[12]\.")
-            expect(page.get_by_role("alert")).to_contain_text(needed)
-            expect(column(page, "members", "Role")).to_have_text(["voter", "voter", "voter", "learner"])
-
         agents = [start(index) for index in range(4)]
         for agent in agents:
             assert agent.stdout and agent.stdout.readline().startswith("ready ")
@@ -179,13 +173,17 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         expect(tolerance).to_have_text("The cluster grants, and survives 0 more failures instead of 1.")
         agents[2].kill()
         agents[3].kill()
-        expect_missing_voters()
+        expect(tolerance).to_have_text("This agent hears no majority, and grants nothing.")
+        needed = re.compile(r"1 of these voters must return: agent-[12], agent-[12]\.")
+        expect(page.get_by_role("alert")).to_contain_text(needed)
+        expect(column(page, "members", "Role")).to_have_text(["voter", "voter", "voter", "learner"])
 
         # An agent that starts without a majority knows them, too.
         agents[0].kill()
         expect(tolerance).to_be_empty()
         start(0)
-        expect_missing_voters()
+        voters = re.compile(r"voters must run: agent-[012], agent-[012], agent-[012] ")
+        expect(page.get_by_role("alert")).to_contain_text(voters)
 
 
 def test_page_has_one_entry_for_a_set_and_shows_who_waits_for_it(page: Page, agent: HttpAgent) -> None:

@@ -50,6 +50,7 @@ fn build_driver(startup: &Startup) -> Result<Driver, StartError> {
     let Startup { settings, node_id, identity_store, meetings, .. } = startup;
     let journal =
         JournalSummary::read(&startup.recovered).map_err(|error| settings.backends.unreadable_log(&error))?;
+    startup.progress.name_voters(&journal);
     let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
     Ok(Driver {
         settings: settings.clone(),

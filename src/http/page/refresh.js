@@ -145,8 +145,9 @@ async function load() {
   showTolerance(status);
   showSlowdowns(status.slowdowns ?? []);
   const prefix = $("filter").value, after = windows.at(-1), details = opened;
-  // All agents answer, also without a majority.
-  const past = await get("v1/history", { prefix, within_ms: $("period").value });
+  // All agents answer, also without a majority. One that knows no members yet has no history, and says what it waits for.
+  const past = status.members.length ? await get("v1/history", { prefix, within_ms: $("period").value })
+    : { events: [], complete: true, silent: [] };
   if (!ready.ok) {
     const known = knownMembers(status, past);
     showNoMajority(past, known);

@@ -92,6 +92,13 @@ fn voters_that_must_return_are_named_and_told_from_learners() {
     let agents = cluster.statuses();
     assert_eq!(agents.iter().filter(|agent| agent["member"]["voter"] == true).count(), 2);
     assert!(agents.iter().all(|agent| agent["failure_tolerance"].is_null()), "{agents:?}");
+
+    cluster.kill(0);
+    cluster.spawn_agent(0);
+    let voters = wait_for("the agent that starts alone to name them", || {
+        Some(cluster.output(&["status"]).stdout.split_once("voters must run: ")?.1.to_owned())
+    });
+    assert_eq!(["agent-1", "agent-2", "spare"].map(|name| voters.contains(name)), [true, true, false]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! write to it.
 //!
 //! The writers check their lease before each line, which is correct but not enough: a writer can be paused after the
-//! check, and a line can be delayed. Ordinary tests don't find this. With random faults, the ledger soon has two lines
+//! check, and a line can be delayed. Ordinary tests don't find this. With aimed faults, the ledger soon has two lines
 //! with the same number, unless a fence protects it.
 //!
 //! `cargo run --example chaos_ledger --features chaos`, or as a test: `cargo test --example chaos_ledger --features
@@ -28,8 +28,12 @@ impl Ledger {
         self.lines.borrow().last().copied().unwrap_or(0)
     }
 
+    fn admits(&self, token: Token) -> bool {
+        self.fence.as_ref().is_none_or(|fence| fence.admit(token).is_ok())
+    }
+
     fn append(&self, token: Token, number: u32) {
-        if self.fence.as_ref().is_none_or(|fence| fence.admit(token).is_ok()) {
+        if self.admits(token) {
             self.lines.borrow_mut().push(number);
         }
     }
@@ -38,8 +42,10 @@ impl Ledger {
 /// The application: acquires the lease, and appends lines as long as it is held.
 async fn writer(sim: Sim, ledger: Rc<Ledger>, agent: Agent) {
     let Ok(lease) = agent.lease("ledger").ttl(Duration::from_secs(2)).acquire().await else { return };
-    // Lines of the last writer can still arrive. Waiting makes this rare, but only the fence excludes it.
-    sim.sleep(Duration::from_millis(100)).await;
+    // Before the first read: otherwise a line of the last writer could still arrive after it.
+    if !ledger.admits(lease.token()) {
+        return;
+    }
     while lease.check().is_ok() {
         let number = ledger.last() + 1;
         sim.note(format!("has the lease, and sends line {number}"));
@@ -55,7 +61,7 @@ fn run(seed: u64, fenced: bool) -> Result<Report<Vec<u32>>, Box<Failure>> {
     Sim::builder()
         .seed(seed)
         .agents(5)
-        .faults(FaultPlan::swarm())
+        .faults(FaultPlan::aimed_at_holders())
         .fault_time(Duration::from_secs(30))
         .workload(|sim| async move {
             let ledger = Rc::new(Ledger { fence: fenced.then(Fence::in_memory), lines: RefCell::default() });
@@ -96,5 +102,6 @@ fn a_ledger_with_a_fence_stays_in_order() {
 
 #[test]
 fn a_ledger_without_a_fence_does_not() {
-    assert!(run_all(40, false).is_err());
+    let failure = run_all(10, false).unwrap_err().to_string();
+    assert!(failure.contains("comes after line"), "{failure}");
 }

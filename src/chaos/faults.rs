@@ -56,6 +56,7 @@
 use std::{fmt, time::Duration};
 
 use super::{
+    aim,
     environment::{CopyMethod, DiskFault, FailpointEffect, FailpointRule, LinkConditions},
     lasting, swarm,
 };
@@ -80,7 +81,7 @@ pub(crate) const NOTICED_CLOCK_JUMP: Duration = Duration::from_secs(8);
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The agent is killed, and restarted at the end.
+    /// The agent is killed, and restarted at the end. The [destructors](FaultPlan#destructors) of its clients run in most plans.
     Crash(Target),
     /// The agent's machine loses its power, and gets it back at the end.
     PowerLoss(Target),
@@ -153,6 +154,12 @@ pub enum Fault {
     /// The leader is killed when it has done half of its next change of voters, and restarted two seconds later. Both happen within
     /// the fault's duration: without a change in that time, it does nothing.
     CrashInChangeOfVoters,
+    /// Waits until a client has checked its lease, and pauses its process at one of the next awaits: for the ttl, the lock delay and
+    /// the fault's duration. It ends a second before the fault time at the latest. It is left out while another fault after a check
+    /// waits or lasts.
+    PauseAfterCheck,
+    /// The same, but the process is killed, and restarted after the fault's duration. No [destructor](FaultPlan#destructors) runs.
+    CrashAfterCheck,
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -196,6 +203,8 @@ impl Fault {
             | Self::SlowDns(_)
             | Self::SlowProcessors(_)
             | Self::CrashInChangeOfVoters
+            | Self::PauseAfterCheck
+            | Self::CrashAfterCheck
             | Self::Failpoints(_) => None,
         }
     }
@@ -206,6 +215,8 @@ impl Fault {
         match self {
             Self::Crash(_) => "crash",
             Self::CrashInChangeOfVoters => "crash in a change of voters",
+            Self::CrashAfterCheck => "crash after a check",
+            Self::PauseAfterCheck => "pause after a check",
             Self::PowerLoss(_) => "power loss",
             Self::PowerLossOfAll => "power loss of all",
             Self::ShutDown(_) => "shutdown",
@@ -312,7 +323,15 @@ impl fmt::Display for ScheduledFault {
     }
 }
 
-/// The faults of a run. The default is [`FaultPlan::none`].
+/// The faults of a run. The default is [`FaultPlan::none`]. To test your own program, use [`FaultPlan::aimed_at_holders`].
+///
+/// # Destructors
+///
+/// A crash or power loss drops the clients in the agent's process, so **their destructors run,** unlike after `kill -9`. They can't
+/// reach the cluster any more, but they can change your own state.
+///
+/// With [`aimed_at_holders`](Self::aimed_at_holders), and in a schedule with [`Fault::CrashAfterCheck`], a client that ends with its
+/// process runs no destructor. It is leaked with all that it refers to, and keeps its locks and its ends of channels.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FaultPlan {
     source: Source,
@@ -323,6 +342,7 @@ pub struct FaultPlan {
 #[derive(Debug, Clone, PartialEq)]
 enum Source {
     Swarm { beyond_drift_bound: bool, changes_members: bool },
+    AimedAtHolders,
     Lasting,
     Overload,
     Scheduled(Vec<ScheduledFault>),
@@ -341,7 +361,28 @@ impl FaultPlan {
         Self::scheduled([])
     }
 
-    /// Random faults for each seed, within what the rules assume.
+    /// The plan for your own program. It [pauses](Fault::PauseAfterCheck) and [crashes](Fault::CrashAfterCheck) holders at the awaits
+    /// that follow a successful check, so it finds a short window as often as a long one. A grant counts as a check, and so does
+    /// [`Lease::guard`](crate::Lease::guard). Its crashes run no [destructors](Self#destructors). Every third seed also has the
+    /// faults of a [swarm](Self::swarm) for processes, links, clocks and disks.
+    ///
+    /// It aims at the clients of [`Sim::spawn_on`](super::Sim::spawn_on) and [`Sim::respawn_on`](super::Sim::respawn_on). Choose a
+    /// [fault time](super::SimBuilder::fault_time) of at least the ttl and 10 s more, so that a pause outlasts the lease.
+    #[must_use]
+    pub fn aimed_at_holders() -> Self {
+        Self { source: Source::AimedAtHolders, only: None }
+    }
+
+    pub(super) fn skips_destructors(&self) -> bool {
+        match &self.source {
+            Source::Scheduled(faults) => {
+                faults.iter().any(|scheduled| scheduled.fault == Fault::CrashAfterCheck)
+            }
+            source => *source == Source::AimedAtHolders,
+        }
+    }
+
+    /// Random faults for each seed, within what the rules assume. Its crashes run the clients' [destructors](Self#destructors).
     #[must_use]
     pub fn swarm() -> Self {
         let source = Source::Swarm { beyond_drift_bound: false, changes_members: true };
@@ -427,7 +468,7 @@ impl FaultPlan {
     pub fn keeps_drift_bound(&self) -> bool {
         match &self.source {
             Source::Swarm { beyond_drift_bound, .. } => !beyond_drift_bound,
-            Source::Lasting | Source::Overload => true,
+            Source::AimedAtHolders | Source::Lasting | Source::Overload => true,
             Source::Scheduled(faults) => !faults.iter().any(|scheduled| {
                 matches!(scheduled.fault, Fault::ClockForward(..))
                     || matches!(scheduled.fault, Fault::ClockRate(_, ppm) if ppm.abs() > DRIFT_BOUND_PPM)
@@ -445,6 +486,7 @@ impl FaultPlan {
                 swarm::limit_bandwidth(seed, &mut faults);
                 faults
             }
+            Source::AimedAtHolders => aim::random_faults(seed, founders, span),
             Source::Lasting => lasting::random_faults(seed, founders, span),
             Source::Overload => lasting::overload_faults(seed, span),
             Source::Scheduled(faults) => faults.clone(),

@@ -91,6 +91,10 @@ pub struct History {
     pub progress: Vec<Probe>,
     /// The last notes of the workload, at most [`TRACE_EVENTS_MAX`](super::TRACE_EVENTS_MAX).
     pub notes: VecDeque<RecordedNote>,
+    /// For each request of an agent, the index of its process in `processes`. Unlike `calls`, it is complete in every workload.
+    pub(crate) requesters: BTreeMap<LeaseId, usize>,
+    /// The agents whose clocks have jumped back. Unlike `faults`, it includes the operations of the script.
+    pub(crate) clocks_set_back: BTreeSet<usize>,
 }
 
 /// An entry of the log.
@@ -280,6 +284,11 @@ pub struct Tenure {
     pub notified_at: Option<Duration>,
     /// Whether the holder released the lease, transferred it, or dropped it.
     pub released: bool,
+    /// Whether the holder records its grant at once, asks for a loss every few seconds, and records every loss and release. A user's
+    /// workload promises none of that.
+    pub(crate) is_fully_recorded: bool,
+    /// Whether a running holder still waited for the loss when the lease was observed to be over.
+    pub(crate) was_awaited: bool,
 }
 
 impl Tenure {
@@ -307,6 +316,8 @@ impl Tenure {
             reasons: Vec::new(),
             notified_at: None,
             released: false,
+            is_fully_recorded: true,
+            was_awaited: false,
         }
     }
 

@@ -27,6 +27,7 @@
 //! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
 //! | `builder.rs`, `sim.rs`, `sim/` | the settings of a run, the interface for its script, its report |
 //! | `faults.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
+//! | `aim.rs` | the plan for users' programs, which aims at the awaits after a check |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
 //! | `workload.rs`, `workload/`, `convergence.rs` | clients that use every feature; the cluster must recover after the faults |
 //! | `history.rs`, `recorder.rs`, `check/` | the history of a run, its recorder, and a checker for each rule |
@@ -40,6 +41,7 @@
 //! or without a `tracing` subscriber, inside and outside of a tokio runtime. Another build of the program can have
 //! other runs.
 
+mod aim;
 mod apply_log;
 mod builder;
 pub mod check;

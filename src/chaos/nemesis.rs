@@ -4,6 +4,7 @@
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use super::{
+    aim,
     churn::Churn,
     environment::{CopyMethod, DiskFault, LinkConditions, NemesisOp},
     faults::{Fault, FaultPlan, ScheduledFault, Target},
@@ -42,7 +43,8 @@ pub(super) async fn run(
         sim.spawn(async move {
             task_sim.sleep(scheduled.start).await;
             // A fault that is left out has a task, too. So the run is exactly the same until then.
-            if is_included && let Some(scheduled) = wait_for_occasion(&task_sim, scheduled).await {
+            if is_included && let Some(scheduled) = wait_for_occasion(&task_sim, number, scheduled, end).await
+            {
                 inject(&task_sim, number, &scheduled, &stopped_by, &churn).await;
             }
         });
@@ -57,7 +59,15 @@ pub(super) async fn run(
 }
 
 /// The fault to inject now. One that needs an occasion waits for it, and is `None` if there is none in its time.
-async fn wait_for_occasion(sim: &Sim, scheduled: ScheduledFault) -> Option<ScheduledFault> {
+async fn wait_for_occasion(
+    sim: &Sim,
+    number: usize,
+    scheduled: ScheduledFault,
+    faults_end: Duration,
+) -> Option<ScheduledFault> {
+    if matches!(scheduled.fault, Fault::PauseAfterCheck | Fault::CrashAfterCheck) {
+        return aim::wait_for_holder(sim, number, scheduled, faults_end).await;
+    }
     if scheduled.fault != Fault::CrashInChangeOfVoters {
         return Some(scheduled);
     }
@@ -398,7 +408,7 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         Fault::Failpoints(rule) => sim.nemesis(NemesisOp::ArmFailpoints(*rule)),
         Fault::Join(_, learner_only) => sim.nemesis(NemesisOp::Join { agent, learner_only: *learner_only }),
         // See `leave` and `wait_for_occasion`.
-        Fault::Leave(_) | Fault::CrashInChangeOfVoters => {}
+        Fault::Leave(_) | Fault::CrashInChangeOfVoters | Fault::PauseAfterCheck | Fault::CrashAfterCheck => {}
         Fault::LoseDisk(_, joins) => sim.nemesis(NemesisOp::Wipe { agent, joins: *joins }),
         Fault::SwapAddresses(_) => {
             let [one, other] = swapped(sim, agent);

@@ -9,6 +9,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
+    environment::NemesisOp,
     history::{
         AppliedEntry, DiskOpened, DiskReplaced, History, LeaderRecord, LeaveAttempt, LoggedChange,
         LoggedEntry, LoggedMembership, ProcessRun, RecordedSet, Scope, Tenure,
@@ -47,6 +48,9 @@ struct RecorderState {
     holders: BTreeMap<Token, String>,
     /// The index of the running process of each agent.
     processes: BTreeMap<usize, usize>,
+    /// The tenures that end with the running process of each agent, even if their leases are never dropped.
+    process_tenures: BTreeMap<usize, BTreeSet<usize>>,
+    paused: BTreeSet<usize>,
     lease_options: LeaseOptions,
 }
 
@@ -83,15 +87,48 @@ impl Recorder {
         self.state().holders.last_key_value().map(|(_, agent)| agent.clone())
     }
 
-    /// A client got a lease. Returns the index of its tenure.
-    pub(crate) fn record_tenure(&self, agent: usize, lease: &Arc<Lease>, mode: Mode) -> usize {
+    /// The running process of an agent requests a lease.
+    pub(crate) fn record_request(&self, agent: usize, id: LeaseId) {
+        let mut state = self.state();
+        if let Some(process) = state.processes.get(&agent).copied() {
+            state.history.requesters.insert(id, process);
+        }
+    }
+
+    /// The nemesis or the script performs an operation.
+    pub(crate) fn record_op(&self, op: &NemesisOp) {
+        let mut state = self.state();
+        match op {
+            NemesisOp::Pause(agent) | NemesisOp::Suspend(agent) => drop(state.paused.insert(*agent)),
+            NemesisOp::Resume(agent) | NemesisOp::Restart(agent) => drop(state.paused.remove(agent)),
+            NemesisOp::ClockBack { agent, .. } => drop(state.history.clocks_set_back.insert(*agent)),
+            _ => {}
+        }
+    }
+
+    /// A client got a lease, in the process of the agent or in the script. Returns the index of its tenure.
+    pub(crate) fn record_tenure(
+        &self,
+        agent: usize,
+        lease: &Arc<Lease>,
+        mode: Mode,
+        is_in_process: bool,
+    ) -> usize {
         let now = self.now();
         let tenure = Tenure::observed(agent, lease.name().clone(), lease.token(), mode, (now, now));
-        let tenure = Tenure { lease_id: lease.id(), set: RecordedSet::of_lease(lease), ..tenure };
+        let tenure = Tenure {
+            lease_id: lease.id(),
+            set: RecordedSet::of_lease(lease),
+            is_fully_recorded: false,
+            ..tenure
+        };
         self.observe(|other| other.overlaps(tenure.scope()));
         let mut state = self.state();
         let number = state.history.tenures.len();
         state.history.tenures.push(tenure);
+        if is_in_process || state.history.requesters.contains_key(&lease.id()) {
+            state.process_tenures.entry(agent).or_default().insert(number);
+        }
         // The lease may have been lost before the client got it.
         if lease.state().peek() {
             state.observed.push((number, Arc::downgrade(lease)));
@@ -121,7 +158,7 @@ impl Recorder {
     pub(crate) fn observe(&self, includes: impl Fn(Scope<'_>) -> bool) {
         let now = self.now();
         let mut state = self.state();
-        let RecorderState { history, observed, .. } = &mut *state;
+        let RecorderState { history, observed, paused, .. } = &mut *state;
         observed.retain(|(number, lease)| {
             let Some(tenure) = history.tenures.get_mut(*number) else { return false };
             if !includes(tenure.scope()) {
@@ -132,8 +169,10 @@ impl Recorder {
             if lease.as_ref().is_some_and(|lease| lease.state().peek()) {
                 tenure.until = now;
                 tenure.gaps.extend(tenure.ended.take().map(|ended| (ended, now)));
-            } else {
-                tenure.ended.get_or_insert(now);
+            } else if tenure.ended.is_none() {
+                tenure.ended = Some(now);
+                tenure.was_awaited = !paused.contains(&tenure.agent)
+                    && lease.as_ref().is_some_and(|lease| lease.state().is_awaited());
             }
             lease.is_some_and(|lease| !lease.state().has_ended())
         });
@@ -260,6 +299,17 @@ impl Recorder {
         let Some(number) = state.processes.remove(&agent) else { return };
         if let Some(process) = state.history.processes.get_mut(number) {
             process.until = Some(until);
+        }
+        let RecorderState { history, observed, process_tenures, .. } = &mut *state;
+        let sessions = history.watchers.iter_mut().filter_map(|watcher| watcher.sessions.last_mut());
+        for session in sessions.filter(|session| session.agent == agent) {
+            session.until.get_or_insert(until);
+        }
+        let ended = process_tenures.remove(&agent).unwrap_or_default();
+        for (number, _) in observed.extract_if(.., |(number, _)| ended.contains(number)) {
+            if let Some(tenure) = history.tenures.get_mut(number) {
+                tenure.ended.get_or_insert(until);
+            }
         }
     }
 }

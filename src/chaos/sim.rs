@@ -1,5 +1,6 @@
 //! A simulated run: a cluster, and a script that uses it.
 
+mod program;
 mod run;
 
 use std::{
@@ -66,6 +67,7 @@ pub struct Sim {
 struct Shared {
     executor: Executor,
     detector: Rc<Detector>,
+    program: program::ProgramState,
     tracer: Tracer,
     recorder: Recorder,
     cluster: SimCluster,
@@ -268,7 +270,19 @@ impl Sim {
     /// [`record_release`](Self::record_release). A lease on a set counts for every name that it covers.
     pub fn record_tenure(&self, agent: usize, lease: &Arc<Lease>, mode: Mode) -> usize {
         self.trace_note(format!("agent {agent} has {} with {}", lease.name(), lease.token()));
-        self.recorder().record_tenure(agent, lease, mode)
+        self.recorder().record_tenure(
+            agent,
+            lease,
+            mode,
+            self.shared.executor.current().machine == machine(agent),
+        )
+    }
+
+    /// The same for a client that asks for a loss every few seconds, and records every loss and release.
+    pub(super) fn record_full_tenure(&self, agent: usize, lease: &Arc<Lease>, mode: Mode) -> usize {
+        let number = self.record_tenure(agent, lease, mode);
+        self.recorder().write(|history| history.tenures[number].is_fully_recorded = true);
+        number
     }
 
     /// Records that the holder got this reason for the loss of its lease.
@@ -325,18 +339,19 @@ impl Sim {
 
     /// Performs an operation of the nemesis now.
     pub fn nemesis(&self, op: NemesisOp) {
+        self.recorder().record_op(&op);
         self.cluster().nemesis(&op);
     }
 
     /// Runs a client in the process of an agent. The client is paused when the agent is, uses the agent's clock, and is
-    /// dropped when the process ends. If there is no process, it is dropped at once.
+    /// dropped when the process ends, or [leaked](super::FaultPlan#destructors). If there is no process, it is dropped at once.
     #[track_caller]
     pub fn spawn_on<F>(&self, agent: usize, client: F) -> ClientTask<F::Output>
     where
         F: Future + 'static,
     {
         let origin = Origin { agent, location: Location::caller() };
-        self.spawn_client(agent, self.shared.detector.observe(origin, client))
+        self.spawn_client(agent, self.follow(origin, client))
     }
 
     fn spawn_client<F: Future + 'static>(&self, agent: usize, client: F) -> ClientTask<F::Output> {
@@ -363,7 +378,7 @@ impl Sim {
             let respawn = async {
                 loop {
                     let client = client(sim.ready(agent).await);
-                    let client = sim.shared.detector.observe(origin, client);
+                    let client = sim.follow(origin, client);
                     let client_sim = sim.clone();
                     let until_healed = async move { runtime::select2(client_sim.healed(), client).await };
                     let _ = sim.spawn_client(agent, until_healed).await;

@@ -313,7 +313,7 @@ async fn run_job(workload: Rc<Workload>, agent: usize, handle: Agent) {
         };
         workload.end_call(call, response);
         let Some(lease) = lease.map(Arc::new) else { continue };
-        let tenure = sim.record_tenure(agent, &lease, Mode::Exclusive);
+        let tenure = sim.record_full_tenure(agent, &lease, Mode::Exclusive);
         let run = lease.guard(sim.sleep(sim.random_duration(Duration::ZERO, 500 * MS))).await;
         match sim.random_below(4) {
             _ if run.is_err() => record_loss(&workload, tenure, &lease).await,
@@ -331,7 +331,7 @@ async fn run_job(workload: Rc<Workload>, agent: usize, handle: Agent) {
 async fn hold(workload: &Workload, agent: usize, lease: Lease, mode: Mode, renewed: bool) {
     let sim = &workload.sim;
     let mut lease = Arc::new(lease);
-    let mut tenure = sim.record_tenure(agent, &lease, mode);
+    let mut tenure = sim.record_full_tenure(agent, &lease, mode);
     let most = if sim.random_below(5) == 0 { 4 * workload.hold_time } else { workload.hold_time };
     let until = sim.now() + sim.random_duration(Duration::ZERO, most);
     while sim.now() < until {
@@ -438,6 +438,6 @@ async fn transfer(
     };
     workload.end_call(call, response);
     let lease = Arc::new(back?);
-    let tenure = workload.sim.record_tenure(agent, &lease, mode);
+    let tenure = workload.sim.record_full_tenure(agent, &lease, mode);
     Some((lease, tenure))
 }

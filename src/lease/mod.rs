@@ -254,6 +254,7 @@ impl Lease {
     ///
     /// # Errors
     /// [`LeaseLost`] with the reason: the same in every call.
+    #[cfg_attr(feature = "chaos", track_caller)]
     pub fn check(&self) -> Result<(), LeaseLost> {
         self.state.check().map_err(|reason| self.loss(reason))
     }

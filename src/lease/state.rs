@@ -82,13 +82,18 @@ impl LeaseState {
     ///
     /// # Errors
     /// Why the lease has ended: the same reason in every call.
+    #[cfg_attr(feature = "chaos", track_caller)]
     pub(crate) fn check(&self) -> Result<(), LossReason> {
         let latest = self.latest.load(Ordering::Acquire);
         let now = self.clock.now().as_nanos();
         self.latest.fetch_max(now, Ordering::AcqRel);
         if now >= latest && now < self.deadline.load(Ordering::Acquire) {
+            #[cfg(feature = "chaos")]
+            self.emit_check();
             return Ok(());
         }
+        #[cfg(feature = "chaos")]
+        simulated::emit_end();
         self.check_expiry(Moment::from_nanos(latest), Moment::from_nanos(now))
     }
 
@@ -160,6 +165,8 @@ impl LeaseState {
 
     /// Ends the lease. Returns false if it had already ended; then the earlier reason stays.
     pub(crate) fn end(&self, reason: LossReason) -> bool {
+        #[cfg(feature = "chaos")]
+        simulated::emit_end();
         let mut inner = self.lock();
         let now = self.read_clock(&mut inner.expiry);
         let is_first = inner.expiry.check(now).is_ok() && inner.expiry.end(reason);

@@ -44,6 +44,8 @@ mod kept_lock;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;
+#[cfg(feature = "chaos")]
+pub(crate) mod program_event;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;

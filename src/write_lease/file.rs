@@ -84,11 +84,11 @@ struct Paths {
 
 /// An open file with its lock. Dropping it unlocks the file.
 #[derive(Debug)]
-struct LockedFile(File);
+struct LockedFile(Arc<File>);
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        if let Err(error) = fs2::FileExt::unlock(&self.0) {
+        if let Err(error) = fs2::FileExt::unlock(&*self.0) {
             tracing::debug!(%error, "a lock file was not unlocked; closing it has the same effect");
         }
     }
@@ -101,7 +101,7 @@ impl Paths {
         if !try_lock(&file)? {
             return Ok(None);
         }
-        let file = LockedFile(file);
+        let file = LockedFile(Arc::new(file));
         if !self.is_in_place(&file)? {
             // Somebody has deleted the file since it was opened. The caller tries again later.
             return Ok(None);
@@ -182,6 +182,10 @@ impl Store for FileStore {
         let Some((file, token)) = acquired.map_err(|error| self.paths.classify(error))? else {
             return Ok(None);
         };
+        #[cfg(feature = "chaos")]
+        runtime::program_event::emit(|| {
+            runtime::program_event::ProgramEvent::Locked(Arc::downgrade(&file.0))
+        });
         self.held.insert(request.id, deadline, file);
         Ok(Some(token))
     }
@@ -197,7 +201,7 @@ impl Store for FileStore {
     async fn release(&self, request: &StoreRequest, _: Token) -> Result<(), BoxError> {
         if let Some(file) = self.held.remove(request.id) {
             // A heartbeat may still use the file, so dropping it here would not always unlock it.
-            fs2::FileExt::unlock(&file.0)?;
+            fs2::FileExt::unlock(&*file.0)?;
         }
         Ok(())
     }

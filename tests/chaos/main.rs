@@ -33,6 +33,8 @@
 //! | `injected_bugs.rs` | the checkers find bugs that are injected into the agents |
 //! | `shrink.rs` | a failing seed is shrunk to the faults that it needs |
 //! | `failure_reports.rs` | the failure of a user's workload explains itself |
+//! | `aimed_faults.rs` | the plan for users' programs finds their bugs, and correct programs pass |
+//! | `unrecorded_calls.rs` | the checkers don't blame a workload for what it doesn't record |
 //! | `unsimulated.rs` | a workload that uses real timers, tasks, sockets or threads fails |
 //! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
 //! | `random_script.rs` | the script that `replay.rs` runs |
@@ -46,6 +48,7 @@
 
 use std::time::Duration;
 
+mod aimed_faults;
 mod batching;
 mod bootstrap;
 mod cancellation;
@@ -82,6 +85,7 @@ mod slow_links;
 mod slow_parts;
 mod swarm;
 mod time_limits;
+mod unrecorded_calls;
 mod unsimulated;
 mod write_leases;
 

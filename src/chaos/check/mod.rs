@@ -19,6 +19,9 @@
 //!
 //! The rules hold for every name that a lease covers, also through a set or a subtree.
 //!
+//! A user's workload records no calls, and perhaps only a part of its tenures, losses and releases. No checker takes a missing record
+//! of such a workload for a violation.
+//!
 //! If clocks did not keep the drift bound ([`History::keeps_drift_bound`]), the rules `l1`, `l4` and `l5` do not apply.
 
 mod coverage;

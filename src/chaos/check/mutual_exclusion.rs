@@ -4,27 +4,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::Violation;
 use crate::{
-    chaos::history::{CallRequest, CallResponse, History, ProcessRun, Scope, Tenure},
+    chaos::history::{CallRequest, CallResponse, History, Scope, Tenure},
     rpc::ChangeKind,
     state_machine::EndReason,
     types::{LeaseId, Mode, Name},
 };
 
-/// Whether this process may have requested the lease. Its request can be committed long after its end, if the cluster had
-/// no leader.
-fn may_have_requested(history: &History, process: &ProcessRun, name: &Name, id: LeaseId) -> bool {
-    history.calls.iter().any(|call| {
-        matches!(call.request, CallRequest::Acquire { .. })
-            && call.agent == process.agent
-            && call.scope().covers(name)
-            && call.called >= process.from
-            && process.until.is_none_or(|until| call.called <= until)
-            && match call.response {
-                CallResponse::Pending | CallResponse::Unknown(_) => true,
-                CallResponse::Granted(granted, _) => granted == id,
-                _ => false,
-            }
-    })
+/// Whether the process that has requested the lease has ended by this time. The time of the grant doesn't show that process: a request
+/// can be committed long after its end, if the cluster had no leader.
+fn has_requester_ended(history: &History, id: LeaseId, at: Duration) -> bool {
+    let process = history.requesters.get(&id).and_then(|number| history.processes.get(*number));
+    process.and_then(|process| process.until).is_some_and(|until| until <= at)
 }
 
 /// A name of this scope that a lease of this mode can't have during the tenure.
@@ -43,6 +33,10 @@ pub fn l1(history: &History) -> Vec<Violation> {
     let tenures = history.tenures.iter().enumerate();
     for (number, at) in tenures.flat_map(|(number, tenure)| tenure.starts().map(move |at| (number, at))) {
         let Some(tenure) = history.tenures.get(number) else { continue };
+        // A user's workload may record a lease that it has lost meanwhile.
+        if !tenure.is_fully_recorded && tenure.ended == Some(at) {
+            continue;
+        }
         // After a gap, the lease is only held because of the clock.
         if at > tenure.from && !history.had_sound_clock(tenure, at) {
             continue;
@@ -89,7 +83,7 @@ pub fn l4(history: &History) -> Vec<Violation> {
         let id = changed.lease_id;
         match &changed.change.kind {
             ChangeKind::Granted { ttl, .. } => drop(granted.insert(id, (at, *ttl))),
-            ChangeKind::Ended { name, token, agent, reason: how, .. } => {
+            ChangeKind::Ended { name, token, reason: how, .. } => {
                 // The tenure covers the end, or starts after it. A lease that was already lost when the client got it
                 // does not count.
                 let is_held = |tenure: &&Tenure| {
@@ -115,12 +109,7 @@ pub fn l4(history: &History) -> Vec<Violation> {
                 });
                 let last = renewed.map(|call| call.called).fold(*granted_at, Duration::max);
                 // An agent that is back ends the leases of its last process.
-                let has_ended = |process: &ProcessRun| {
-                    agent.as_str() == format!("agent-{}", process.agent)
-                        && process.until.is_some_and(|until| until <= at)
-                        && may_have_requested(history, process, name, id)
-                };
-                if at < last + *ttl && !history.processes.iter().any(has_ended) {
+                if at < last + *ttl && !has_requester_ended(history, id, at) {
                     let text = format!(
                         "the lease on {name} with token {token} expires {:?} after its last renewal, its ttl is {ttl:?}",
                         at.saturating_sub(last)
@@ -164,7 +153,7 @@ pub fn l5(history: &History) -> Vec<Violation> {
 mod tests {
     use super::*;
     use crate::chaos::check::sample_history::{S, call, ended, granted, id, set, tenure, valid_history};
-    use crate::chaos::history::FaultRecord;
+    use crate::chaos::history::{FaultRecord, ProcessRun};
 
     #[test]
     fn two_holders_at_once_are_found() {
@@ -314,5 +303,19 @@ mod tests {
         assert_eq!(l5(&history).len(), 1);
         history.tenures.last_mut().unwrap().until = 32 * S - Duration::from_nanos(1);
         assert_eq!(l5(&history), []);
+    }
+
+    #[test]
+    fn only_the_end_of_the_requesting_process_excuses_an_early_expiry() {
+        let mut history = valid_history();
+        granted(&mut history, 10, 40 * S, "b", 9);
+        ended(&mut history, 11, 42 * S, "b", 9, EndReason::Expired);
+        let process = |from, until| ProcessRun { agent: 0, from, until: Some(until), was_ready: true };
+        history.processes = vec![process(S, 39 * S), process(39 * S, 43 * S)];
+        assert_eq!(l4(&history).len(), 1, "no agent has requested it");
+        history.requesters.insert(id(9), 1);
+        assert_eq!(l4(&history).len(), 1, "its process still ran");
+        history.requesters.insert(id(9), 0);
+        assert_eq!(l4(&history), []);
     }
 }

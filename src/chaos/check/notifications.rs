@@ -43,13 +43,22 @@ pub fn l10(history: &History) -> Vec<Violation> {
             LossReason::Transferred { to, by, reason } => revoked
                 .is_some_and(|(b, r, successor)| (b, r) == (by, reason) && successor.as_ref() == Some(to)),
             // The leader expires the lease soon after it gives this reason.
-            LossReason::RenewalRejected => ends.contains_key(&tenure.lease_id) || history.healed.is_none(),
+            LossReason::RenewalRejected => {
+                ends.contains_key(&tenure.lease_id) || may_end_after_run(history, tenure)
+            }
+            LossReason::ClockWentBack { .. } if history.clocks_set_back.contains(&tenure.agent) => true,
             LossReason::ClockWentBack { .. } => history
                 .faults
                 .iter()
                 .any(|fault| fault.label.starts_with("clock back") && fault.agents.contains(&tenure.agent)),
             LossReason::RenewalTimeout { ttl } => {
                 history.ttl_of(&tenure.lease_id) == Some(*ttl) && can_have_expired(history, tenure, *ttl)
+            }
+            // The program causes these with calls that it needn't record.
+            LossReason::Released | LossReason::AgentStopped | LossReason::ClientClosed
+                if !tenure.is_fully_recorded =>
+            {
+                true
             }
             LossReason::Released => tenure.released,
             // The process must have ended, or the agent tried to leave.
@@ -74,6 +83,14 @@ pub fn l10(history: &History) -> Vec<Violation> {
     found.extend(late_notifications(history));
     found.extend(wrong_watches(history));
     found
+}
+
+/// Whether the run may have ended before the cluster could end the lease. A user's workload doesn't wait until the cluster has recovered.
+fn may_end_after_run(history: &History, tenure: &Tenure) -> bool {
+    let Some(healed) = history.healed else { return true };
+    let ttl = history.ttl_of(&tenure.lease_id).unwrap_or_default();
+    let due = healed.max(tenure.notified_at.unwrap_or_default()) + 2 * ttl;
+    !tenure.is_fully_recorded && history.log.values().all(|entry| entry.at < due)
 }
 
 /// Whether the ttl can have passed since the last acknowledged renewal.
@@ -109,7 +126,9 @@ fn late_notifications(history: &History) -> Vec<Violation> {
     let is_late = |tenure: &&Tenure| {
         let Some(ended) = certain_end(history, tenure) else { return false };
         let in_time = |notified: Duration| notified <= ended + REASON_QUERY_INTERVAL;
-        !tenure.released
+        let has_asked = tenure.is_fully_recorded || tenure.was_awaited && tenure.notified_at.is_some();
+        has_asked
+            && !tenure.released
             && Some(ended + REASON_QUERY_INTERVAL) < history.healed
             && !tenure.notified_at.is_some_and(in_time)
             && !was_paused(history, tenure.agent, ended, REASON_QUERY_INTERVAL)

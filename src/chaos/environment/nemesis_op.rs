@@ -13,7 +13,8 @@ use super::{
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum NemesisOp {
-    /// Ends the agent's process, as `kill -9` does. The disk keeps what was written, and connections are reset.
+    /// Ends the agent's process, as `kill -9` does. The disk keeps what was written, and connections are reset. But with most
+    /// plans, the [destructors](crate::chaos::FaultPlan#destructors) of its clients run.
     Crash(usize),
     /// Cuts the power of the agent's machine. The disk loses what was not synced, and connections stay silent.
     PowerLoss(usize),

@@ -18,6 +18,8 @@ pub(crate) enum RngStream {
     Workload,
     /// The clocks of the machines.
     Machines,
+    /// The faults that are aimed at holders.
+    AimedFaults,
     /// The faults of a swarm.
     SwarmFaults,
     /// An agent's own random numbers: ids, jitter, election timeouts. One stream for each process on a machine.
@@ -52,6 +54,7 @@ impl RngStream {
             Self::Disk(machine) => (3, machine, 0),
             Self::Workload => (4, 0, 0),
             Self::Machines => (5, 0, 0),
+            Self::AimedFaults => (32, 0, 0),
             Self::SwarmFaults => (7, 0, 0),
             Self::Agent(machine, incarnation) => (6, machine, incarnation),
             Self::Failpoints => (8, 0, 0),

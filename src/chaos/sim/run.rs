@@ -21,7 +21,7 @@ use crate::{
         trace::Tracer,
         unsimulated::{Cause, Detector, Finding},
     },
-    runtime::{self, failpoint, injected_bug, simulation, tokio_trap::TokioTrap, watch},
+    runtime::{self, failpoint, injected_bug, program_event, simulation, tokio_trap::TokioTrap, watch},
 };
 
 /// How a run has ended.
@@ -98,6 +98,7 @@ impl SimBuilder {
                 cluster: SimCluster::new(seed, &executor, (&tracer, &recorder), cluster),
                 executor: executor.clone(),
                 detector: Detector::new(&executor, trap.as_ref()),
+                program: Default::default(),
                 tracer: tracer.clone(),
                 recorder: recorder.clone(),
                 seed,
@@ -106,6 +107,8 @@ impl SimBuilder {
             }),
         };
         let _failpoints = failpoint::hook(sim.failpoints().hook());
+        let listener = sim.clone();
+        let _listener = program_event::listen(move |event| listener.handle_program_event(event));
         let cut_at = sim.supervise(cut);
         let run = || {
             if let Some(error) = trap_error {
@@ -142,6 +145,7 @@ impl SimBuilder {
             history.link_wait_max = sim.cluster().link_wait_max();
         });
         let history = Box::new(recorder.finish());
+        sim.shared.program.skips_destructors.set(false);
         sim.cluster().end_all();
         executor.end();
         Outcome {
@@ -158,6 +162,7 @@ impl Sim {
             history.keeps_drift_bound = plan.keeps_drift_bound();
             history.lasting = plan.is_lasting().then(Default::default);
         });
+        self.shared.program.skips_destructors.set(plan.skips_destructors());
         let schedule = plan.whole().schedule(self.seed(), self.founders(), fault_time);
         let sim = self.clone();
         self.spawn(async move {

@@ -21,7 +21,7 @@ pub(super) async fn client(workload: Rc<Workload>, agent: usize, handle: Agent) 
             let acquired =
                 acquire(&workload, agent, &handle, &name, Mode::Exclusive, BATCHED_METADATA_BYTES_MAX);
             let Some(lease) = acquired.await.map(|(lease, _)| Arc::new(lease)) else { return };
-            let tenure = sim.record_tenure(agent, &lease, Mode::Exclusive);
+            let tenure = sim.record_full_tenure(agent, &lease, Mode::Exclusive);
             match lease.guard(end.clone()).await {
                 Ok(()) => release(&workload, agent, tenure, lease).await,
                 Err(_) => record_loss(&workload, tenure, &lease).await,

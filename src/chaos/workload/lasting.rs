@@ -81,7 +81,7 @@ impl<'a> Program<'a> {
         loop {
             match self.cluster.lease(&name).ttl(ttl).acquire().await.map(Arc::new) {
                 Ok(lease) => {
-                    let tenure = self.sim.record_tenure(self.agent, &lease, Mode::Exclusive);
+                    let tenure = self.sim.record_full_tenure(self.agent, &lease, Mode::Exclusive);
                     self.sim.record_loss(tenure, lease.lost().await.reason);
                 }
                 // The cluster doesn't allow this ttl.

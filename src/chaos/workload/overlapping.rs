@@ -284,7 +284,7 @@ async fn take_in_turn(workload: &Workload, caller: &Caller, steps: &[RecordedSet
             break;
         };
         let lease = Arc::new(lease);
-        held.push((sim.record_tenure(caller.agent, &lease, mode), lease));
+        held.push((sim.record_full_tenure(caller.agent, &lease, mode), lease));
         if while_held(&held, sim.sleep(sim.random_duration(MS, workload.hold_time))).await.is_none() {
             break;
         }

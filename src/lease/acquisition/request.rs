@@ -64,6 +64,10 @@ impl Acquisition {
         let mut progress = lock(&self.progress);
         let Progress::Waiting = *progress else { return None };
         let lease_id = LeaseId::of_attempt(runtime::random_u128(), self.was_too_old.load(Ordering::Acquire));
+        #[cfg(feature = "chaos")]
+        runtime::program_event::emit(|| {
+            runtime::program_event::ProgramEvent::Requested(lease_id, owner.node)
+        });
         self.has_requested.store(true, Ordering::Release);
         *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));
         let late = self.late_by.saturating_add(now.since(self.started_at));

@@ -1,10 +1,29 @@
 //! The methods of [`LeaseState`] that only the simulation uses.
 
-use std::sync::atomic::Ordering;
+use std::{
+    panic::Location,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{ENDED, LeaseState};
+use crate::runtime::program_event::{self, ProgramEvent};
+
+pub(super) fn emit_end() {
+    program_event::emit(|| ProgramEvent::Ended);
+}
 
 impl LeaseState {
+    #[track_caller]
+    pub(super) fn emit_check(&self) {
+        let call = Location::caller();
+        program_event::emit(|| ProgramEvent::Checked(call, self.ttl()));
+    }
+
+    /// Whether a task waits in [`lost`](Self::lost).
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.lock().ended.as_ref().is_some_and(|ended| Arc::strong_count(ended) > 1)
+    }
+
     /// Whether [`check`](Self::check) would succeed. Has no effect on the state.
     pub(crate) fn peek(&self) -> bool {
         let now = self.clock.now().as_nanos();

@@ -48,6 +48,7 @@ impl WriteGuard {
     ///
     /// # Errors
     /// [`WriteLost`] with the reason: the same in every call.
+    #[cfg_attr(feature = "chaos", track_caller)]
     pub fn check(&self) -> Result<(), WriteLost> {
         self.state.check()
     }
@@ -166,6 +167,7 @@ impl GuardState {
         &self.description
     }
 
+    #[cfg_attr(feature = "chaos", track_caller)]
     pub(super) fn check(&self) -> Result<(), WriteLost> {
         self.lease_state.check().map_err(|reason| self.loss(reason))
     }

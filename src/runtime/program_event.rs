@@ -1,0 +1,44 @@
+//! Tells a simulation what a program does with its leases, so that a workload needn't record it.
+
+use std::{cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Duration};
+
+use crate::types::{LeaseId, NodeId};
+
+/// What the running task has done.
+pub(crate) enum ProgramEvent {
+    /// It has drawn a lease id, for the agent or client with this node id.
+    Requested(LeaseId, NodeId),
+    /// The call at this location has found a lease with this ttl valid.
+    Checked(&'static Location<'static>, Duration),
+    /// It has ended a lease, or learnt of its end.
+    Ended,
+    /// It has locked a file, which the system unlocks at the end of the process.
+    Locked(Weak<File>),
+}
+
+type Listener = Rc<dyn Fn(ProgramEvent)>;
+
+thread_local! {
+    static LISTENER: RefCell<Option<Listener>> = const { RefCell::new(None) };
+}
+
+/// Makes the event only if a simulation listens on this thread.
+pub(crate) fn emit(event: impl FnOnce() -> ProgramEvent) {
+    if let Ok(Some(listener)) = LISTENER.try_with(|listener| listener.borrow().clone()) {
+        listener(event());
+    }
+}
+
+/// Passes the events of this thread to the listener, until the guard is dropped.
+pub(crate) fn listen(listener: impl Fn(ProgramEvent) + 'static) -> ListenerGuard {
+    ListenerGuard(LISTENER.replace(Some(Rc::new(listener))))
+}
+
+/// Restores the listener from before [`listen`].
+pub(crate) struct ListenerGuard(Option<Listener>);
+
+impl Drop for ListenerGuard {
+    fn drop(&mut self) {
+        drop(LISTENER.try_with(|listener| listener.replace(self.0.take())));
+    }
+}

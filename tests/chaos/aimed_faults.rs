@@ -1,0 +1,172 @@
+//! The plan for users' programs finds their bugs, and correct programs pass it and a swarm.
+
+use std::{
+    cell::{Cell, RefCell},
+    future::pending,
+    rc::Rc,
+    time::Duration,
+};
+
+use leasehold::{
+    Access, Agent, Fence, StoreLease, WriteLease,
+    chaos::{Fault, FaultPlan, ScheduledFault, Sim, Target, workload},
+};
+
+use crate::{
+    MS, S,
+    seeds::{run_seeds, seeds},
+};
+
+/// The worker of `docs/testing-your-program.md`, with variations.
+#[derive(Clone, Copy)]
+struct Worker {
+    ttl: Duration,
+    is_fenced: bool,
+    /// Between its check and its read. A pause there does no harm.
+    harmless_awaits: u32,
+    /// Whether another client of each agent checks a lease of its own much more often.
+    has_presence: bool,
+}
+
+const OF_THE_GUIDE: Worker =
+    Worker { ttl: Duration::from_secs(2), is_fenced: false, harmless_awaits: 0, has_presence: false };
+const WITH_DEFAULT_TTL: Worker = Worker { ttl: Duration::from_secs(10), ..OF_THE_GUIDE };
+
+impl Worker {
+    async fn work(self, sim: Sim, agent: Agent, store: Rc<(Fence, RefCell<Vec<usize>>)>) {
+        let (fence, invoices) = &*store;
+        let Ok(lease) = agent.lease("invoices").ttl(self.ttl).acquire().await else { return };
+        let is_admitted = || !self.is_fenced || fence.admit(lease.token()).is_ok();
+        while lease.check().is_ok() && is_admitted() {
+            for _ in 0..self.harmless_awaits {
+                sim.sleep(20 * MS).await;
+            }
+            let number = invoices.borrow().len();
+            sim.sleep(5 * MS).await;
+            if is_admitted() {
+                invoices.borrow_mut().push(number);
+            }
+            sim.sleep(S).await;
+        }
+    }
+
+    fn run(self, seed: u64, plan: FaultPlan) -> Result<(), String> {
+        let run = Sim::builder().seed(seed).faults(plan).fault_time(20 * S).workload(|sim| async move {
+            let store = Rc::new((Fence::in_memory(), RefCell::default()));
+            for index in 0..sim.agents() {
+                let shared = (sim.clone(), store.clone());
+                sim.respawn_on(index, move |agent| self.work(shared.0.clone(), agent, shared.1.clone()));
+                if self.has_presence {
+                    let client_sim = sim.clone();
+                    sim.respawn_on(index, move |agent| show_presence(client_sim.clone(), agent, index));
+                }
+            }
+            sim.healed().await;
+            store.1.take()
+        });
+        let invoices = run.run().map_err(|failure| failure.to_string())?.value;
+        match invoices.is_sorted_by(|one, next| one < next) {
+            true if invoices.is_empty() => Err("no invoice was written".to_owned()),
+            true => Ok(()),
+            false => Err("disorder".to_owned()),
+        }
+    }
+
+    fn assert_is_found(self) {
+        let error = seeds(10, 10).find_map(|seed| self.run(seed, FaultPlan::aimed_at_holders()).err());
+        assert_eq!(error.as_deref(), Some("disorder"));
+    }
+}
+
+async fn show_presence(sim: Sim, agent: Agent, index: usize) {
+    let Ok(lease) = agent.lease(&format!("alive/{index}")).ttl(2 * S).acquire().await else { return };
+    while lease.check().is_ok() {
+        sim.sleep(10 * MS).await;
+    }
+}
+
+#[test]
+fn window_of_5_ms_is_found_within_ten_seeds() {
+    OF_THE_GUIDE.assert_is_found();
+    WITH_DEFAULT_TTL.assert_is_found();
+}
+
+#[test]
+fn window_is_found_behind_other_awaits_and_beside_other_checks() {
+    Worker { harmless_awaits: 2, ..OF_THE_GUIDE }.assert_is_found();
+    Worker { has_presence: true, ..OF_THE_GUIDE }.assert_is_found();
+}
+
+#[test]
+fn fenced_workers_pass_both_plans() {
+    for worker in [OF_THE_GUIDE, WITH_DEFAULT_TTL] {
+        for plan in [FaultPlan::aimed_at_holders, FaultPlan::swarm] {
+            run_seeds(seeds(2, 300), |seed| Worker { is_fenced: true, ..worker }.run(seed, plan()));
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn all_rules_hold_with_aimed_faults() {
+    run_seeds(seeds(6, 30), |seed| {
+        let sim = Sim::builder().seed(seed).faults(FaultPlan::aimed_at_holders()).fault_time(20 * S);
+        sim.workload(workload::leases).run().map(drop).map_err(|failure| failure.to_string())
+    });
+}
+
+/// Counts the jobs that are marked as running.
+struct Mark(Rc<Cell<usize>>);
+
+impl Drop for Mark {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - 1);
+    }
+}
+
+/// The number of crashes, and of the marks that are left after the run.
+fn crashes_and_marks(seed: u64, plan: FaultPlan) -> (usize, usize) {
+    let marks = Rc::new(Cell::new(0));
+    let run = Sim::builder().seed(seed).faults(plan).fault_time(10 * S).workload(async |sim: Sim| {
+        for index in 0..sim.agents() {
+            let marks = marks.clone();
+            sim.respawn_on(index, move |agent| {
+                let marks = marks.clone();
+                async move {
+                    let Ok(lease) = agent.lease("job").ttl(2 * S).acquire().await else { return };
+                    marks.set(marks.get() + 1);
+                    let _mark = Mark(marks);
+                    lease.lost().await;
+                }
+            });
+        }
+        sim.healed().await;
+    });
+    let faults = run.run().unwrap().history.faults;
+    (faults.iter().filter(|fault| fault.label == "crash").count(), marks.get())
+}
+
+#[test]
+fn aimed_crashes_run_no_destructor_and_those_of_other_plans_do() {
+    // Every third seed also crashes agents that hold nothing.
+    let mut runs = (0..10).map(|seed| crashes_and_marks(3 * seed, FaultPlan::aimed_at_holders()));
+    let (crashes, marks) = runs.find(|(crashes, _)| *crashes > 0).unwrap();
+    assert_eq!(marks, crashes);
+    let crash = ScheduledFault::new(S, S, Fault::Crash(Target::Holder));
+    assert_eq!(crashes_and_marks(0, FaultPlan::scheduled([crash])), (1, 0));
+}
+
+#[test]
+fn crash_without_destructors_unlocks_the_file_of_a_write_lease() {
+    let dir = tempfile::tempdir().unwrap();
+    let access = || Access::read_write(WriteLease::Store(StoreLease::file(dir.path().join("lock")).unwrap()));
+    let plan = FaultPlan::scheduled([ScheduledFault::new(S, S, Fault::CrashAfterCheck)]);
+    let run = Sim::builder().faults(plan).fault_time(5 * S).workload(|sim| async move {
+        let first = access();
+        let writer =
+            sim.spawn_on(0, async move { first.write().await.unwrap().guard(pending::<()>()).await });
+        assert!(writer.await.is_err(), "the writer has not crashed");
+        let _next = access().write_within(S).await.unwrap();
+    });
+    run.run().unwrap();
+}

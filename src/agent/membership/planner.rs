@@ -17,6 +17,7 @@
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
 //!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
+//!   Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
@@ -48,10 +49,15 @@ pub(crate) struct MembershipPolicy {
 }
 
 impl MembershipPolicy {
-    /// A member flaps if it keeps returning from outages that are shorter than this. By default, five voters that vanish 10 s apart
-    /// can wait this long for each replacement.
+    /// A member flaps if it keeps returning from outages that are shorter than this.
     pub(crate) fn brief_outage_max(&self) -> Duration {
         self.replace_after.max(self.dead_after / 2)
+    }
+
+    /// A flapping learner replaces a flapping voter after this time. By default, it ends before the next voter vanishes 10 s later, also
+    /// after an election.
+    fn replace_flapping_after(&self) -> Duration {
+        self.replace_after.saturating_mul(2).min(self.dead_after)
     }
 }
 
@@ -325,7 +331,7 @@ impl ClusterView<'_> {
         let candidate = self.candidates().next()?;
         let is_due = |(node, member): &(&NodeId, &MemberView)| {
             let patience = match member.is_flapping && self.is_flapping(&candidate) {
-                true => self.policy.brief_outage_max(),
+                true => self.policy.replace_flapping_after(),
                 false => self.policy.replace_after,
             };
             member.is_voter

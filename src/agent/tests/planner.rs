@@ -154,7 +154,7 @@ fn silent_voter_is_replaced_early_but_the_voters_do_not_shrink_early() {
 fn flapping_learner_is_the_last_choice_and_waits_longer_for_a_flapping_voter() {
     let policy = MembershipPolicy { voters_max: 3, ..POLICY };
     for (flapping, silence, promoted) in
-        [(&[3, 4][..], 5, Some(5)), (&[4, 5], 5, Some(4)), (&[3, 4, 5], 14, None), (&[3, 4, 5], 15, Some(4))]
+        [(&[3, 4][..], 5, Some(5)), (&[4, 5], 5, Some(4)), (&[3, 4, 5], 5, None), (&[3, 4, 5], 6, Some(4))]
     {
         let mut members = members("vvvoo");
         members.insert(node(3), silent(true, silence));

@@ -81,7 +81,7 @@ async fn use_leases_at(fleet: &Fleet, peer: usize) {
 
 /// In each round a voter vanishes. More peers are away at once than the first voters could spare.
 async fn sleep_in_turn(fleet: &Fleet) {
-    let (peers, voters, away_max) = pick(fleet, &[(9, 5, 3), (10, 5, 4), (6, 3, 2)]);
+    let (peers, voters, away_max) = pick(fleet, &[(9, 5, 3), (10, 5, 4), (6, 3, 2), (5, 3, 1)]);
     let cluster = create_with_defaults(fleet, peers, voters).await;
     let witness = peers - 1;
     let rounds = async {
@@ -170,7 +170,9 @@ fn voters_come_to_rest_with_flapping_links_slow_links_and_stalling_disks() {
             let [leader, follower, learner] = roles(fleet);
             let mut history = Vec::new();
             for agent in [follower, learner].repeat(4) {
-                let length = fleet.random_duration(5 * S, 9 * S);
+                // A longer silence is that of a peer that sleeps.
+                let longest = if seed.is_multiple_of(3) { 5_500 * MS } else { 9 * S };
+                let length = fleet.random_duration(5 * S, longest);
                 match seed % 3 {
                     0 => fleet.apply(NemesisOp::Isolate(agent)),
                     1 => fleet.apply(NemesisOp::Disk { agent, fault: DiskFault::Stall(length) }),

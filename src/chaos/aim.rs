@@ -19,6 +19,7 @@ use super::{
     swarm,
 };
 use crate::runtime;
+use crate::runtime::program_event::LeaseKey;
 
 /// After this many awaits without a check, the count begins again.
 const AWAITS_MAX: u64 = 16;
@@ -82,6 +83,7 @@ pub(super) async fn wait_for_holder(
 /// The last successful check of a client.
 #[derive(Clone, Copy)]
 pub(super) struct LastCheck {
+    pub(super) lease: LeaseKey,
     /// The call that has started the client, and the check.
     site: [&'static Location<'static>; 2],
     ttl: Duration,
@@ -90,8 +92,8 @@ pub(super) struct LastCheck {
 }
 
 impl LastCheck {
-    pub(super) fn new(site: [&'static Location<'static>; 2], ttl: Duration) -> Self {
-        Self { site, ttl, awaits: 0 }
+    pub(super) fn new(lease: LeaseKey, site: [&'static Location<'static>; 2], ttl: Duration) -> Self {
+        Self { lease, site, ttl, awaits: 0 }
     }
 }
 

@@ -289,6 +289,8 @@ pub struct Tenure {
     pub(crate) is_fully_recorded: bool,
     /// Whether a running holder still waited for the loss when the lease was observed to be over.
     pub(crate) was_awaited: bool,
+    /// When such a holder was last observed to wait.
+    pub(crate) awaited_until: Duration,
 }
 
 impl Tenure {
@@ -318,6 +320,7 @@ impl Tenure {
             released: false,
             is_fully_recorded: true,
             was_awaited: false,
+            awaited_until: Duration::ZERO,
         }
     }
 

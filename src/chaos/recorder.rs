@@ -169,10 +169,16 @@ impl Recorder {
             if lease.as_ref().is_some_and(|lease| lease.state().peek()) {
                 tenure.until = now;
                 tenure.gaps.extend(tenure.ended.take().map(|ended| (ended, now)));
-            } else if tenure.ended.is_none() {
-                tenure.ended = Some(now);
-                tenure.was_awaited = !paused.contains(&tenure.agent)
+            } else {
+                let is_awaited = !paused.contains(&tenure.agent)
                     && lease.as_ref().is_some_and(|lease| lease.state().is_awaited());
+                if tenure.ended.is_none() {
+                    tenure.ended = Some(now);
+                    tenure.was_awaited = is_awaited;
+                }
+                if is_awaited {
+                    tenure.awaited_until = now;
+                }
             }
             lease.is_some_and(|lease| !lease.state().has_ended())
         });

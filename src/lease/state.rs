@@ -93,7 +93,7 @@ impl LeaseState {
             return Ok(());
         }
         #[cfg(feature = "chaos")]
-        simulated::emit_end();
+        self.emit_end();
         self.check_expiry(Moment::from_nanos(latest), Moment::from_nanos(now))
     }
 
@@ -166,7 +166,7 @@ impl LeaseState {
     /// Ends the lease. Returns false if it had already ended; then the earlier reason stays.
     pub(crate) fn end(&self, reason: LossReason) -> bool {
         #[cfg(feature = "chaos")]
-        simulated::emit_end();
+        self.emit_end();
         let mut inner = self.lock();
         let now = self.read_clock(&mut inner.expiry);
         let is_first = inner.expiry.check(now).is_ok() && inner.expiry.end(reason);

@@ -4,14 +4,18 @@ use std::{cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Du
 
 use crate::types::{LeaseId, NodeId};
 
+/// Tells the leases apart that exist at one time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LeaseKey(pub(crate) usize);
+
 /// What the running task has done.
 pub(crate) enum ProgramEvent {
     /// It has drawn a lease id, for the agent or client with this node id.
     Requested(LeaseId, NodeId),
     /// The call at this location has found a lease with this ttl valid.
-    Checked(&'static Location<'static>, Duration),
+    Checked(LeaseKey, &'static Location<'static>, Duration),
     /// It has ended a lease, or learnt of its end.
-    Ended,
+    Ended(LeaseKey),
     /// It has locked a file, which the system unlocks at the end of the process.
     Locked(Weak<File>),
 }

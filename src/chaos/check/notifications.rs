@@ -126,7 +126,8 @@ fn late_notifications(history: &History) -> Vec<Violation> {
     let is_late = |tenure: &&Tenure| {
         let Some(ended) = certain_end(history, tenure) else { return false };
         let in_time = |notified: Duration| notified <= ended + REASON_QUERY_INTERVAL;
-        let has_asked = tenure.is_fully_recorded || tenure.was_awaited && tenure.notified_at.is_some();
+        let has_kept_waiting = tenure.notified_at.is_some() || !in_time(tenure.awaited_until);
+        let has_asked = tenure.is_fully_recorded || tenure.was_awaited && has_kept_waiting;
         has_asked
             && !tenure.released
             && Some(ended + REASON_QUERY_INTERVAL) < history.healed

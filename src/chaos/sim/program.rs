@@ -62,10 +62,14 @@ impl Sim {
                     self.recorder().record_request(agent, id);
                 }
             }
-            ProgramEvent::Checked(call, ttl) => {
-                polled.set(polled.get().map(|(start, _)| (start, Some(LastCheck::new([start, call], ttl)))));
+            ProgramEvent::Checked(lease, call, ttl) => {
+                polled.set(
+                    polled.get().map(|(start, _)| (start, Some(LastCheck::new(lease, [start, call], ttl)))),
+                );
             }
-            ProgramEvent::Ended => polled.set(polled.get().map(|(start, _)| (start, None))),
+            ProgramEvent::Ended(lease) => {
+                polled.set(polled.get().map(|(start, check)| (start, check.filter(|it| it.lease != lease))))
+            }
             ProgramEvent::Locked(file) => {
                 let mut files = locked_files.borrow_mut();
                 files.retain(|(_, file)| file.strong_count() > 0);

@@ -6,17 +6,21 @@ use std::{
 };
 
 use super::{ENDED, LeaseState};
-use crate::runtime::program_event::{self, ProgramEvent};
-
-pub(super) fn emit_end() {
-    program_event::emit(|| ProgramEvent::Ended);
-}
+use crate::runtime::program_event::{self, LeaseKey, ProgramEvent};
 
 impl LeaseState {
     #[track_caller]
     pub(super) fn emit_check(&self) {
         let call = Location::caller();
-        program_event::emit(|| ProgramEvent::Checked(call, self.ttl()));
+        program_event::emit(|| ProgramEvent::Checked(self.key(), call, self.ttl()));
+    }
+
+    pub(super) fn emit_end(&self) {
+        program_event::emit(|| ProgramEvent::Ended(self.key()));
+    }
+
+    fn key(&self) -> LeaseKey {
+        LeaseKey(std::ptr::from_ref(self).addr())
     }
 
     /// Whether a task waits in [`lost`](Self::lost).

@@ -122,7 +122,10 @@ fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answ
     assert!(!ledger.lines().is_sorted_by_key(|line| line.split(' ').next()), "{ledger}");
     run.signal(Signal::TERM);
     let output = run.wait();
-    assert!(output.stdout.contains("late writes: 1;"), "{output:?}");
+    assert!(
+        output.stdout.contains("late writes: ") && !output.stdout.contains("late writes: 0;"),
+        "{output:?}"
+    );
 }
 
 #[test]

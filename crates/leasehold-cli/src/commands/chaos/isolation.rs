@@ -152,8 +152,12 @@ fn prepare_namespaces() -> io::Result<()> {
             remedy()
         ))
     })?;
-    unshare(CloneFlags::CLONE_NEWIPC)
-        .map_err(failed_to("create a namespace for shared memory; see `sysctl user.max_ipc_namespaces`"))?;
+    if let Err(error) = unshare(CloneFlags::CLONE_NEWIPC) {
+        let warning = format!(
+            "warning: can't create a namespace for shared memory ({error}), so a killed service may leave some behind; see `sysctl user.max_ipc_namespaces`"
+        );
+        crate::output::try_print_line(&warning)?;
+    }
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
         .and_then(|()| mount("proc", "/proc", "proc", flags, None))

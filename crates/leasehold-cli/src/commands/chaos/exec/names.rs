@@ -67,8 +67,9 @@ impl Names {
             let is_takeover = state.vacancy.take().is_some_and(|(_, last)| last != tenure.source());
             state.counts.takeovers += u64::from(is_takeover);
             state.holders += 1;
-            state.is_personal =
-                name.contains(&tenure.source()) || name.ends_with(&format!("/{}", tenure.holder));
+            // Holders on unknown hosts may all have the same name.
+            state.is_personal = tenure.host.is_some()
+                && (name.contains(&tenure.source()) || name.ends_with(&format!("/{}", tenure.holder)));
             state.granted_at = tenure.from;
             state.latest = (tenure.token, tenure.host);
         }

@@ -129,9 +129,9 @@ fn wait_for_the_long_lease_of_an_older_cluster_is_shown_and_is_no_disaster() {
     cluster.wipe(0);
     cluster.spawn_agent(0);
     let status = wait_for("the holder to tell the new cluster", || {
-        cluster.statuses().pop().filter(|it| it["grants"] == false)
+        cluster.statuses().pop().filter(|it| it["grants_in_ms"].as_u64() > Some(7_200_000))
     });
-    assert!(status["grants_in_ms"].as_u64().unwrap() > 7_200_000, "{status}");
+    assert_eq!(status["grants"], false, "{status}");
     assert_prints(
         &cluster.output(&["status"]),
         0,

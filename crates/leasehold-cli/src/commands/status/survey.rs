@@ -20,6 +20,8 @@ use crate::{
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// The time for finding the first agent. The rest is for the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// The question about the health has this time, also after a silent member has used up the rest.
+const HEALTH_TIME_MIN: Duration = Duration::from_secs(1);
 /// A new connection with TLS and its first answer take this many round trips, and one more is spare.
 const ROUND_TRIPS: u32 = 5;
 /// A round trip that is longer by this much belongs to another link, and not to jitter.
@@ -103,8 +105,13 @@ impl Survey {
         let more = &addresses_in(latest(&first, &results)) - &known;
         results.extend(join_all(more.iter().map(&ask)).await);
         let latest = latest(&first, &results).clone();
-        let health =
-            timeout_on_links(client, remaining(), ask_for_health(client, &latest, &results)).await.flatten();
+        let health = timeout_on_links(
+            client,
+            remaining().max(HEALTH_TIME_MIN),
+            ask_for_health(client, &latest, &results),
+        )
+        .await
+        .flatten();
         remove_aliases(&mut results, &mut asked);
         let mut survey = Self { results, asked, latest: Some(latest), health, failure: None };
         survey.discount_missing_voters();

@@ -18,8 +18,7 @@ use super::{
     sim::Sim,
     swarm,
 };
-use crate::runtime;
-use crate::runtime::program_event::LeaseKey;
+use crate::runtime::{self, program_event::LeaseKey};
 
 /// After this many awaits without a check, the count begins again.
 const AWAITS_MAX: u64 = 16;

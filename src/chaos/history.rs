@@ -287,6 +287,8 @@ pub struct Tenure {
     /// Whether the holder records its grant at once, asks for a loss every few seconds, and records every loss and release. A user's
     /// workload promises none of that.
     pub(crate) is_fully_recorded: bool,
+    /// Whether the lease was over already when it was recorded.
+    pub(crate) was_recorded_late: bool,
     /// Whether a running holder still waited for the loss when the lease was observed to be over.
     pub(crate) was_awaited: bool,
     /// When such a holder was last observed to wait.
@@ -319,6 +321,7 @@ impl Tenure {
             notified_at: None,
             released: false,
             is_fully_recorded: true,
+            was_recorded_late: false,
             was_awaited: false,
             awaited_until: Duration::ZERO,
         }

@@ -120,6 +120,7 @@ impl Recorder {
             lease_id: lease.id(),
             set: RecordedSet::of_lease(lease),
             is_fully_recorded: false,
+            was_recorded_late: !lease.state().peek(),
             ..tenure
         };
         self.observe(|other| other.overlaps(tenure.scope()));

@@ -34,7 +34,7 @@ pub fn l1(history: &History) -> Vec<Violation> {
     for (number, at) in tenures.flat_map(|(number, tenure)| tenure.starts().map(move |at| (number, at))) {
         let Some(tenure) = history.tenures.get(number) else { continue };
         // A user's workload may record a lease that it has lost meanwhile.
-        if !tenure.is_fully_recorded && tenure.ended == Some(at) {
+        if !tenure.is_fully_recorded && tenure.was_recorded_late && at == tenure.from {
             continue;
         }
         // After a gap, the lease is only held because of the clock.

@@ -87,7 +87,8 @@ impl CopyCheck {
     /// Judges without any answer.
     pub(super) fn begin(&mut self, context: &Context) -> Judgement {
         injected!(DirectoryNotChecked => return Judgement::Usable);
-        self.asking = Streak::since(context.now);
+        // A new hint makes the check begin again. It must not put off the refusal of a copy for ever.
+        self.asking.update(context.now, true);
         let Directory { has_log, has_started, has_others, .. } = self.directory;
         let is_unused = !has_log && (!has_started || context.rules.fixed_membership);
         if !is_unused && (has_others || !self.addresses.is_empty()) {

@@ -1,8 +1,8 @@
 //! [`Site`]: boots machines and forms clusters, in the same way for every source of peers.
 
-use std::{ops::Deref, time::Duration};
+use std::{ops::Deref, pin::pin, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use leasehold::{ClusterId, NodeId, chaos::NemesisOp, errors::InitError, members::ClusterHealth};
 
 use super::Source;
@@ -94,7 +94,11 @@ impl<'a> Site<'a> {
             self.all_say(agents, "`leasehold init`").await;
             let callers = &agents[..self.pick(&[1, agents.len()])];
             let calls = join_all(callers.iter().map(|agent| init(self, *agent)));
-            let results = self.within(INIT_WITHIN, "all calls of init end", calls).await;
+            let Either::Left((results, _)) =
+                select(calls, pin!(self.settled_hints_for(INIT_WITHIN, callers))).await
+            else {
+                panic!("the calls of init take more than {INIT_WITHIN:?}");
+            };
             let formed = results.iter().flatten().count();
             let existing =
                 results.iter().filter(|it| matches!(it, Err(InitError::AlreadyFormed { .. }))).count();
@@ -104,6 +108,18 @@ impl<'a> Site<'a> {
         self.until(10 * S, "all vote", || agents.iter().all(|agent| self.voters(*agent) == agents)).await;
         self.sleep(S).await;
         cluster
+    }
+
+    /// Resolves when none of these agents has waited for hints for so long. The address of a dead machine can arrive at any time.
+    async fn settled_hints_for(&self, span: Duration, agents: &[usize]) {
+        let mut since = self.now();
+        while self.now() < since + span {
+            self.sleep(50 * MS).await;
+            let mut waits = agents.iter().filter_map(|agent| self.handle(*agent)?.waiting_for());
+            if waits.any(|wait| wait.contains("no new address") || wait.contains("new hints")) {
+                since = self.now();
+            }
+        }
     }
 
     /// Cuts the power of these machines, and waits until their leases have ended.

@@ -323,3 +323,17 @@ def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:
         bar = page.locator("#timeline .lane", has_text=name).locator('.bar[title="cron"]')
         assert is_green(bar, "background-color") == has_succeeded
         assert is_green(page.get_by_text(f"cron got {name}"), "color") == has_succeeded
+
+
+def test_simultaneous_leases_do_not_cover_each_other(page: Page, agent: HttpAgent) -> None:
+    for number in range(10):
+        agent.acquire(f"reader-{number}", name="catalog", mode="shared")
+    agent.queue("writer", name="catalog")
+    page.goto(agent.url)
+    expect(page.locator("#timeline .bar.waiting")).to_have_count(1)
+    track, *bars = page.evaluate(
+        "[...document.querySelectorAll('#timeline .track, #timeline .bar')].map(it => it.getBoundingClientRect())"
+    )
+    edges = [track["top"], *(bar[edge] for bar in bars for edge in ("top", "bottom")), track["bottom"]]
+    assert edges == sorted(edges)
+    expect(page.locator('#timeline .bar[title="2 more leases"]')).to_have_count(1)

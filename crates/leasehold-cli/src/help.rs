@@ -163,7 +163,8 @@ Example:
   leasehold init --connect 127.0.0.1:7101";
 
 pub(crate) const STATUS: &str = "\
-Lines with `!` say what is wrong with an agent, and what to do.
+The summary begins with whether the cluster grants, and how many more failures
+it survives. Lines with `!` say what is wrong, and what to do.
 
 Fields of --json, for each agent: address, reachable. If it is reachable:
 agent, node, cluster, version, format_version (the one that the cluster uses),
@@ -171,13 +172,15 @@ role, term, leader, has_quorum (whether it heard a majority of the voters a
 moment ago), applied, behind (the committed log entries that it lacks), leases,
 waiters, memory_used and memory_budget (in bytes; see `memory-budget`), durable,
 stopped (the reason, or null), ttl_ms, certificate_expires (null without TLS,
-and for an agent of another cluster).
-Otherwise: detail. Tokens and node ids are strings, because many JSON parsers
-round large numbers.
+and for an agent of another cluster), grants, grants_in_ms, failure_tolerance
+and expected_failure_tolerance (null without a majority).
+Otherwise: detail, member. Tokens and node ids are strings, because many JSON
+parsers round large numbers.
 
 Exit codes: 0 if an agent in --connect is healthy: it heard a majority a moment
 ago, and has caught up. 1 otherwise, and if agents of different clusters answer;
 within 2 s on fast links. To check one agent, give only its address.
+With --wait: 0 when the cluster is ready, and 1 at the timeout.
 
 Example:
   leasehold status --connect 127.0.0.1:7101";

@@ -25,7 +25,7 @@ const DEFAULT_TTL: &str = "3s";
 const TTL_VARIABLES: [&str; 4] =
     ["LEASEHOLD_TTL", "LEASEHOLD_TTL_MAX", "LEASEHOLD_MEMORY_TTL_MAX", "LEASEHOLD_PROFILE"];
 /// The user's further variables that the hosts get. The others have the addresses, files or rights of another cluster.
-const PASSED_VARIABLES: [&str; 8] = [
+const PASSED_VARIABLES: [&str; 9] = [
     "LEASEHOLD_CLUSTER_NAME",
     "LEASEHOLD_DEAD_AFTER",
     "LEASEHOLD_FORGET_AFTER",
@@ -34,6 +34,7 @@ const PASSED_VARIABLES: [&str; 8] = [
     "LEASEHOLD_LOG_FORMAT",
     "LEASEHOLD_QUOTA",
     "LEASEHOLD_VOTERS_MAX",
+    "LEASEHOLD_VOTERS_MIN",
 ];
 /// No host reaches a proxy.
 const PROXY_VARIABLES: [&str; 3] = ["ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY"];

@@ -36,7 +36,8 @@ class Fleet:
 
     def output(self, index: int, command: str, *args: str) -> str:
         words = [str(self.client), command, "--connect", self.addresses[index], *args]
-        return self.host.call(lambda: subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)).stdout
+        done = self.host.call(lambda: subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_SECONDS))
+        return done.stdout
 
     def clusters(self, index: int) -> list[str | None]:
         """The cluster of each member that this agent knows."""

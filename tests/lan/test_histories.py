@@ -50,7 +50,9 @@ def test_lost_majority_joins_the_recovered_cluster(lan: Lan) -> None:
         agent.kill()
     flags = ["--data-dir", lan.folder / "data-0", "--holders-gone", "--yes", "--cluster", old, "--json"]
     recovered = json.loads(lan.output(machines[0], "disaster-recovery", "recover", *flags))["cluster"]
-    assert {ready(agent)["cluster"] for agent in start_all(lan, machines)} == {recovered}
+    agents = start_all(lan, machines)
+    assert "starting" not in lan.output(machines[0], "status", "--lan", "--wait", "60s")
+    assert {ready(agent)["cluster"] for agent in agents} == {recovered}
     assert list((lan.folder / "data-1").glob("before-member-*"))
 
 

@@ -47,7 +47,7 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
     }
     status_table(survey).print()?;
     output::print_line(&summary::answer(survey))?;
-    describe_cluster(results).map_or(Ok(()), |line| output::print_line(&line))?;
+    describe_cluster(survey).map_or(Ok(()), |line| output::print_line(&line))?;
     let indirect = results.iter().flat_map(|(_, result)| result).filter(|answer| !answer.is_direct);
     let indirect: Vec<&str> = indirect.map(|answer| answer.status.agent.as_str()).collect();
     if !indirect.is_empty() {
@@ -196,8 +196,8 @@ fn status_table(survey: &Survey) -> Table {
 }
 
 /// The state that all agents share, according to the one that has applied most.
-fn describe_cluster(results: &[(String, StatusResult)]) -> Option<String> {
-    let (_, status) = statuses(results).max_by_key(|(_, status)| (status.has_quorum, status.applied))?;
+fn describe_cluster(survey: &Survey) -> Option<String> {
+    let status = survey.latest.as_ref()?;
     Some(format!(
         "cluster {}, term {}\nleases: {}, waiters: {}, memory: {} of {}",
         status.cluster,

@@ -46,9 +46,20 @@ async fn look(connector: &Connector) -> (Survey, Result<(), String>) {
 async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Result<(), String> {
     check_health(survey).map_err(|error| error.message().to_owned())?;
     check_voters(survey.health.as_ref().ok_or_else(|| summary::answer(survey))?)?;
-    // mDNS also lists peers that have gone to sleep.
-    let given = if connector.uses_lan() { client.addresses().to_vec() } else { client.hosts() };
+    let given = match connector.uses_lan() {
+        true => [client.addresses(), &awake_peers(survey)?].concat(),
+        false => client.hosts(),
+    };
     join_all(given.iter().map(|address| check_member(client, survey, address))).await.into_iter().collect()
+}
+
+/// mDNS also lists peers that have gone to sleep. Fails if a peer is still starting.
+fn awake_peers(survey: &Survey) -> Result<Vec<String>, String> {
+    let awake = survey.results.iter().filter_map(|(address, result)| match result {
+        Ok(answer) => answer.is_direct.then(|| Ok(address.clone())),
+        Err(error) => error.waiting_for().map(|wait| Err(format!("{address} is starting: {wait}"))),
+    });
+    awake.collect()
 }
 
 fn check_voters(health: &ClusterHealth) -> Result<(), String> {

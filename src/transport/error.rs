@@ -230,7 +230,7 @@ pub(super) const CLIENT_BEFORE_CLUSTER: &str =
 pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, ClusterId)) -> String {
     let outdated = |(agent, old): (&str, ClusterId), new: ClusterId| {
         format!(
-            "{agent} belongs to generation {} of its cluster ({old}), which was recovered by force as generation {} ({new}); an older generation can't rejoin: to make an agent a member of the recovered cluster, move its data directory away and start it with an empty one",
+            "{agent} belongs to generation {} of its cluster ({old}), which was recovered by force as generation {} ({new}); an agent of the older generation joins by itself if it finds the recovered cluster at its start; otherwise, move its data directory away and start it with an empty one",
             old.generation(),
             new.generation()
         )

@@ -161,7 +161,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_parser = parse_count, value_name = "N")]
     pub(crate) voters_max: Option<usize>,
     /// With data directories: keep N voters when agents stop or die, so that any majority of them can restart the cluster. Fewer
-    /// than that majority grant nothing. Give every agent the same [default: at a stop, that of --expect, or 3]
+    /// than that majority grant nothing. Give every agent the same odd number [default: at a stop, that of --expect, or 3]
     #[arg(long, value_parser = parse_count, value_name = "N")]
     pub(crate) voters_min: Option<usize>,
     /// Take the vote of a voter that has been silent for this long; the leader's setting applies [default: 30s, or about 3s if a
@@ -205,7 +205,8 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
     /// The longest ttl of any lease. A new cluster grants nothing for this long, so that no name has two holders after a
-    /// loss of all data. Give every agent the same [default: that of --memory-ttl-max with --expect, otherwise none]
+    /// loss of all data; only `init` skips the wait. Give every agent the same
+    /// [default: that of --memory-ttl-max with --expect, otherwise none]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub(crate) ttl_max: Option<Duration>,
     /// The longest ttl while the agents have no data directories. A new cluster in memory grants nothing for this long.

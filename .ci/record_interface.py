@@ -28,6 +28,8 @@ PUBLIC_PATHS = {
     "futures_core::Stream": "futures_util::Stream",
     "serde_core::Deserialize": "serde::Deserialize",
     "serde_core::Serialize": "serde::Serialize",
+    "tokio::AsyncRead": "tokio::io::AsyncRead",
+    "tokio::AsyncWrite": "tokio::io::AsyncWrite",
     "tokio::TcpListener": "tokio::net::TcpListener",
 }
 # No program on stable Rust can use these as bounds.

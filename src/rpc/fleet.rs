@@ -3,15 +3,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::code;
+use super::{code, query::call_unless_refused};
 use crate::{
-    codec,
     config::Timing,
     raft::Member,
-    transport::{CallError, ConnectionClass, Method, Payload, Peer, Transport, error::NoResponseReason},
+    transport::{CallError, Method, Transport},
     types::{ClusterId, NodeId, Token},
 };
 
@@ -67,24 +65,9 @@ pub(crate) async fn call_if_known<Q: Serialize + Sync, R: DeserializeOwned>(
     question: &Q,
     within: Duration,
 ) -> Result<Option<R>, CallError> {
-    let to = Peer { address: address.to_owned(), node: None };
-    let encode_for = |version| Bytes::from(codec::encode_for(version, question));
-    match transport
-        .call_versioned(&to, ConnectionClass::Request, method, Payload::new(&encode_for), within)
-        .await
-    {
-        Ok(reply) => codec::decode(&reply).map(Some).map_err(|error| CallError::Unknown {
-            address: to.address,
-            reason: NoResponseReason::Failed { detail: error.to_string() },
-        }),
-        // It takes an unknown method for one of Raft, which it serves only after its start.
-        Err(CallError::Refused { refusal, .. })
-            if matches!(refusal.code, code::NO_SUCH_METHOD | code::NOT_SERVING) =>
-        {
-            Ok(None)
-        }
-        Err(error) => Err(error),
-    }
+    // It takes an unknown method for one of Raft, which it serves only after its start.
+    let unknown = [code::NO_SUCH_METHOD, code::NOT_SERVING];
+    call_unless_refused(transport, address, method, question, within, &unknown).await
 }
 
 /// A cluster, as one agent knows it.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{ClusterHealth, RequestError, Slowdown, code};
 use crate::{
@@ -42,23 +42,32 @@ impl Query {
         address: &str,
         within: Duration,
     ) -> Result<Option<QueryReply>, CallError> {
-        let to = Peer { address: address.to_owned(), node: None };
-        let encode_for = |version| Bytes::from(codec::encode_for(version, &self));
-        match transport
-            .call_versioned(&to, ConnectionClass::Request, QUERY, Payload::new(&encode_for), within)
-            .await
-        {
-            Ok(reply) => codec::decode(&reply).map(Some).map_err(|error| CallError::Unknown {
-                address: to.address,
-                reason: NoResponseReason::Failed { detail: error.to_string() },
-            }),
-            // An older agent takes an unknown method for one of Raft, which a client may not call. And it can't decode a later variant.
-            Err(CallError::Refused { refusal, .. })
-                if matches!(refusal.code, code::NO_SUCH_METHOD | code::NOT_PERMITTED | code::MALFORMED) =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        // An older agent takes an unknown method for one of Raft, which a client may not call. And it can't decode a later variant.
+        let unknown = [code::NO_SUCH_METHOD, code::NOT_PERMITTED, code::MALFORMED];
+        call_unless_refused(transport, address, QUERY, &self, within, &unknown).await
+    }
+}
+
+/// Calls a method once, and decodes its answer. `None` if the agent refuses it with one of these codes. Cancel-safe.
+pub(super) async fn call_unless_refused<Q: Serialize + Sync, R: DeserializeOwned>(
+    transport: &dyn Transport,
+    address: &str,
+    method: Method,
+    question: &Q,
+    within: Duration,
+    codes: &[u16],
+) -> Result<Option<R>, CallError> {
+    let to = Peer { address: address.to_owned(), node: None };
+    let encode_for = |version| Bytes::from(codec::encode_for(version, question));
+    match transport
+        .call_versioned(&to, ConnectionClass::Request, method, Payload::new(&encode_for), within)
+        .await
+    {
+        Ok(reply) => codec::decode(&reply).map(Some).map_err(|error| CallError::Unknown {
+            address: to.address,
+            reason: NoResponseReason::Failed { detail: error.to_string() },
+        }),
+        Err(CallError::Refused { refusal, .. }) if codes.contains(&refusal.code) => Ok(None),
+        Err(error) => Err(error),
     }
 }

@@ -154,7 +154,7 @@ impl Meetings {
 
     /// The same as an agent of this cluster.
     async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, String> {
-        let within = self.answer_time() + slow_link_allowance(&*self.transport);
+        let within = self.measured_answer_time();
         let question = (self.settings.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
         if let Some((introduction, standing)) = answer.map_err(|error| error.reason())? {
@@ -197,6 +197,11 @@ impl Meetings {
         let call = Call::older_leases(leases);
         let tell = |address| try_call_once(&*self.transport, address, &call, self.answer_time());
         join_all(addresses.iter().map(String::as_str).map(tell)).await;
+    }
+
+    /// The time that an agent has for its answer, with the allowance for the links that were slow so far.
+    fn measured_answer_time(&self) -> Duration {
+        self.answer_time() + slow_link_allowance(&*self.transport)
     }
 
     fn answer_time(&self) -> Duration {

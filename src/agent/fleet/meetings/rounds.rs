@@ -18,7 +18,7 @@ use crate::{
         },
         fleet::{discovery::Discovery, loopback},
     },
-    lease::{slow_link_allowance, try_call_once},
+    lease::try_call_once,
     raft::Consensus,
     rpc::{Call, Introduction},
     types::{ClusterId, limits::MEMBERS_MAX},
@@ -39,8 +39,7 @@ struct Members {
 impl Meetings {
     /// One round. If this agent itself answers, and not at its present address, it takes the new one. Cancel-safe.
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
-        let answer_time = || self.answer_time() + slow_link_allowance(&*self.transport);
-        let first_answer_time = answer_time();
+        let first_answer_time = self.measured_answer_time();
         let members = running.map(|consensus| self.members(consensus)).unwrap_or_default();
         let mut round = match self.settings.discovery() {
             Some(discovery) => self.round_with_discovery(discovery, members).await,
@@ -48,7 +47,7 @@ impl Meetings {
         };
         round.lacks_address = self.settings.is_unspecified(&self.settings.address.get());
         round.was_too_short = !(round.silent.is_empty() && round.useless_hints.is_empty())
-            && answer_time() > 2 * first_answer_time;
+            && self.measured_answer_time() > 2 * first_answer_time;
         round
     }
 

@@ -298,7 +298,7 @@ impl AgentBuilder {
     /// times the longest election timeout. The leader's setting applies.
     ///
     /// Without this setting the time is 30 s, but a learner that has caught up replaces a silent voter sooner: after six of the longest
-    /// election timeouts (3.3 s), and at least 3 s. That takes 15 s if both have had several brief outages lately. A voter that still
+    /// election timeouts (3.3 s), and at least 3 s. That takes twelve of them if both have had several brief outages lately. A voter that still
     /// answers, as with a hung disk, has the full 30 s.
     ///
     /// Hazard: with a short time, voters lose their vote when they restart. That costs a membership change, not safety.

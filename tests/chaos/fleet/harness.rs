@@ -335,6 +335,10 @@ impl Fleet {
         assert_eq!(self.observer(|observer| observer.clusters()), 1, "a new cluster was formed");
     }
 
+    pub(super) fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        choices[self.random_below(choices.len() as u64) as usize]
+    }
+
     /// Fails if a process on one of these machines has lost a lease.
     pub(super) fn assert_leases_kept(&self, machines: &[usize]) {
         let losses = self.state.borrow().losses.clone();

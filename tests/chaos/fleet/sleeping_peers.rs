@@ -20,10 +20,6 @@ use crate::{
 const ROUND: Duration = Duration::from_secs(10);
 const GRANTED_WITHIN: Duration = Duration::from_secs(5);
 
-fn pick<T: Copy>(fleet: &Fleet, choices: &[T]) -> T {
-    choices[fleet.random_below(choices.len() as u64) as usize]
-}
-
 fn leader_among(fleet: &Fleet, peers: &[usize]) -> Option<usize> {
     let leads = |peer: &usize| {
         fleet.agent(*peer).is_some_and(|it| it.has_quorum() && it.status().role == MemberRole::Leader)
@@ -33,7 +29,7 @@ fn leader_among(fleet: &Fleet, peers: &[usize]) -> Option<usize> {
 
 async fn create_with_defaults(fleet: &Fleet, peers: usize, voters: usize) -> ClusterId {
     // With the shorter time, some peers are removed while they sleep.
-    let forget_after = pick(fleet, &[30 * S, 300 * S]);
+    let forget_after = fleet.pick(&[30 * S, 300 * S]);
     for peer in 0..peers {
         fleet.configure(peer, move |builder| {
             builder.default_dead_after().forget_after(forget_after).voters_max(voters)
@@ -81,7 +77,7 @@ async fn use_leases_at(fleet: &Fleet, peer: usize) {
 
 /// In each round a voter vanishes. More peers are away at once than the first voters could spare.
 async fn sleep_in_turn(fleet: &Fleet) {
-    let (peers, voters, away_max) = pick(fleet, &[(9, 5, 3), (10, 5, 4), (6, 3, 2), (5, 3, 1)]);
+    let (peers, voters, away_max) = fleet.pick(&[(9, 5, 3), (10, 5, 4), (6, 3, 2), (5, 3, 1)]);
     let cluster = create_with_defaults(fleet, peers, voters).await;
     let witness = peers - 1;
     let rounds = async {
@@ -92,7 +88,7 @@ async fn sleep_in_turn(fleet: &Fleet) {
             assert!(choices.iter().all(|voter| !away.contains(voter)), "of {away:?}, one still votes");
             choices.retain(|voter| *voter != witness);
             let leader = leader_among(fleet, &choices).filter(|_| fleet.random_below(2) == 0);
-            let voter = leader.unwrap_or_else(|| pick(fleet, &choices));
+            let voter = leader.unwrap_or_else(|| fleet.pick(&choices));
             match fleet.random_below(4) {
                 0 => fleet.apply(NemesisOp::PowerLoss(voter)),
                 _ => close_lid(fleet, voter),

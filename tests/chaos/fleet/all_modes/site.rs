@@ -41,10 +41,6 @@ impl<'a> Site<'a> {
         Self { fleet, source }
     }
 
-    pub(super) fn pick<T: Copy>(&self, choices: &[T]) -> T {
-        choices[self.random_below(choices.len() as u64) as usize]
-    }
-
     /// Three or five machines from this one on.
     pub(super) fn machines(&self, first: usize) -> Vec<usize> {
         (first..first + self.pick(&[3, 3, 5])).collect()

@@ -31,6 +31,8 @@ const BYTES_PER_MESSAGE_TIME: usize = 64;
 pub(super) struct SimConnection {
     pub(super) handshake: LocalHandshake,
     pub(super) host: Arc<Endpoint>,
+    /// Where the caller has reached the host. A machine that has moved listens at another address than it has bound.
+    address: String,
     pub(super) in_flight: Arc<Semaphore>,
     inbox: Mutex<Inbox>,
     new_request: Notify,
@@ -143,7 +145,7 @@ impl Shared {
         let (cause, reply) = if self.is_cut(caller, host) {
             (DropCause::Cut, Reply::NoResponse)
         } else if connection.host.has_ended() {
-            let has_no_power = self.has_no_power(&connection.host.address);
+            let has_no_power = self.has_no_power(&connection.address);
             (DropCause::NoReceiver, if has_no_power { Reply::NoResponse } else { Reply::Broken })
         } else {
             self.tracer.note(TraceEvent::Arrived { message, kind: MessageKind::Request });
@@ -256,10 +258,16 @@ impl Shared {
 
 impl SimConnection {
     /// Opens a connection. The host begins to read from it.
-    pub(super) fn open(handshake: LocalHandshake, host: Arc<Endpoint>, shared: &Arc<Shared>) -> Arc<Self> {
+    pub(super) fn open(
+        handshake: LocalHandshake,
+        host: Arc<Endpoint>,
+        address: &str,
+        shared: &Arc<Shared>,
+    ) -> Arc<Self> {
         let connection = Arc::new(Self {
             handshake,
             host: Arc::clone(&host),
+            address: address.to_owned(),
             in_flight: framed::in_flight_limit(),
             inbox: Mutex::default(),
             new_request: Notify::new(),

@@ -224,7 +224,7 @@ impl Connector {
         }
         self.round_trip.note(began.elapsed().saturating_sub(handshake_time));
         let (handshake, Some(host)) = (handshake?, host) else { return Err(no_listener()) };
-        Ok(SimConnection::open(handshake, host, shared))
+        Ok(SimConnection::open(handshake, host, to, shared))
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) const REJECTED: &str = "the agent there rejected the connection";
 
 /// A handler's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("refused with code {code}: {text}")]
+#[error("refused the request: {text}")]
 pub(crate) struct RequestRefusal {
     /// For programs. The handler and its callers define the codes.
     pub(crate) code: u16,

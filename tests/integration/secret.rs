@@ -129,7 +129,7 @@ async fn secret_admits_members_and_a_ticket_only_its_role() {
     let lease = worker.acquire("x").await.unwrap();
     assert_eq!(reader.holder("x").await.unwrap().unwrap().agent.as_str(), "jobs/Worker:1");
     let error = reader.acquire("y").await.err().unwrap().to_string();
-    assert!(error.contains("the reader monitor may not send this request"), "{error}");
+    assert!(error.contains("refused the request: the reader monitor may not send this request"), "{error}");
     let node = cluster.agents[2].status().node;
     let error = worker.leave(node).await.unwrap_err().to_string();
     assert!(error.contains("the client jobs/Worker:1 may not send this request"), "{error}");

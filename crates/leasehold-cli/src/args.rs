@@ -1,4 +1,4 @@
-//! The definition of the command line. Long texts are in `help.rs`. `args/help_layout.rs` says which parts `-h` shows.
+//! The definition of the command line. `help.rs` has the rules for long texts. `args/help_layout.rs` says which parts `-h` shows.
 
 mod agent;
 mod connection;
@@ -42,16 +42,16 @@ pub(crate) enum Command {
     #[command(after_help = commands::status::HELP)]
     Status(StatusArgs),
     /// Show who holds a lease, and who waits for it
-    #[command(after_help = help::HOLDER)]
+    #[command(after_help = commands::query::HOLDER_HELP)]
     Holder(HolderArgs),
     /// List the leases that are held
-    #[command(after_help = help::LEASES)]
+    #[command(after_help = commands::query::LEASES_HELP)]
     Leases(LeasesArgs),
     /// Show what happened to a lease, and why it was not acquired
-    #[command(after_help = help::HISTORY)]
+    #[command(after_help = commands::history::HELP)]
     History(HistoryArgs),
     /// Print every change of a lease as it happens
-    #[command(after_help = help::WATCH)]
+    #[command(after_help = commands::watch::HELP)]
     Watch(WatchArgs),
     /// Check whether a fencing token is still current
     #[command(after_help = commands::is_current::HELP)]
@@ -60,10 +60,10 @@ pub(crate) enum Command {
     #[command(after_help = commands::secret::SECRET_HELP)]
     Secret(commands::secret::SecretArgs),
     /// Run an agent until SIGTERM or SIGINT
-    #[command(after_help = help::AGENT)]
+    #[command(after_help = agent::HELP)]
     Agent(Box<AgentArgs>),
     /// Let waiting agents form a cluster, once
-    #[command(after_help = help::INIT)]
+    #[command(after_help = commands::init::HELP)]
     Init(QueryArgs),
     /// Print a ticket: one string with which a client connects
     #[command(after_help = commands::secret::TICKET_HELP)]
@@ -80,40 +80,40 @@ pub(crate) enum Command {
     #[command(after_help = commands::chaos::HELP)]
     Chaos(commands::chaos::ChaosArgs),
     /// Take a lease away from its holder
-    #[command(after_help = help::REVOKE)]
+    #[command(after_help = commands::revoke::REVOKE_HELP)]
     Revoke(RevokeArgs),
     /// Take a lease away and give it to a chosen waiter
-    #[command(after_help = help::TRANSFER)]
+    #[command(after_help = commands::revoke::TRANSFER_HELP)]
     Transfer(TransferArgs),
     /// List the members of the cluster
-    #[command(after_help = help::MEMBERS)]
+    #[command(after_help = commands::members::MEMBERS_HELP)]
     Members(QueryArgs),
     /// Make a learner a voter
-    #[command(after_help = help::PROMOTE)]
+    #[command(after_help = commands::members::PROMOTE_HELP)]
     Promote(VoterArgs),
     /// Tell an agent to leave the cluster and stop
-    #[command(after_help = help::LEAVE)]
+    #[command(after_help = commands::members::LEAVE_HELP)]
     Leave(VoterArgs),
     /// Remove a member that can't be reached
-    #[command(after_help = help::REMOVE)]
+    #[command(after_help = commands::members::REMOVE_HELP)]
     Remove(MemberArgs),
     /// Limit the memory that all leases and waiters may take
-    #[command(after_help = help::MEMORY_BUDGET)]
+    #[command(after_help = commands::memory_budget::HELP)]
     MemoryBudget(MemoryBudgetArgs),
     /// Create TLS certificates for agents and clients
     #[command(after_help = commands::certs::HELP, subcommand_required = true, arg_required_else_help = true)]
     Certs(CertsArgs),
     /// Recover a cluster that has permanently lost its majority
-    #[command(after_help = help::DISASTER_RECOVERY)]
+    #[command(after_help = commands::disaster_recovery::HELP)]
     DisasterRecovery(commands::disaster_recovery::DisasterRecoveryArgs),
     /// Convert a stopped agent's data directory of format 3
     #[command(after_help = commands::migrate::HELP)]
     Migrate(commands::migrate::MigrateArgs),
     /// Print a completion script for a shell
-    #[command(after_help = help::COMPLETIONS)]
+    #[command(after_help = commands::manual::COMPLETIONS_HELP)]
     Completions(CompletionsArgs),
     /// Print the man page of this program or of a command
-    #[command(after_help = help::MAN)]
+    #[command(after_help = commands::manual::MAN_HELP)]
     Man(ManArgs),
     /// Show what a lease guarantees when the network fails
     #[command(hide = true)]

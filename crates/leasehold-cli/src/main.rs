@@ -2,10 +2,10 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | `args.rs`, `args/`, `help.rs` | the flags, and what `--help` says |
+//! | `args.rs`, `args/`, `help.rs` | the flags, and the help of the program |
 //! | `variables.rs`, `config_file.rs` | the environment variables and the file that can set flags |
 //! | `aliases.rs` | old spellings, which the help doesn't show |
-//! | `commands/` | one module for each command, or for a few that belong together |
+//! | `commands/` | one module for each command, or for a few that belong together, with their help |
 //! | `input/` | files, paths, lists and names as people write them |
 //! | `connect.rs`, `credentials.rs` | connecting to a cluster; secrets, tickets and certificates |
 //! | `permissions.rs` | which leases the callers of an agent may use |

@@ -7,6 +7,102 @@ use leasehold::environment::values::{QuotaList, parse_count, parse_duration, par
 
 use super::{SecretFileArgs, TlsArgs, help_layout::SECURITY};
 
+pub(super) const HELP: &str = "\
+The agent prints one line, `ready …`, on standard output when it serves. It
+logs to standard error; --log-format json is for programs. RUST_LOG sets the
+level [default: info].
+
+Replicas: give every agent the same secret and the same line, as in the example.
+They form a cluster when the name leads to at least 3 agents, all of them
+answer, and none knows a cluster. The first lease is granted --ttl-max later.
+Without --expect, they wait for `leasehold init`. A waiting agent says why in
+its log and in /readyz. Further replicas join by themselves. At SIGTERM, an
+agent hands its vote over, so give it 30 s to stop. With a data directory, the
+voters don't shrink below --expect unless the agent has --leave-on-stop.
+
+One LAN: give every agent --lan and the same secret, and run `leasehold init
+--lan` once. They find each other with mDNS, which needs multicast. With
+--data-dir, they go on after a stop of all, also at new addresses.
+
+Founders: agents that are started with the same --founder list bootstrap a
+cluster. Further agents join it with --join, or with that same list. Give data
+directories to all founders, or to none.
+
+Founders in memory bootstrap again after losing their quorum, as soon as all of
+them run. So keep --founder in their settings: with --join, they can't. To
+change a founder's address, stop all founders, change the list on each, and
+start them again.
+
+A missing founder: the first start waits for every founder, because a broken
+machine looks like one that is cut off. The others name it in a warning, and go
+on when it answers. To bootstrap without it:
+  1. Check that it has never belonged to a running cluster. If it has, and the
+     others have lost their disks, use `leasehold disaster-recovery` instead.
+  2. Restart all other founders with its address in --missing-founder.
+  3. Remove that flag again when the cluster runs.
+  4. Start the repaired machine with an empty data directory, and with the same
+     --founder list. It joins the cluster.
+
+From founders to a fleet:
+  1. Upgrade all agents, and give them a DNS name that lists them.
+  2. Restart one agent at a time with --discover and --expect in place of
+     --founder or --join. Keep its name, data directory, --profile and
+     --memory-ttl-max. If programs use ttls above that time, add a --ttl-max
+     that is long enough: the limit of one agent applies to the whole cluster.
+  3. Wait until the agents log \"all leases now respect `--ttl-max`\".
+
+New agents start as learners. The leader makes them voters while there are fewer
+than --voters-max, and replaces dead voters. An agent that lost its data
+directory joins again as a new member.
+
+TLS: an agent that other machines can reach needs the cluster's secret (see
+`leasehold secret`) or certificates (see `leasehold certs`). Clients need the
+secret, a ticket or a certificate. The agent reloads the files when they change,
+and warns 30 days before its certificate expires.
+
+Variables: each flag has one, shown above. That of a flag without a value is
+true or false.
+
+HTTP: --http answers /livez, /readyz, /metrics and, for leases, the paths that
+/v1/openapi.json describes. On loopback there is no TLS, and everybody on the
+machine can read. To change something, a request needs the header
+`Authorization: Bearer TOKEN`. On other addresses, the port uses the agent's
+certificates, and each request needs a token or a certificate of the cluster.
+
+Permissions: --permissions FILE limits clients, readers and HTTP tokens to some
+leases. Only those in the file are accepted:
+  [client.billing]          # the name in the ticket or certificate
+  acquire = [\"invoices/*\"]  # also to read; `revoke` and `read` are lists, too
+  [token.deploy]
+  file = \"/etc/leasehold/deploy.token\"
+  acquire = [\"deploy\"]
+SIGHUP reads this file, the tokens, the secret file and the certificates again.
+Connections of callers that are no longer permitted are closed at once.
+
+Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
+  connections              100000, as far as the open files allow
+  connections_per_peer     128
+  handshakes               4096, likewise
+  handshakes_per_host      2048, likewise
+  requests                 65536
+  requests_per_peer        1024
+  large_request_bytes      268435456
+  request_bytes            262144
+  response_bytes           268435456
+  response_bytes_per_peer  33554432
+  leases                   1000000
+  leases_per_agent         250000
+  waiters_per_name         100000
+  metadata_bytes           4096
+The leader enforces the last four, so give all agents the same values.
+
+Exit codes: 0 after SIGTERM, SIGINT or `leasehold leave`, 74 if the storage
+failed, is full, or still hangs 12 s after the signal, 2 for wrong settings, 1
+for other errors.
+
+Example:
+  leasehold agent --discover app:7100 --expect 3 --secret-file secret";
+
 const CLUSTER: &str = "Finding the cluster";
 const THIS_AGENT: &str = "This agent";
 const LEASES: &str = "Leases and timing";

@@ -17,9 +17,80 @@ use serde_json::{Value, json};
 
 use crate::{
     error::CliError,
-    help,
     output::{self, Table},
 };
+
+pub(crate) const HELP: &str = "\
+Danger: use this only if a majority of the members is permanently lost,
+including their disks.
+
+It works on the data directory of a stopped agent: `survey` shows what the
+directory contains, `recover` makes a new cluster from it.
+
+If no directory is left, stop all holders of leases and all agents. Only then
+start the founders with empty directories.
+
+`accept-copy` is for data directories that were moved to other disks.
+
+Example:
+  leasehold disaster-recovery survey --data-dir a";
+
+const SURVEY_HELP: &str = "\
+This changes nothing. If several data directories are left, recover the one with
+the largest last_term; among equal ones, the one with the largest last_index.
+
+Fields of --json: cluster, generation, agent, node, term, last_term, last_index,
+committed_index, last_token, leases, waiters, longest_ttl_ms, members (each with
+agent, node, address, voter).
+
+Example:
+  leasehold disaster-recovery survey --data-dir a";
+
+const ACCEPT_COPY_HELP: &str = "\
+An agent refuses to start with a directory that was copied or moved to another
+disk, unless a majority of the other members runs: then it joins as a new
+member. So this is needed only if a majority was moved at once, or if the
+cluster has one or two members.
+
+On macOS, a file with another inode number counts as a copy. So keep data
+directories on a file system with stable numbers, such as APFS.
+
+Danger: the directory must have the newest state of the agent, and no agent may
+use the original any more. With an older state, a lease can be granted twice
+with the same token. For an older state, such as a backup, use `recover`.
+
+Example:
+  leasehold disaster-recovery accept-copy --data-dir a";
+
+const RECOVER_HELP: &str = "\
+The directory becomes a cluster of one agent, with the leases and queues that it
+contains. Changes that only the lost members had are lost. Start the agent as
+before, then the others. Within about 10 s, each keeps its old data aside, and
+joins it. So does a running agent whose cluster has had no leader for some
+seconds. A cluster that has a quorum never gives way to a recovery; while both
+run, new agents join neither.
+
+Dangers:
+  - If the lost majority comes back, there are two clusters, and each may grant
+    the same lease. Make sure that the old members never start again.
+  - A process may still hold a lease that isn't in this directory. Either
+    stop all such processes and give --holders-gone, or give --wait-out with the
+    longest ttl (plus lock delay) in use.
+New tokens are larger than all earlier ones, so storage that checks tokens is
+safe in both cases.
+
+The command shows the directory's content and asks for the cluster id. Scripts
+give --yes and --cluster instead. If the command is interrupted, the directory
+has either the old or the new content. After a recovery, it contains both.
+
+Fields of --json: recovered (the old cluster id), cluster, generation,
+tokens_above, address, old_content (the path of the old content).
+
+Exit codes: 0 when the cluster is recovered, 2 when a required answer is missing
+(nothing has changed), 1 for other errors.
+
+Example:
+  leasehold disaster-recovery recover --data-dir a --wait-out 10s";
 
 #[derive(Args)]
 pub(crate) struct DisasterRecoveryArgs {
@@ -30,13 +101,13 @@ pub(crate) struct DisasterRecoveryArgs {
 #[derive(Subcommand)]
 enum RecoveryCommand {
     /// Show the content of a stopped agent's data directory
-    #[command(after_help = help::SURVEY)]
+    #[command(after_help = SURVEY_HELP)]
     Survey(SurveyArgs),
     /// Make a stopped agent's data directory a cluster of its own
-    #[command(after_help = help::RECOVER)]
+    #[command(after_help = RECOVER_HELP)]
     Recover(RecoverArgs),
     /// Confirm that an agent may use a data directory that was copied or moved
-    #[command(after_help = help::ACCEPT_COPY)]
+    #[command(after_help = ACCEPT_COPY_HELP)]
     AcceptCopy(AcceptCopyArgs),
 }
 

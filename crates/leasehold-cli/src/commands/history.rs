@@ -9,6 +9,29 @@ use crate::{
     output::{self, Table},
 };
 
+pub(crate) const HELP: &str = "\
+Shows who got the lease, waited for it, lost it, or asked for it in vain, and
+when, by the clock of the leader at that time. Requests that got no lease are
+known only to the agent that was asked, so this asks all members. It also works
+without a majority. Each agent keeps about 8 MiB of events; with a data
+directory, also over restarts. If there are more, the latest 32 of each name
+stay longest.
+
+Fields of --json, for each event: time, name, agent, index (in the Raft log),
+seen_by (the agent that saw an event that is not in the log), set (as in
+`leases`), event, and
+  granted             token
+  ended               token, how (released, cancelled, expired, transferred or
+                      revoked), by, reason, exit_code (of `run --once-per`)
+  queued
+  left_queue          how (gave_up, expired, already_ran or out_of_tokens)
+  revoked             by, reason
+  lock_delay_started  delay_ms
+  not_acquired        reason
+
+Example:
+  leasehold history nightly --since 12h --connect app:7100";
+
 pub(crate) async fn history(args: HistoryArgs) -> Result<(), CliError> {
     let client = connect(&args.query.connect, None).await?;
     let past = client.history(args.name.as_deref(), args.since).await?;

@@ -11,6 +11,23 @@ use crate::{
     output,
 };
 
+pub(crate) const HELP: &str = "\
+Agents with --lan, or with --discover and without --expect, wait for this
+command. Run it once, when they have started. It needs the secret or a member's
+certificate. The new cluster grants leases at once.
+
+Danger: if there was a cluster before, whose agents have lost their data, all
+its leases must have ended, and none of its agents may run. Otherwise a name can
+have two holders. So never put this command into a start script.
+
+Fields of --json: cluster.
+
+Exit codes: 0 if the cluster was formed; 1 if an agent knows a cluster already,
+if no cluster was formed within 30 s, and for other errors.
+
+Example:
+  leasehold init --connect app:7100";
+
 /// Longer than that of a query, because the agents may have been started a moment ago, and all of them must answer.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -9,6 +9,14 @@ use crate::{
     output,
 };
 
+pub(crate) const COMPLETIONS_HELP: &str = "\
+Example:
+  leasehold completions bash > leasehold.bash";
+
+pub(crate) const MAN_HELP: &str = "\
+Example:
+  leasehold man run > leasehold-run.1";
+
 /// Prints a completion script.
 pub(crate) fn completions(args: &CompletionsArgs) -> Result<(), CliError> {
     let mut script = Vec::new();

@@ -15,6 +15,75 @@ use crate::{
     runtime,
 };
 
+pub(crate) const MEMBERS_HELP: &str = "\
+LAST CONTACT is the age of the last message that the member has acknowledged to
+the leader, and BEHIND the number of log entries that it lacks. Lines with `!`
+say what is wrong with a member, and what to do.
+
+A \"learner only\" never votes: it has --learner-only, or it is the agent of
+per_host() on a host without worker processes. A voter \"to be replaced\" has
+stopped, or has no worker processes, and votes until a learner can take over.
+
+To give an agent with a data directory another name or address:
+  1. Stop it.
+  2. Change --name and the certificate, or --listen and --advertise. If it is a
+     founder and moves, replace --founder by --join with the current addresses,
+     on all agents with data directories. Running agents need no restart.
+  3. Start it with its data directory.
+  4. Run `leasehold status --wait 2m` with the new address in --connect.
+  5. Change the address in the settings of the clients.
+Agents know each other by node id, so several can move at once, or swap their
+addresses. If a DNS name leads to another host, there is nothing to do: agents
+resolve it again when its host is silent or another agent answers.
+
+An agent with the name or address of a running member waits outside the cluster,
+and logs why. That happens when a replaced machine returns: stop one of the two.
+
+Fields of --json, for each member: agent, node, address, role (leader, follower
+or learner), may_vote, last_contact_ms (or null), log_index, behind, stalled_ms
+(or null), problem (why the leader can't connect to it, or null).
+
+Without a majority, the command prints the last known members after 5 s, with
+exit code 1. Then it shows only agent, node, address and role (voter or
+learner).
+
+Example:
+  leasehold members --connect app:7100";
+
+pub(crate) const PROMOTE_HELP: &str = "\
+The leader promotes learners by itself while there are fewer voters than
+--voters-max. This command promotes one at once. Exit code 1 if the learner
+isn't ready yet, or if there are enough voters.
+
+An even number of voters survives no more failures than one voter less, and
+needs --yes.
+
+Example:
+  leasehold promote agent-4 --yes --connect app:7100";
+
+pub(crate) const REMOVE_HELP: &str = "\
+The leader removes dead members by itself (see --dead-after and --forget-after
+of `agent`). This command removes one at once. Exit code 1 if the member can be
+reached (use `leave`), or if the others would lose their majority. A member
+that comes back joins again.
+
+Example:
+  leasehold remove agent-4 --connect app:7100";
+
+pub(crate) const LEAVE_HELP: &str = "\
+The agent releases its leases, hands over leadership, leaves the cluster and
+exits with code 0. Exit code 1 if it can't leave within 10 s because the
+cluster needs its vote; then it keeps running, without its leases. The only
+voter waits some seconds for a member that can take over, and is refused if none
+comes: stop it instead.
+
+If no other agent can take over its vote, and the cluster survives fewer
+failures without it, this needs --yes. A dead voter doesn't prevent it while a
+majority is connected: both lose their votes in one change.
+
+Example:
+  leasehold leave agent-4 --connect app:7100";
+
 /// How long `members` looks for a leader with a majority. An election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

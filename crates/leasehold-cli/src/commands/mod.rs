@@ -7,25 +7,25 @@ pub(crate) mod chaos;
 mod claims;
 pub(crate) mod demo;
 pub(crate) mod disaster_recovery;
-mod history;
+pub(crate) mod history;
 #[cfg(feature = "mcp")]
 pub(crate) mod hook;
 pub(crate) mod host_agent;
-mod init;
+pub(crate) mod init;
 pub(crate) mod is_current;
 pub(crate) mod local_server;
-mod manual;
+pub(crate) mod manual;
 #[cfg(feature = "mcp")]
 pub(crate) mod mcp;
-mod members;
-mod memory_budget;
+pub(crate) mod members;
+pub(crate) mod memory_budget;
 pub(crate) mod migrate;
-mod query;
-mod revoke;
+pub(crate) mod query;
+pub(crate) mod revoke;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod status;
-mod watch;
+pub(crate) mod watch;
 
 use std::process::ExitCode;
 

@@ -10,6 +10,40 @@ use crate::{
     runtime,
 };
 
+pub(crate) const HOLDER_HELP: &str = "\
+The metadata of each holder follows the table of holders. Names with outer
+spaces or with characters that can't be seen are quoted and escaped.
+
+A lease or a waiter is shown under every name that it covers, also through a
+subtree. A free name can have waiters: sets that still wait for other names.
+
+Fields of --json: name, held, holders and waiters (their numbers), held_by and
+queue (lists), lock_delay (null, or agent, token and delay_ms), last_run (of a
+job that runs once per period: null, or agent, node, token, started, duration_ms
+and exit_code, which are null while it runs, period_ms and next, the time at
+which the next run can start). Each holder has
+agent, node, token, since, ttl_ms, mode, permits, revoked, metadata and set (as
+in `leases`); the first holder's fields are also at the top level. Each waiter
+has position (1 is next), agent, node, mode, permits, ttl_ms, metadata, set and
+queued_at (a log index, the same under all names of a set).
+
+Example:
+  leasehold holder orders --connect app:7100";
+
+pub(crate) const LEASES_HELP: &str = "\
+A lease on a set has a line for each of its names and subtrees, all with the
+same token. A subtree above the prefix is listed under the prefix.
+
+Fields of --json, for each lease: name, held (true), agent, node, token, since,
+ttl_ms, mode (exclusive, shared or permits), permits (their number, or null),
+holders and waiters (their numbers for this name), revoked, metadata, set. That
+is null for one plain name. Otherwise it has subtree (the root that covers this
+name, or null), size (the number of names and subtrees) and any (true for a
+request for any one of the names).
+
+Example:
+  leasehold leases orders/ --connect app:7100";
+
 /// The number of leases in one request.
 const PAGE_SIZE: usize = 1_000;
 

@@ -14,6 +14,36 @@ use crate::{
     output, runtime,
 };
 
+pub(crate) const REVOKE_HELP: &str = "\
+The holder can no longer renew a revoked lease. As soon as it learns of the
+revocation, it stops and releases the lease. If it can't be reached, its lease
+expires at most one ttl after the last renewal. Exit code 1 if the lease has no
+holder.
+
+If the name is a part of a set or a subtree, that whole lease is revoked.
+
+Each lease of a shared name is revoked separately. Some of these revocations can
+fail, for example if a lease also covers names that you may not revoke. The
+command then prints the revoked leases, names the others, and exits with 1.
+With --json, the field remaining lists the others.
+
+Fields of --json: name, revoked (a list, as printed by `leases`) and, with
+--wait, next (the new holders in the same form; null if the wait was too
+short, with exit code 1).
+
+Example:
+  leasehold revoke orders --reason 'host maintenance' --connect app:7100";
+
+pub(crate) const TRANSFER_HELP: &str = "\
+This revokes the lease, like `revoke`. The chosen waiter gets it next, before
+all other waiters. Exit code 1 if the lease has no holder, if several agents
+share it, or if the chosen agent isn't waiting for it.
+
+Fields of --json: the same as for `revoke`.
+
+Example:
+  leasehold transfer orders --to standby --wait 30s --connect app:7100";
+
 /// Revokes all leases on a name.
 pub(crate) async fn revoke(args: RevokeArgs) -> Result<(), CliError> {
     revoke_for(None, &args.name, &args.reason, &args.revocation).await

@@ -17,6 +17,28 @@ use crate::{
     signals::Signals,
 };
 
+pub(crate) const HELP: &str = "\
+Each line has the time, the log index, the name of the lease and the change. If
+the agent that answers fails, the watch continues at another one without
+missing a change. Messages on standard error report that the cluster doesn't
+answer or has no majority, and that it answers again. SIGINT, SIGTERM and a
+closed output end the watch with exit code 0. A change of a set has a line for
+each of its names and subtrees that is watched.
+
+Fields of --json, for each change: time, index, set (as in `leases`), event, and
+  granted             name, agent, token, ttl_ms, metadata
+  ended               name, agent, token, how (released, cancelled, expired,
+                      transferred or revoked), by, reason
+  revoked             name, agent, token, by, reason, successor (or null)
+  queued, left_queue  name, agent
+  lock_delay_started  name, agent, token, delay_ms
+  lock_delay_ended    name
+  current_leases      leases (as printed by `leases`), complete, lagged (true
+                      if earlier changes are missing)
+
+Example:
+  leasehold watch --prefix orders/ --connect app:7100 --json";
+
 /// Prints changes until a signal arrives or the output is closed.
 pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;

@@ -29,7 +29,19 @@ use self::exec_args::ExecArgs;
 use crate::error::CliError;
 
 #[cfg(feature = "chaos")]
-pub(crate) const HELP: &str = crate::help::CHAOS;
+pub(crate) const HELP: &str = "\
+`leasehold chaos exec --help` describes the test of your own program. The other
+commands test leasehold itself:
+
+Each seed runs a cluster in this process, with a simulated clock, network and
+disks, and with faults that follow from the seed. Checkers verify the rules L1
+to L10 of ARCHITECTURE.md. If a rule is broken, the command prints how to replay
+the seed.
+
+Exit codes: 0 if no rule was broken, 1 if one was, 2 for wrong settings.
+
+Example:
+  leasehold chaos run --seeds 0..1";
 #[cfg(not(feature = "chaos"))]
 pub(crate) const HELP: &str = "\
 `leasehold chaos exec --help` has the details. A program that is built with the

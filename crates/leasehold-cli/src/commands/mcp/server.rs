@@ -40,8 +40,8 @@ use crate::commands::claims::{
 };
 
 const INSTRUCTIONS: &str = "\
-Several AI agents, on several machines, may work on this project at the same time. With these tools they agree on who \
-changes what.
+Several coding agents, on several machines, may work on this project at the same time. With these tools they agree on \
+who changes what.
 
 Before you change files that another agent could change, call `claim`, with all files and folders that you need. Change them \
 only if the claim succeeds. Call `release` as soon as you have saved your change. The same works for anything else with a \

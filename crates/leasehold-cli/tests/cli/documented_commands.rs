@@ -1,26 +1,26 @@
 //! The commands in the documents work when they are pasted, and print what the documents say.
 //!
 //! A fenced `sh` block below a comment that begins with `<!-- run by` is run by this test, in any document. The blocks of one
-//! document run as one script in an empty directory. Only their ports are replaced, and nothing waits between their commands.
+//! document run as one script in an empty directory. Only their addresses are replaced, and nothing waits between their commands.
 //! Every other command in a fenced `sh` block must be a step of a script in `.ci/`. Use `text` for blocks that can't run.
 //!
-//! The script must print the words of each block below `<!-- output -->`, apart from numbers.
+//! The script must print each block below `<!-- output -->` as adjacent lines. Only the order of its words may differ, and those
+//! with digits.
 
 use std::{
-    collections::BTreeMap,
     fs,
-    net::TcpListener,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use crate::harness::{Output, Process, command};
+use crate::harness::{Output, Process, TIMEOUT, command, free_addresses};
 
 const MARK: &str = "<!-- run by";
 const OUTPUT_MARK: &str = "<!-- output -->";
-const LOOPBACK: &str = "127.0.0.1:";
+/// The ports that documents use on 127.0.0.1. The last one is for HTTP.
+const PORTS: [u16; 5] = [7101, 7102, 7103, 7104, 7180];
 /// Above the longest wait in a block.
-const SCRIPT_TIME_LIMIT: &str = "3m";
+const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(3 * 60);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
@@ -121,49 +121,57 @@ fn every_command_in_a_document_is_run_by_a_test_or_by_ci() {
     assert!(count >= 10, "only {count} commands were found");
 }
 
-fn with_free_ports(script: &str) -> String {
-    // They stay open to the end, so that the ports differ.
-    let mut listeners = BTreeMap::new();
-    let mut parts = script.split(LOOPBACK);
-    let mut replaced = parts.next().unwrap().to_owned();
-    for part in parts {
-        let (port, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
-        let listener = listeners.entry(port).or_insert_with(|| TcpListener::bind("127.0.0.1:0").unwrap());
-        replaced = format!("{replaced}{}{rest}", listener.local_addr().unwrap());
+/// Returns the script, and the addresses of its agents.
+fn with_free_addresses(script: &str) -> (String, Vec<String>) {
+    let addresses = free_addresses::<{ PORTS.len() }>();
+    let mut script = script.to_owned();
+    for (port, address) in PORTS.iter().zip(&addresses) {
+        script = script.replace(&format!("127.0.0.1:{port}"), address);
     }
-    replaced
+    assert!(!script.contains("127.0.0.1:7"), "a port is none of {PORTS:?}:\n{script}");
+    let [agents @ .., _http] = addresses;
+    let agents = agents.into_iter().filter(|address| script.contains(address)).collect();
+    (script, agents)
 }
 
 /// Runs a script that must succeed, and ends its background jobs.
 fn paste(script: &str) -> Output {
     let dir = tempfile::tempdir().unwrap();
     let programs = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
-    let script = format!("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n{}", with_free_ports(script));
+    let script = format!("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n{script}");
     // At its time limit, `timeout` also ends the background jobs.
     let mut bash = command("timeout");
-    bash.args([SCRIPT_TIME_LIMIT, "bash", "-ec", &script]).current_dir(dir.path());
+    bash.args([&SCRIPT_TIME_LIMIT.as_secs().to_string(), "bash", "-ec", &script]).current_dir(dir.path());
     bash.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
     bash.env("LEASEHOLD_LOCAL_DIR", dir.path().join("local"));
-    let mut process = Process::spawn(&mut bash);
-    while process.is_running() {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    let output = process.wait();
+    let output = Process::spawn(&mut bash).wait_at_most(SCRIPT_TIME_LIMIT + TIMEOUT);
     assert_eq!(output.code, 0, "{script}\n{}{}", output.stdout, output.stderr);
     output
 }
 
-/// The tokens in the lines of the form "token 7". They must grow.
+/// The tokens in the lines of the form "token 7", and in the tables of `holder`. They must grow.
 fn growing_tokens(output: &Output) -> Vec<u64> {
-    let tokens = output.stdout.lines().filter_map(|line| line.strip_prefix("token "));
-    let tokens: Vec<u64> = tokens.map(|token| token.trim().parse().unwrap()).collect();
+    let token = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["token", token] | [_, _, token, _, _, "held"] => Some(token.parse().unwrap()),
+        _ => None,
+    };
+    let tokens: Vec<u64> = output.stdout.lines().filter_map(token).collect();
     assert!(tokens.is_sorted_by(|a, b| a < b), "{output:?}");
     tokens
 }
 
+/// What two runs have in common. In the table of `status`, any agent can have any address and role.
+fn stable_words<'a>(lines: &[&'a str]) -> Vec<&'a str> {
+    let words = lines.iter().flat_map(|line| line.split_whitespace());
+    let mut words: Vec<&str> =
+        words.map(|word| if word.contains(|c: char| c.is_ascii_digit()) { "#" } else { word }).collect();
+    words.sort_unstable();
+    words
+}
+
 /// Checks what the text around the commands promises.
 fn check_document(document: &Path) {
-    let script = texts(document, Kind::Run).join("\n");
+    let (script, agents) = with_free_addresses(&texts(document, Kind::Run).join("\n"));
     let output = paste(&script);
     let printed = &output.stdout;
     let has_tokens = !growing_tokens(&output).is_empty();
@@ -175,10 +183,18 @@ fn check_document(document: &Path) {
     for (command, promised) in [("/v1/acquire", "\"held\""), ("leasehold certs ", ".crt")] {
         assert!(printed.contains(promised) || !script.contains(command), "{script}\n{printed}");
     }
-    let shown = texts(document, Kind::Output).join("\n");
-    let words = shown.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
-    let missing: Vec<&str> = words.filter(|word| !printed.contains(word)).collect();
-    assert!(missing.is_empty(), "{} shows {missing:?}, but the output is\n{printed}", document.display());
+    // Agents print their line at any time.
+    let lines: Vec<&str> = printed.lines().filter(|line| !line.starts_with("ready agent=")).collect();
+    for agent in agents {
+        let is_listed = lines.iter().any(|line| line.split_whitespace().nth(1) == Some(&agent));
+        assert!(is_listed, "`status` doesn't list {agent}:\n{script}\n{printed}");
+    }
+    for shown in texts(document, Kind::Output) {
+        let shown_lines: Vec<&str> = shown.lines().collect();
+        let is_printed =
+            lines.windows(shown_lines.len()).any(|it| stable_words(it) == stable_words(&shown_lines));
+        assert!(is_printed, "{} shows\n{shown}\nbut the output is\n{printed}", document.display());
+    }
 }
 
 #[test]
@@ -204,7 +220,8 @@ fn cluster_of_the_tutorial_grants_until_its_last_agent_ends() {
         done"#;
     let blocks = texts(&repository().join("docs/getting-started.md"), Kind::Run);
     let start = blocks.iter().find(|block| block.contains("leasehold agent ")).unwrap();
-    let output = paste(&format!("{start}{ENDING}"));
+    let (script, _) = with_free_addresses(&format!("{start}{ENDING}"));
+    let output = paste(&script);
     assert_eq!(growing_tokens(&output).len(), 3, "{output:?}");
     assert_eq!(output.stdout.matches("ready agent=").count(), 3, "{output:?}");
     assert!(output.stdout.contains("3 of 3 voters up"), "{output:?}");

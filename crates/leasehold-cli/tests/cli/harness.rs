@@ -164,7 +164,12 @@ impl Process {
 
     /// Waits until the process ends.
     #[track_caller]
-    pub(crate) fn wait(mut self) -> Output {
+    pub(crate) fn wait(self) -> Output {
+        self.wait_at_most(TIMEOUT)
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_at_most(mut self, limit: Duration) -> Output {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
@@ -176,7 +181,7 @@ impl Process {
                     stderr: self.stderr(),
                 };
             }
-            assert!(start.elapsed() < TIMEOUT, "still running: {}{}", self.stdout(), self.stderr());
+            assert!(start.elapsed() < limit, "still running: {}{}", self.stdout(), self.stderr());
             std::thread::sleep(Duration::from_millis(5));
         }
     }

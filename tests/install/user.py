@@ -98,6 +98,8 @@ class User:
         for old, new in zip(changes[::2], changes[1::2], strict=True):
             program = program.replace(old, new)
         main.write_text(program)
-        script = f"cd replica\n{block(README, 'text', 'cargo run &')}wait"
+        # The secret only works if the documented command has added TLS.
+        secret = "export LEASEHOLD_SECRET=$(leasehold secret)"
+        script = f"cd replica\n{secret}\n{block(README, 'text', 'cargo run &')}wait"
         output = self.run(with_free_ports(script), EXAMPLE_SECONDS)
         assert len(set(tokens(output))) == 3 and tokens(output) == sorted(tokens(output)), output

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, process::Stdio};
 
+use leasehold::Secret;
 use tokio::process::Command;
 
 use crate::cluster::fixture::{free_addresses, with_timeout};
@@ -29,12 +30,12 @@ program!(alone, "readme/alone.rs");
 program!(cluster, "readme/cluster.rs");
 
 /// Each copy must write, with a token of its own.
-async fn run_three_copies(module: &str, dir: &Path, variable: &str, value: &str) {
+async fn run_three_copies(module: &str, dir: &Path, variables: &[(&str, &str)]) {
     let mut copy = Command::new(std::env::current_exe().unwrap());
     copy.args(["--exact", &format!("readme::{module}::copy"), "--nocapture"])
         .current_dir(dir)
         .env("README_COPY", "1")
-        .env(variable, value)
+        .envs(variables.iter().copied())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
@@ -56,7 +57,7 @@ async fn copies_of_the_first_program_take_turns() {
     let dir = tempfile::tempdir().unwrap();
     // Only so that the test leaves the user's own local cluster alone.
     let local = dir.path().join("local");
-    run_three_copies("alone", dir.path(), "LEASEHOLD_LOCAL_DIR", local.to_str().unwrap()).await;
+    run_three_copies("alone", dir.path(), &[("LEASEHOLD_LOCAL_DIR", local.to_str().unwrap())]).await;
 }
 
 #[tokio::test]
@@ -66,5 +67,14 @@ async fn changed_program_works_as_a_cluster() {
     let changed = lines.chunks(2).fold(ALONE.to_owned(), |program, pair| program.replace(pair[0], pair[1]));
     assert_eq!(changed, include_str!("readme/cluster.rs"), "the README has changed");
     let dir = tempfile::tempdir().unwrap();
-    run_three_copies("cluster", dir.path(), "LEASEHOLD_DISCOVER", &free_addresses(3).join(",")).await;
+    run_three_copies("cluster", dir.path(), &[("LEASEHOLD_DISCOVER", &free_addresses(3).join(","))]).await;
+}
+
+#[tokio::test]
+async fn changed_program_works_with_a_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(3).join(",");
+    let secret = Secret::generate().reveal();
+    let variables = [("LEASEHOLD_DISCOVER", &*addresses), ("LEASEHOLD_SECRET", &*secret)];
+    run_three_copies("cluster", dir.path(), &variables).await;
 }

@@ -104,9 +104,12 @@ def test_example_of_a_lifespan_works(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_example_of_other_locks_works(client: leasehold.Client) -> None:
+    granted = []
     for line in block_with("python", "lock_all").splitlines():
         with eval(line, {"client": client}) as lease:
             lease.check()
+            granted.append((list(lease.names), list(lease.subtrees)))
+    assert granted[:4] == [(["orders.db"], []), (["gpu"], []), (["accounts/7", "accounts/9"], ["src"]), (["gpu/0"], [])]
 
 
 def test_example_of_shards_works(client: leasehold.Client) -> None:

@@ -10,6 +10,9 @@ const EXTERNAL: &[&str] = &["pg_advisory_lock"];
 /// Documents that also have the names of earlier releases.
 const WITH_OLD_NAMES: &[&str] = &["CHANGELOG.md"];
 
+/// Documents that also have names of the Python package.
+const WITH_PYTHON_NAMES: &[&str] = &["docs/testing-your-program.md"];
+
 /// A Markdown file without its fenced blocks.
 struct Document {
     path: String,
@@ -79,17 +82,23 @@ fn code() -> String {
         "Cargo.toml",
         "fuzz/Cargo.toml",
     ];
-    let python = read_files(&["bindings/python/python"], &[".py"]);
-    read_files(&paths, &[".rs", ".toml"]).into_iter().chain(python).map(|(_, text)| text).collect()
+    read_files(&paths, &[".rs", ".toml"]).into_iter().map(|(_, text)| text).collect()
+}
+
+fn python_code() -> String {
+    read_files(&["bindings/python/python"], &[".py"]).into_iter().map(|(_, text)| text).collect()
 }
 
 /// Tests, limits, settings and metrics are recognized by the underscores in their names, and paths by their slashes.
 #[test]
 fn names_in_documents_exist() {
-    let (root, code) = (repository_root(), code());
+    let root = repository_root();
+    let rust = code();
+    let with_python = format!("{rust}{}", python_code());
     let mut missing = Vec::new();
     let mut count = 0;
     for Document { path, prose } in documents() {
+        let code = if WITH_PYTHON_NAMES.contains(&&*path) { &with_python } else { &rust };
         for span in spans(&prose).into_iter().filter(|span| !EXTERNAL.contains(&&**span)) {
             let is_path = span.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
                 && (span.contains('/') || span.ends_with(".rs") || span.ends_with(".md"))
@@ -104,7 +113,7 @@ fn names_in_documents_exist() {
                 let is_variable = |name: &str| {
                     name.strip_prefix("LEASEHOLD_").is_some_and(|it| code.contains(&format!("\"{it}\"")))
                 };
-                let is_unknown = |name: &str| find_word(&code, name).next().is_none() && !is_variable(name);
+                let is_unknown = |name: &str| find_word(code, name).next().is_none() && !is_variable(name);
                 !WITH_OLD_NAMES.contains(&&*path) && names.inspect(|_| count += 1).any(is_unknown)
             };
             if is_missing {

@@ -8,6 +8,7 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
+from cluster import HOLD
 from network import Network
 from processes import TIMEOUT_SECONDS, Process, wait_for
 
@@ -28,21 +29,19 @@ class Fleet:
         self.addresses = [f"127.0.0.1:{7100 + index}" for index in range(6)]
         self.agents: dict[int, Process] = {}
 
-    def spawn(self, index: int, program: Path, listed: slice) -> Process:
-        """An agent that isn't listed never votes."""
+    def spawn(self, index: int, program: Path, listed: slice, *more_flags: str) -> Process:
         name = f"agent-{index}"
         flags = ["--name", name, "--listen", self.addresses[index]]
         flags += [] if self.in_memory else ["--data-dir", str(self.folder / name)]
-        flags += [] if self.addresses[index] in self.addresses[listed] else ["--learner-only"]
         flags += ["--discover", ",".join(self.addresses[listed]), "--expect", "3"]
-        flags += ["--cluster-name", "mixed", "--ttl-max", TTL_MAX]
+        flags += ["--cluster-name", "mixed", "--ttl-max", TTL_MAX, *more_flags]
         self.agents[index] = Process(self.stack, self.folder / name, program, "agent", *flags, host=self.host)
         return self.agents[index]
 
-    def start(self, programs: dict[int, Path], listed: slice) -> set[str]:
+    def start(self, programs: dict[int, Path], listed: slice, *flags: str) -> set[str]:
         """Returns the clusters in which these agents have become ready."""
         for index, program in programs.items():
-            self.spawn(index, program, listed)
+            self.spawn(index, program, listed, *flags)
         lines = [self.agents[index].wait_for_output("\n") for index in programs]
         return {line.split("cluster=")[1].split()[0] for line in lines}
 
@@ -63,11 +62,11 @@ class Fleet:
         statuses = map(json.loads, self.output(0, "status", "--json").splitlines())
         return max((status.get("format_version", 0) for status in statuses), default=0)
 
-    def restart(self, programs: dict[int, Path]) -> None:
+    def restart(self, programs: dict[int, Path], *flags: str) -> None:
         """A rolling restart of a fleet that lists the first three agents."""
         for index, program in programs.items():
             self.agents[index].stop()
-            self.start({index: program}, FIRST_THREE)
+            self.start({index: program}, FIRST_THREE, *flags)
             self.wait_until_ready(index)
 
     def wait_until_ready(self, index: int) -> None:
@@ -79,8 +78,7 @@ class Fleet:
     def hold(self, program: Path) -> Process:
         """A client that holds a lease until the end, and exits if it loses it."""
         words = ["run", "orders", "--connect", ",".join(self.addresses[FIRST_THREE]), "--ttl", TTL_MAX]
-        words += ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN; cat"]
-        holder = Process(self.stack, self.folder / "holder", program, *words, host=self.host)
+        holder = Process(self.stack, self.folder / "holder", program, *words, *HOLD, host=self.host)
         holder.wait_for_output("\n")
         return holder
 
@@ -133,13 +131,15 @@ def check_rollback_in_memory(fleet: Fleet, old: Path, new: Path) -> None:
     assert fleet.format_version() == old_format
 
     # Two extra learners let all voters try the new release.
-    fleet.start({3: old, 4: old}, FIRST_THREE)
-    fleet.restart(all_new | {3: old, 4: old})
+    learners = {3: old, 4: old}
+    fleet.start(learners, FIRST_THREE, "--learner-only")
+    fleet.restart(all_new)
+    fleet.restart(learners, "--learner-only")
     assert fleet.format_version() == old_format
     fleet.restart(all_old)
     fleet.check_lease(holder)
 
-    for index in (3, 4):
+    for index in learners:
         fleet.agents[index].stop()
     fleet.restart({0: new, 1: new})
     assert fleet.format_version() == old_format

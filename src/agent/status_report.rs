@@ -54,6 +54,9 @@ impl StatusReporter {
 
     pub(super) fn report(&self) -> StatusReport {
         let leadership = self.consensus.leadership();
+        let has_quorum = self.consensus.has_quorum();
+        // Without a quorum, the membership can't record that a member has moved.
+        let announced = |node: NodeId| if has_quorum { None } else { self.consensus.address_of(node) };
         let members: Vec<MemberStatus> = self
             .consensus
             .membership()
@@ -62,7 +65,7 @@ impl StatusReporter {
             .map(|(node, (member, voter))| MemberStatus {
                 node,
                 agent: member.agent,
-                address: member.addr,
+                address: announced(node).unwrap_or(member.addr),
                 voter,
             })
             .collect();
@@ -92,7 +95,7 @@ impl StatusReporter {
             timing: self.settings.timing,
             stopped: self.lifecycle.stop_reason(),
             format_version,
-            has_quorum: self.consensus.has_quorum(),
+            has_quorum,
             behind: self.consensus.unapplied_commands(),
         }
     }

@@ -70,7 +70,7 @@ pub struct MemberStatus {
     pub node: NodeId,
     /// The name of its agent.
     pub agent: String,
-    /// Its address.
+    /// Its address. Without a quorum, this can be a new address that the member has announced.
     pub address: String,
     /// Whether it votes.
     pub voter: bool,

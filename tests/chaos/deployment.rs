@@ -151,3 +151,38 @@ async fn fill_the_memory(sim: &Sim, agents: [usize; FOUNDERS]) {
 fn cluster_survives_the_events_of_a_deployment() {
     run_seeds(seeds(3, 30), |seed| BUGS.into_iter().try_for_each(|bug| run(seed, bug, false)));
 }
+
+/// A voter misses the arrival of two more voters, and returns at another address. Then only a learner knows all three.
+async fn move_a_voter_that_is_behind(sim: &Sim, [behind, a, b]: [usize; FOUNDERS], do_all_move: bool) {
+    let [learner, c, d] = [SPARE, SPARE + 1, SPARE + 2];
+    sim.nemesis(NemesisOp::Join { agent: learner, learner_only: true });
+    let learner = sim.ready(learner).await;
+    sim.sleep(S).await;
+    sim.nemesis(NemesisOp::Crash(behind));
+    for agent in [c, d] {
+        sim.nemesis(NemesisOp::Join { agent, learner_only: false });
+    }
+    while learner.status().members.iter().filter(|member| member.voter).count() < 5 {
+        sim.sleep(S).await;
+    }
+    sim.sleep(S).await;
+    for agent in [a, b] {
+        sim.nemesis(NemesisOp::Crash(agent));
+    }
+    let moving: &[usize] = if do_all_move { &[behind, c, d] } else { &[behind] };
+    for (&agent, free_address) in moving.iter().zip(SPARE + 3..) {
+        sim.nemesis(NemesisOp::SwapAddresses(agent, free_address));
+        sim.nemesis(NemesisOp::Restart(agent));
+    }
+    let _ = sim.ready(behind).await.acquire("orders.db").await.unwrap();
+}
+
+#[test]
+fn voter_that_has_moved_finds_the_voters_that_joined_in_its_absence() {
+    run_seeds(seeds(2, 40), |seed| {
+        let script = async |sim: &Sim, agents| move_a_voter_that_is_behind(sim, agents, seed % 2 == 1).await;
+        let sim = Sim::builder().seed(seed).agents(FOUNDERS).spares(6).voters_max(5);
+        let report = sim.run(|sim| in_time(sim, script)).map_err(|error| error.to_string())?;
+        if report.value { Ok(()) } else { Err("the script waits for ever".to_owned()) }
+    });
+}

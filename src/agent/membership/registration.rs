@@ -3,9 +3,12 @@
 //! An agent reads its own copy of the membership. It asks all agents that it knows to register it, if the membership
 //! doesn't contain it or has another address, or if it has had no message of a leader for a long time: it may have been
 //! removed, and then the others don't contact it. This writes a log entry only if it changes the membership.
+//!
+//! The request also tells each agent the present address. Without a leader, the voters may need it to elect one. An agent whose
+//! log is behind doesn't know all voters, so after a long silence it also asks those that the others know.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -25,7 +28,7 @@ use crate::{
         progress_log::{Failures, ProgressLog, Wait},
         settings::{AgentSettings, StartMode},
     },
-    lease::{Requester, try_call_once},
+    lease::{Requester, call_once, try_call_once},
     raft::{Consensus, FLEET_VERSION, Member, Membership},
     rpc::{Call, JoinReply, RequestError},
     runtime::{self, injected_bug::injected},
@@ -156,7 +159,8 @@ impl Registration {
             let is_accepted = accepted_at.is_some_and(|at| at <= now && now.since(at) < ENTRY_TIMEOUT);
             if (!can_wait || is_silent) && !is_accepted {
                 let (mut failures, mut outdated) = (Failures::new(), None);
-                let has_answer = self.request_registration(&membership, &mut failures, &mut outdated).await?;
+                let has_answer =
+                    self.request_registration(&membership, is_silent, &mut failures, &mut outdated).await?;
                 if has_answer {
                     accepted_at = Some(now);
                 }
@@ -228,7 +232,7 @@ impl Registration {
         while self.consensus.leadership().leader.is_none() {
             let membership = self.consensus.membership();
             if !matches!(
-                self.request_registration(&membership, &mut Failures::new(), &mut None).await,
+                self.request_registration(&membership, false, &mut Failures::new(), &mut None).await,
                 Ok(false)
             ) {
                 return;
@@ -242,9 +246,12 @@ impl Registration {
 
     /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.
     /// `outdated` is set if one of them belongs to a later generation of the cluster.
+    ///
+    /// With `seeks_voters`, it also asks the voters that these agents know.
     async fn request_registration(
         &self,
         membership: &Membership,
+        seeks_voters: bool,
         failures: &mut Failures,
         outdated: &mut Option<String>,
     ) -> Result<bool, RegistrationError> {
@@ -257,17 +264,17 @@ impl Registration {
                 Err(_) => Ok(false),
             };
         }
-        let known = self.settings.known_addresses();
-        let mut addresses: BTreeSet<&str> = known.iter().map(String::as_str).collect();
-        addresses.extend(membership.members.values().map(|(member, _)| member.addr.as_str()));
-        addresses.remove(self.settings.address.get().as_str());
+        let mut known = BTreeSet::from_iter(self.settings.known_addresses());
+        known.extend(membership.members.values().map(|(member, _)| member.addr.clone()));
+        let own = self.settings.address.get();
+        let mut addresses: Vec<String> = known.iter().filter(|it| **it != own).cloned().collect();
+        known.insert(own);
         // Discovery may still list many hosts that are gone, and each would cost a timeout.
-        let mut addresses: Vec<&str> = addresses.into_iter().collect();
-        addresses
-            .sort_by_cached_key(|address| self.settings.belonging().contacts().silent.contains(*address));
-        for address in addresses {
+        addresses.sort_by_cached_key(|address| self.settings.belonging().contacts().silent.contains(address));
+        let mut addresses = VecDeque::from(addresses);
+        while let Some(address) = addresses.pop_front() {
             let call = self.join_call(membership);
-            let failure = match try_call_once(self.transport.as_ref(), address, &call, REQUEST_TIMEOUT).await
+            let failure = match try_call_once(self.transport.as_ref(), &address, &call, REQUEST_TIMEOUT).await
             {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
@@ -280,17 +287,32 @@ impl Registration {
                     ));
                     reason.to_string()
                 }
+                Ok(Err(error)) if seeks_voters => {
+                    for voter in self.voters_known_at(&address).await {
+                        if known.insert(voter.clone()) {
+                            addresses.push_front(voter);
+                        }
+                    }
+                    error.to_string()
+                }
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.reason(),
             };
             let is_member = membership.members.values().any(|(member, _)| member.addr == address);
             if !is_member && matches!(self.settings.start_mode, StartMode::Join(_)) {
                 // It may be a load balancer that has chosen an agent without a majority.
-                let _ = self.transport.reconnect(address, REQUEST_TIMEOUT).await;
+                let _ = self.transport.reconnect(&address, REQUEST_TIMEOUT).await;
             }
-            failures.insert(address.to_owned(), failure);
+            failures.insert(address, failure);
         }
         Ok(false)
+    }
+
+    /// The addresses of the other voters, as another agent knows them. Empty if it doesn't answer.
+    async fn voters_known_at(&self, address: &str) -> Vec<String> {
+        let status = call_once(self.transport.as_ref(), address, &Call::status(), REQUEST_TIMEOUT).await;
+        let members = status.map(|status| status.members).unwrap_or_default();
+        members.into_iter().filter(|it| it.voter && it.node != self.node_id).map(|it| it.address).collect()
     }
 
     fn join_call(&self, membership: &Membership) -> Call<JoinReply> {

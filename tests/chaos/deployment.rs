@@ -153,22 +153,34 @@ fn cluster_survives_the_events_of_a_deployment() {
 }
 
 /// A voter misses the arrival of two more voters, and returns at another address. Then only a learner knows all three.
-async fn move_a_voter_that_is_behind(sim: &Sim, [behind, a, b]: [usize; FOUNDERS], do_all_move: bool) {
+async fn move_a_voter_that_is_behind(sim: &Sim, [behind, a, b]: [usize; FOUNDERS]) {
+    let do_all_move = sim.seed() % 2 == 1;
+    let is_learner_behind = sim.seed() % 4 >= 2;
     let [learner, c, d] = [SPARE, SPARE + 1, SPARE + 2];
     sim.nemesis(NemesisOp::Join { agent: learner, learner_only: true });
-    let learner = sim.ready(learner).await;
+    let _ = sim.ready(learner).await;
     sim.sleep(S).await;
     sim.nemesis(NemesisOp::Crash(behind));
     for agent in [c, d] {
         sim.nemesis(NemesisOp::Join { agent, learner_only: false });
     }
-    while learner.status().members.iter().filter(|member| member.voter).count() < 5 {
+    let members = |agent: usize| sim.agent(agent).unwrap().status().members;
+    while members(learner).len() < 6 {
+        sim.sleep(MS).await;
+    }
+    if is_learner_behind {
+        sim.nemesis(NemesisOp::Isolate(learner));
+    }
+    let voters = |agent: usize| members(agent).iter().filter(|member| member.voter).count();
+    while voters(a) < 5 {
         sim.sleep(S).await;
     }
     sim.sleep(S).await;
+    assert_eq!(voters(learner), if is_learner_behind { 3 } else { 5 });
     for agent in [a, b] {
         sim.nemesis(NemesisOp::Crash(agent));
     }
+    sim.nemesis(NemesisOp::Rejoin(learner));
     let moving: &[usize] = if do_all_move { &[behind, c, d] } else { &[behind] };
     for (&agent, free_address) in moving.iter().zip(SPARE + 3..) {
         sim.nemesis(NemesisOp::SwapAddresses(agent, free_address));
@@ -179,10 +191,13 @@ async fn move_a_voter_that_is_behind(sim: &Sim, [behind, a, b]: [usize; FOUNDERS
 
 #[test]
 fn voter_that_has_moved_finds_the_voters_that_joined_in_its_absence() {
-    run_seeds(seeds(2, 40), |seed| {
-        let script = async |sim: &Sim, agents| move_a_voter_that_is_behind(sim, agents, seed % 2 == 1).await;
+    run_seeds(seeds(4, 40), |seed| {
         let sim = Sim::builder().seed(seed).agents(FOUNDERS).spares(6).voters_max(5);
-        let report = sim.run(|sim| in_time(sim, script)).map_err(|error| error.to_string())?;
-        if report.value { Ok(()) } else { Err("the script waits for ever".to_owned()) }
+        let report = sim.run(|sim| in_time(sim, move_a_voter_that_is_behind));
+        if report.map_err(|error| error.to_string())?.value {
+            Ok(())
+        } else {
+            Err("the script waits for ever".to_owned())
+        }
     });
 }

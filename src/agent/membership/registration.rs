@@ -5,7 +5,8 @@
 //! removed, and then the others don't contact it. This writes a log entry only if it changes the membership.
 //!
 //! The request also tells each agent the present address. Without a leader, the voters may need it to elect one. An agent whose
-//! log is behind doesn't know all voters, so after a long silence it also asks those that the others know.
+//! log is behind doesn't know all voters, so after a long silence it also asks the members that the others know. Voters that have moved
+//! stay apart only if no agent that they can find lists one of them. Then discovery or `join` must have their present addresses.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -30,7 +31,7 @@ use crate::{
     },
     lease::{Requester, call_once, try_call_once},
     raft::{Consensus, FLEET_VERSION, Member, Membership},
-    rpc::{Call, JoinReply, RequestError},
+    rpc::{Call, JoinReply, MemberStatus, RequestError},
     runtime::{self, injected_bug::injected},
     storage::IdentityStore,
     transport::{CallError, Transport},
@@ -247,11 +248,11 @@ impl Registration {
     /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.
     /// `outdated` is set if one of them belongs to a later generation of the cluster.
     ///
-    /// With `seeks_voters`, it also asks the voters that these agents know.
+    /// With `seeks_members`, it also asks the members that these agents know.
     async fn request_registration(
         &self,
         membership: &Membership,
-        seeks_voters: bool,
+        seeks_members: bool,
         failures: &mut Failures,
         outdated: &mut Option<String>,
     ) -> Result<bool, RegistrationError> {
@@ -287,10 +288,13 @@ impl Registration {
                     ));
                     reason.to_string()
                 }
-                Ok(Err(error)) if seeks_voters => {
-                    for voter in self.voters_known_at(&address).await {
-                        if known.insert(voter.clone()) {
-                            addresses.push_front(voter);
+                Ok(Err(error)) if seeks_members => {
+                    for member in self.members_known_at(&address).await {
+                        match (known.insert(member.address.clone()), member.voter) {
+                            (true, true) => addresses.push_front(member.address),
+                            // That agent may have missed a promotion.
+                            (true, false) => addresses.push_back(member.address),
+                            (false, _) => {}
                         }
                     }
                     error.to_string()
@@ -308,11 +312,12 @@ impl Registration {
         Ok(false)
     }
 
-    /// The addresses of the other voters, as another agent knows them. Empty if it doesn't answer.
-    async fn voters_known_at(&self, address: &str) -> Vec<String> {
+    /// The other members, as another agent knows them. Empty if it doesn't answer.
+    async fn members_known_at(&self, address: &str) -> Vec<MemberStatus> {
         let status = call_once(self.transport.as_ref(), address, &Call::status(), REQUEST_TIMEOUT).await;
-        let members = status.map(|status| status.members).unwrap_or_default();
-        members.into_iter().filter(|it| it.voter && it.node != self.node_id).map(|it| it.address).collect()
+        let mut members = status.map(|status| status.members).unwrap_or_default();
+        members.retain(|member| member.node != self.node_id);
+        members
     }
 
     fn join_call(&self, membership: &Membership) -> Call<JoinReply> {

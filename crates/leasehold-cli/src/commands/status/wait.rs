@@ -84,7 +84,10 @@ fn check_voters(health: &ClusterHealth) -> Result<(), String> {
 async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result<(), String> {
     let describe = |error: ReadError| format!("{address} doesn't answer as a ready member: {error}");
     let status = client.status_of(address).await.map_err(describe)?;
-    if !status.is_healthy() || !survey.members().any(|member| member.node == status.node) {
+    // The survey is what the command prints.
+    let mut surveyed = survey.results.iter().filter_map(|(_, result)| result.as_ref().ok());
+    let had_no_quorum = surveyed.any(|answer| answer.status.node == status.node && !answer.status.has_quorum);
+    if !status.is_healthy() || had_no_quorum || !survey.members().any(|member| member.node == status.node) {
         return Err(format!("{address} has not joined and caught up yet; see its log"));
     }
     // Only the agent itself knows whether it still starts, or stops.

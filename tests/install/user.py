@@ -99,7 +99,7 @@ class User:
             program = program.replace(old, new)
         main.write_text(program)
         # The secret only works if the documented command has added TLS.
-        secret = "export LEASEHOLD_SECRET=$(leasehold secret)"
+        secret = "LEASEHOLD_SECRET=$(leasehold secret)\nexport LEASEHOLD_SECRET"
         script = f"cd replica\n{secret}\n{block(README, 'text', 'cargo run &')}wait"
         output = self.run(with_free_ports(script), EXAMPLE_SECONDS)
         assert len(set(tokens(output))) == 3 and tokens(output) == sorted(tokens(output)), output

@@ -54,6 +54,8 @@ pub(super) struct Names {
     others: Counts,
     /// The names of each lease that is held, by its token.
     held: BTreeMap<u64, BTreeSet<String>>,
+    /// The tokens of those that a fault has hit.
+    hit: BTreeSet<u64>,
 }
 
 impl Names {
@@ -78,6 +80,7 @@ impl Names {
 
     /// `lost_at` is `None` if the holder has ended the lease of its own accord.
     pub(super) fn end(&mut self, tenure: &Tenure, lost_at: Option<Duration>) {
+        self.hit.remove(&tenure.token);
         for name in self.held.remove(&tenure.token).unwrap_or_default() {
             let Some(state) = self.states.get_mut(&name) else { continue };
             state.holders -= 1;
@@ -89,7 +92,13 @@ impl Names {
     pub(super) fn add_hit(&mut self, token: u64) {
         for name in self.held.get(&token).cloned().unwrap_or_default() {
             self.counts(&name).hits += 1;
+            self.hit.insert(token);
         }
+    }
+
+    /// Whether the cluster still has a lease whose holder a fault has hit.
+    pub(super) fn is_hit_lease_held(&self) -> bool {
+        !self.hit.is_empty()
     }
 
     pub(super) fn counts(&mut self, name: &str) -> &mut Counts {

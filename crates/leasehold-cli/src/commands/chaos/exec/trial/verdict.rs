@@ -91,6 +91,11 @@ impl Trial<'_> {
     /// Warns of names without a takeover. Another lease of the program may have kept the run going.
     pub(super) async fn judge_takeovers(&mut self) -> Result<(), Failure> {
         let patience = self.patience();
+        // A new leader gives each lease a whole ttl, so a lease that its holder has lost may not have expired yet.
+        let ttl = self.record.lock().tenures.ttl();
+        if ttl <= self.args.length {
+            self.wait_until(2 * ttl, |trial| !trial.record.lock().names.is_hit_lease_held()).await?;
+        }
         self.wait_until(patience, |trial| {
             let record = trial.record.lock();
             record.names.last_vacancy().is_none_or(|since| record.now >= since + patience)

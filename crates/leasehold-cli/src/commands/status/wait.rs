@@ -5,7 +5,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold::{Client, Clock as _, ReadError, SystemClock, members::ClusterHealth};
 
-use super::{check_health, summary, survey::Survey};
+use super::{
+    check_health, summary,
+    survey::{Survey, statuses},
+};
 use crate::{connect::Connector, error::CliError, runtime};
 
 const PAUSE: Duration = Duration::from_millis(250);
@@ -85,8 +88,7 @@ async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result
     let describe = |error: ReadError| format!("{address} doesn't answer as a ready member: {error}");
     let status = client.status_of(address).await.map_err(describe)?;
     // The survey is what the command prints.
-    let mut surveyed = survey.results.iter().filter_map(|(_, result)| result.as_ref().ok());
-    let had_no_quorum = surveyed.any(|answer| answer.status.node == status.node && !answer.status.has_quorum);
+    let had_no_quorum = statuses(&survey.results).any(|(_, row)| row.node == status.node && !row.has_quorum);
     if !status.is_healthy() || had_no_quorum || !survey.members().any(|member| member.node == status.node) {
         return Err(format!("{address} has not joined and caught up yet; see its log"));
     }

@@ -223,6 +223,18 @@ mod tests {
     }
 
     #[test]
+    fn only_a_hit_lease_delays_the_verdict_and_only_until_it_ends() {
+        let mut record = Record::new(2);
+        grant(&mut record, 1, "scheduler", "replica-1");
+        grant(&mut record, 2, "mailer", "replica-2");
+        assert!(!record.names.is_hit_lease_held());
+        record.inject(Kind::Pause, 0);
+        assert!(record.names.is_hit_lease_held());
+        record.add_end(1, End::Expired);
+        assert!(!record.names.is_hit_lease_held());
+    }
+
+    #[test]
     fn many_names_are_grouped_and_bounded() {
         let mut record = Record::new(2);
         for name in ["größe", "user:ada", "user:bob", "user:bob"] {

@@ -112,7 +112,8 @@ pub(super) struct ExecArgs {
     pub(super) replicas: u8,
     /// Begin rounds of faults for this long, from the first grant
     ///
-    /// The last round runs to its end. A lease whose holder was hit then has up to two ttls to expire
+    /// The last round runs to its end. A lease whose holder was hit then has up to two ttls to expire,
+    /// unless its ttl is longer than this duration
     #[arg(long = "for", default_value = "2m", value_parser = parse_span, value_name = "DURATION")]
     pub(super) length: Duration,
     /// The seed of the schedule of faults [default: a random one]

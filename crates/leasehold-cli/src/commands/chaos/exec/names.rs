@@ -96,9 +96,9 @@ impl Names {
         }
     }
 
-    /// Whether the cluster still has a lease whose holder a fault has hit.
-    pub(super) fn is_hit_lease_held(&self) -> bool {
-        !self.hit.is_empty()
+    /// Whether the cluster still has this lease, although a fault has hit its holder.
+    pub(super) fn is_hit(&self, token: u64) -> bool {
+        self.hit.contains(&token)
     }
 
     pub(super) fn counts(&mut self, name: &str) -> &mut Counts {
@@ -224,14 +224,16 @@ mod tests {
 
     #[test]
     fn only_a_hit_lease_delays_the_verdict_and_only_until_it_ends() {
+        let length = Duration::from_secs(120);
         let mut record = Record::new(2);
-        grant(&mut record, 1, "scheduler", "replica-1");
-        grant(&mut record, 2, "mailer", "replica-2");
-        assert!(!record.names.is_hit_lease_held());
+        record.add_grant(1, ("scheduler", None), "replica-1", Duration::from_secs(10), 1);
+        record.add_grant(2, ("longer than the run", None), "replica-1", Duration::from_secs(300), 2);
+        record.add_grant(3, ("mailer", None), "replica-2", Duration::from_secs(60), 3);
+        assert_eq!(record.hit_ttl(length), None);
         record.inject(Kind::Pause, 0);
-        assert!(record.names.is_hit_lease_held());
+        assert_eq!(record.hit_ttl(length), Some(Duration::from_secs(10)));
         record.add_end(1, End::Expired);
-        assert!(!record.names.is_hit_lease_held());
+        assert_eq!(record.hit_ttl(length), None);
     }
 
     #[test]

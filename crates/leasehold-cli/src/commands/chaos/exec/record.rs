@@ -134,6 +134,12 @@ impl Record {
         row
     }
 
+    /// The longest ttl up to `limit` among the leases that are still held although a fault has hit their holder.
+    pub(super) fn hit_ttl(&self, limit: Duration) -> Option<Duration> {
+        let hit = self.tenures.open().filter(|tenure| self.names.is_hit(tenure.token));
+        hit.map(|tenure| tenure.ttl).filter(|ttl| *ttl <= limit).max()
+    }
+
     /// An agent says that it leads, and has a majority.
     pub(super) fn add_leader(&mut self, host: usize, cluster: &str, term: u64) {
         let now = self.now;

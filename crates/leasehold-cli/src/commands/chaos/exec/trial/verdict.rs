@@ -92,10 +92,9 @@ impl Trial<'_> {
     pub(super) async fn judge_takeovers(&mut self) -> Result<(), Failure> {
         let patience = self.patience();
         // A new leader gives each lease a whole ttl, so a lease that its holder has lost may not have expired yet.
-        let ttl = self.record.lock().tenures.ttl();
-        if ttl <= self.args.length {
-            self.wait_until(2 * ttl, |trial| !trial.record.lock().names.is_hit_lease_held()).await?;
-        }
+        let length = self.args.length;
+        let ttl = self.record.lock().hit_ttl(length).unwrap_or_default();
+        self.wait_until(2 * ttl, |trial| trial.record.lock().hit_ttl(length).is_none()).await?;
         self.wait_until(patience, |trial| {
             let record = trial.record.lock();
             record.names.last_vacancy().is_none_or(|since| record.now >= since + patience)

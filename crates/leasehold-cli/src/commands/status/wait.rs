@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::{Client, Clock as _, ReadError, SystemClock, members::ClusterHealth};
+use leasehold::{
+    Client, Clock as _, NodeId, ReadError, SystemClock, look_alike::escape, members::ClusterHealth,
+};
 
 use super::{
     check_health, summary,
@@ -49,6 +51,7 @@ async fn look(connector: &Connector) -> (Survey, Result<(), String>) {
 async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Result<(), String> {
     check_health(survey).map_err(|error| error.message().to_owned())?;
     check_voters(survey.health.as_ref().ok_or_else(|| summary::answer(survey))?)?;
+    check_rows(survey)?;
     let given = match connector.uses_lan() {
         true => [client.addresses(), &awake_peers(survey)?].concat(),
         false => client.hosts(),
@@ -84,17 +87,86 @@ fn check_voters(health: &ClusterHealth) -> Result<(), String> {
     }
 }
 
+/// The rows are what the command prints, and they are older than the health.
+fn check_rows(survey: &Survey) -> Result<(), String> {
+    match survey.members().find(|member| member.voter && lacks_quorum(survey, member.node)) {
+        Some(voter) => Err(format!("the voter {} has no quorum yet; see its log", escape(&voter.agent))),
+        None => Ok(()),
+    }
+}
+
+fn lacks_quorum(survey: &Survey, node: NodeId) -> bool {
+    statuses(&survey.results).any(|(_, row)| row.node == node && !row.has_quorum)
+}
+
 async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result<(), String> {
     let describe = |error: ReadError| format!("{address} doesn't answer as a ready member: {error}");
     let status = client.status_of(address).await.map_err(describe)?;
-    // The survey is what the command prints.
-    let had_no_quorum = statuses(&survey.results).any(|(_, row)| row.node == status.node && !row.has_quorum);
-    if !status.is_healthy() || had_no_quorum || !survey.members().any(|member| member.node == status.node) {
+    let is_member = survey.members().any(|member| member.node == status.node);
+    if !status.is_healthy() || !is_member || lacks_quorum(survey, status.node) {
         return Err(format!("{address} has not joined and caught up yet; see its log"));
     }
     // Only the agent itself knows whether it still starts, or stops.
     match client.cluster_health_at(address).await.map_err(describe)?.is_changing {
         true => Err(format!("{address} is starting or stopping, or {CHANGING}")),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold::{AgentName, ClusterId, MemberRole, MemberStatus, StatusReport, Timing};
+
+    use super::*;
+    use crate::commands::status::survey::Answer;
+
+    /// Node 1 and node 2 vote, and node 3 is a learner.
+    fn status(node: u64, has_quorum: bool) -> StatusReport {
+        let member = |node: u64| MemberStatus {
+            node: NodeId::from_bits(node),
+            agent: format!("agent-{node}"),
+            address: format!("host-{node}:7100"),
+            voter: node < 3,
+        };
+        StatusReport {
+            agent: AgentName::new(member(node).agent).unwrap(),
+            node: member(node).node,
+            cluster: ClusterId::from_bits(1),
+            address: member(node).address,
+            version: String::new(),
+            role: MemberRole::Follower,
+            term: 1,
+            leader: None,
+            applied: 1,
+            members: (1..=3).map(member).collect(),
+            leases: 0,
+            waiters: 0,
+            memory_used: 0,
+            memory_budget: 0,
+            durable: true,
+            timing: Timing::default(),
+            stopped: None,
+            format_version: 5,
+            has_quorum,
+            behind: 0,
+        }
+    }
+
+    fn survey_with_one_row_without_quorum(node: u64) -> Survey {
+        let result = |row: u64| {
+            let status = status(row, row != node);
+            (
+                status.address.clone(),
+                Ok(Answer { status, expiry: None, slowdowns: Vec::new(), is_direct: true }),
+            )
+        };
+        Survey { results: (1..=3).map(result).collect(), latest: Some(status(1, true)), ..Survey::default() }
+    }
+
+    #[test]
+    fn every_voter_needs_a_row_with_a_quorum_although_its_address_was_not_given() {
+        let obstacle = check_rows(&survey_with_one_row_without_quorum(2)).unwrap_err();
+        assert!(obstacle.contains("agent-2"), "{obstacle}");
+        assert_eq!(check_rows(&survey_with_one_row_without_quorum(3)), Ok(()));
     }
 }

@@ -182,7 +182,7 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         agents[0].kill()
         expect(tolerance).to_be_empty()
         start(0)
-        voters = re.compile(r"voters must run: agent-[012], agent-[012], agent-[012] ")
+        voters = re.compile(r"voters must run: agent-[012], agent-[012], agent-[012]; start them ")
         expect(page.get_by_role("alert")).to_contain_text(voters)
 
 

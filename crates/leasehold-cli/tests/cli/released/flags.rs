@@ -14,7 +14,7 @@ const QUOTAS: &str = "connections connections_per_peer handshakes handshakes_per
 
 /// The commands that connect to a cluster: each with its arguments, and its own flags with a valid value.
 const CLIENTS: &[(&str, &str)] = &[
-    ("status", "json"),
+    ("status", "json wait=10s"),
     ("holder orders", "json"),
     ("leases orders", "json"),
     ("history orders", "json since=7d"),
@@ -44,7 +44,7 @@ const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 m
                      danger-fixed-membership quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
                      allow-client=c allow-reader=d permissions=permissions.toml ttl=10s memory-ttl-max=10s \
                      profile=default http=127.0.0.1:3 http-token-file=token log-format=text \
-                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop";
+                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3";
 
 /// Commands without a configuration file, and further values of flags.
 const OTHERS: &[(&str, &str)] = &[

@@ -1,13 +1,9 @@
 //! The recipes for fencing in `docs/fencing.md`, with concurrent writers. The protected resource must refuse every
-//! holder with an older token. The page's own examples show that each recipe works with one writer.
+//! holder with an older token. `tests/fences/` tries every order of two holders, on real servers.
 
 use std::{
-    collections::BTreeMap,
     io::Write as _,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     thread,
 };
 
@@ -94,46 +90,3 @@ fn file_with_a_fence_refuses_a_holder_with_an_older_token() {
 
 #[cfg(extended_tests)]
 mod database;
-
-/// An object store with conditional writes: `put` succeeds only if the object's version is the expected one.
-#[derive(Default)]
-struct Store {
-    objects: Mutex<BTreeMap<&'static str, (u64, Token)>>,
-    written: Mutex<Vec<(u64, u64)>>,
-}
-
-impl Store {
-    fn head(&self, key: &'static str) -> Option<(u64, Token)> {
-        self.objects.lock().unwrap().get(key).copied()
-    }
-
-    fn put(&self, key: &'static str, if_match: Option<u64>, token: Token, n: u64) -> bool {
-        let mut objects = self.objects.lock().unwrap();
-        let matches = objects.get(key).map(|(etag, _)| *etag) == if_match;
-        if matches {
-            objects.insert(key, (if_match.unwrap_or(0) + 1, token));
-            self.written.lock().unwrap().push((token.get(), n));
-        }
-        matches
-    }
-}
-
-#[test]
-fn conditional_put_refuses_a_holder_with_an_older_token() {
-    let store = Store::default();
-    let writer = || {
-        |token: Token, n: u64| loop {
-            let object = store.head("orders.json");
-            if object.is_some_and(|(_, largest)| largest > token) {
-                return false;
-            }
-            // Makes concurrent writes more likely.
-            thread::yield_now();
-            if store.put("orders.json", object.map(|(etag, _)| etag), token, n) {
-                return true;
-            }
-        }
-    };
-    run_holders(writer);
-    check_writes(&store.written.lock().unwrap());
-}

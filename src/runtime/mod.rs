@@ -42,6 +42,7 @@ mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
 mod kept_lock;
+pub(crate) mod locked_file;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;

@@ -12,7 +12,7 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, File},
+    fs,
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -31,7 +31,7 @@ use crate::{
     runtime::{
         self,
         clock::{Clock as _, SystemClock},
-        file_system,
+        locked_file::{LockedFile, open_lock_file, share_with_writers_of},
     },
     storage::{replace_file, try_lock},
     types::Token,
@@ -82,33 +82,24 @@ struct Paths {
     temporary_name: String,
 }
 
-/// An open file with its lock. Dropping it unlocks the file.
-#[derive(Debug)]
-struct LockedFile(Arc<File>);
-
-impl Drop for LockedFile {
-    fn drop(&mut self) {
-        if let Err(error) = fs2::FileExt::unlock(&*self.0) {
-            tracing::debug!(%error, "a lock file was not unlocked; closing it has the same effect");
-        }
-    }
-}
-
 impl Paths {
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        let file = file_system::lock_file_options().read(true).open(&self.lock)?;
+        let file = open_lock_file(&self.lock, &self.dir)?;
         if !try_lock(&file)? {
             return Ok(None);
         }
-        let file = LockedFile(Arc::new(file));
-        if !self.is_in_place(&file)? {
+        let Some(file) = LockedFile::if_in_place(file, &self.lock)? else {
             // Somebody has deleted the file since it was opened. The caller tries again later.
             return Ok(None);
-        }
+        };
+
+        // A process of another user may have died and left this file, which this user can't overwrite.
+        drop(fs::remove_file(self.dir.join(&self.temporary_name)));
         let token = next_token(self.last_token()?);
         let text = format!("{token}\n");
         replace_file(&self.dir, &self.temporary_name, &self.token_name, |file| {
+            share_with_writers_of(&self.dir, file);
             file.write_all(text.as_bytes())
         })?;
         Ok(Some((file, token)))
@@ -148,27 +139,6 @@ impl Paths {
             _ => error.into(),
         }
     }
-
-    /// Whether the name of the lock file still belongs to this file.
-    fn is_in_place(&self, file: &LockedFile) -> io::Result<bool> {
-        match fs::metadata(&self.lock) {
-            Ok(named) => Ok(is_same_file(&named, &file.0.metadata()?)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-}
-
-#[cfg(unix)]
-fn is_same_file(a: &fs::Metadata, b: &fs::Metadata) -> bool {
-    use std::os::unix::fs::MetadataExt as _;
-    (a.dev(), a.ino()) == (b.dev(), b.ino())
-}
-
-/// On Windows, an open lock file can't be deleted or renamed.
-#[cfg(not(unix))]
-fn is_same_file(_: &fs::Metadata, _: &fs::Metadata) -> bool {
-    true
 }
 
 #[async_trait]
@@ -194,7 +164,7 @@ impl Store for FileStore {
         let deadline = SystemClock.now() + request.ttl;
         let Some(file) = self.held.find(request.id) else { return Ok(false) };
         let paths = self.paths.clone();
-        let is_in_place = runtime::spawn_blocking(move || paths.is_in_place(&file)).await??;
+        let is_in_place = runtime::spawn_blocking(move || file.is_in_place(&paths.lock)).await??;
         Ok(is_in_place && self.held.renew(request.id, deadline))
     }
 

@@ -1,6 +1,9 @@
 use std::{fs, process::Command, thread};
 
-use super::*;
+use super::{
+    file::{FILE_BYTES, StoredToken, with_suffix},
+    *,
+};
 
 fn token(n: u64) -> Token {
     Token::new(n)
@@ -234,6 +237,57 @@ fn tokens_increase_when_threads_share_a_fence_or_a_file() {
         let _ = fs::remove_file(&path);
         drop(Fence::in_file(&path).unwrap());
     }
+}
+
+/// Whether a process that opens this path now would have to wait for its lock.
+#[cfg(unix)]
+fn is_locked(path: &Path) -> bool {
+    !crate::storage::try_lock(&fs::File::open(path).unwrap()).unwrap()
+}
+
+/// Release 0.1.4 locks only the file that has the name of the lock file.
+#[cfg(unix)]
+#[test]
+fn write_locks_both_files_after_the_lock_file_was_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("fence");
+    let lock_path = with_suffix(&path, ".lock");
+    let fence = Fence::in_file(&path).unwrap();
+    for n in [5, 5, 6] {
+        fs::remove_file(&lock_path).unwrap();
+        let locked = fence.admit_then(token(n), || [is_locked(&lock_path), is_locked(&path)]).unwrap();
+        assert_eq!(locked, [true, true], "token {n}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn tokens_increase_while_a_cleaner_deletes_the_lock_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = &folder.path().join("fence");
+    let resource = &folder.path().join("resource");
+    fs::write(resource, "").unwrap();
+    thread::scope(|scope| {
+        // The writers also race to create the fence.
+        let writers = [0, 1, 2].map(|first| {
+            let tokens = (first..62).step_by(3).chain([61]);
+            scope.spawn(move || write_tokens(&Fence::in_file(path).unwrap(), resource, tokens))
+        });
+        while !writers.iter().all(thread::ScopedJoinHandle::is_finished) {
+            let _ = fs::remove_file(with_suffix(path, ".lock"));
+            thread::yield_now();
+        }
+    });
+    assert_tokens_increase(resource);
+}
+
+#[test]
+fn fences_in_one_folder_do_not_block_each_other() {
+    let folder = tempfile::tempdir().unwrap();
+    let outer = Fence::in_file(folder.path().join("outer")).unwrap();
+    let inner = Fence::in_file(folder.path().join("inner")).unwrap();
+    outer.admit_then(token(5), || inner.admit(token(3))).unwrap().unwrap();
+    assert_eq!(inner.largest().unwrap(), Some(token(3)));
 }
 
 const CHILD: &str = "LEASEHOLD_TEST_FENCE_CHILD";

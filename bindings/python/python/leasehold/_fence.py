@@ -25,7 +25,8 @@ class Fence:
     """Admits a fencing token unless a larger one was admitted before. It belongs to the resource that you protect.
 
     Without a path, the fence is in memory. With one, it is in this file, and processes can share it. Keep the file
-    with the resource. A second file with the suffix `.lock` is used for locking.
+    with the resource. A second file with the suffix `.lock` is used for locking. Several users can share a fence in a
+    folder that all of them may write, unless it has the sticky bit, as `/tmp` has.
 
     Only for exclusive leases: shared leases and permits are held at the same time.
     """
@@ -34,7 +35,8 @@ class Fence:
         path = None if path is None else expanded_path(path)
         self._native = _native.Fence(path) if _can_block() else wait(_native.Fence.start_new(path))
         if path is not None:
-            close_after_fork(os.path.realpath(path) + ".lock")
+            for suffix in ("", ".lock", ".new"):
+                close_after_fork(os.path.realpath(path) + suffix)
 
     def admit(self, token: int) -> None:
         """Admits the token of a write, or raises `StaleToken`. Call it directly before the write."""

@@ -94,9 +94,11 @@ def _after_fork_in_child() -> None:
     _native.after_fork()
     _closes_at_exit = False
     if _files or _folders:
-        for descriptor, name in _open_files():
-            if name in _files or name.startswith(tuple(_folders)):
-                os.close(descriptor)
+        with open(os.devnull, "rb") as nothing:
+            for descriptor, name in _open_files():
+                if name.removesuffix(" (deleted)") in _files or name.startswith(tuple(_folders)):
+                    # The number stays taken: a child that was forked inside `admit_then` closes it once more.
+                    os.dup2(nothing.fileno(), descriptor, inheritable=False)
         _files.clear()
         _folders.clear()
 

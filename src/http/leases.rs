@@ -45,13 +45,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
-    body::{self, Body, HttpBody as _},
+    body::Body,
     extract::State,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use serde_json::json;
 
 use super::{
@@ -59,20 +59,16 @@ use super::{
     access::HttpCaller,
     json,
     listener::SpareConnection,
-    whole_number::{self, WholeNumber},
+    request_body::{default_if_null, invalid_field, read_json},
+    whole_number::{SignedNumber, WholeNumber},
 };
 use crate::{
     admission::{Class, Tenant},
     expiry::holder::RENEWALS_PER_TTL,
     lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
-    runtime,
     state_machine::{Acquire, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
-    types::{
-        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role,
-        limits::{HTTP_BODY_BYTES_MAX, HTTP_READ_TIMEOUT, REQUEST_TIMEOUT_MAX},
-        look_alike,
-    },
+    types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike},
 };
 
 /// How long a request to the leader is sent again until it is answered.
@@ -98,22 +94,22 @@ struct AcquireBody {
     /// The program that the request belongs to, for the order of the queue. By default `agent`.
     program: Option<String>,
     ttl_ms: Option<WholeNumber>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     wait_ms: WholeNumber,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     metadata: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     mode: ModeName,
     permits: Option<WholeNumber>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     lock_delay_ms: WholeNumber,
     /// For a job that runs once per period.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     once_per_ms: WholeNumber,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     retry_failed: bool,
     /// The time since the job's tick.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "default_if_null")]
     late_ms: WholeNumber,
     /// A log index that was applied before the caller chose the lease id.
     seen: Option<WholeNumber>,
@@ -126,10 +122,14 @@ impl AcquireBody {
             (None, None, None, None) => {
                 return Err(Problem::invalid("the body needs `name`, `names`, `subtrees` or `any_of`"));
             }
-            (Some(name), None, None, None) => return Ok((Name::new(name).map_err(Problem::invalid)?, None)),
-            (None, None, None, Some(names)) => NameSet::any(names),
+            (Some(name), None, None, None) => {
+                return Ok((Name::new(name).map_err(invalid_field("name"))?, None));
+            }
+            (None, None, None, Some(names)) => NameSet::any(names).map_err(invalid_field("any_of"))?,
             (name, names, subtrees, None) => {
-                NameSet::all(name.iter().chain(names.iter().flatten()), subtrees.iter().flatten())
+                NameSet::all(name.iter().chain(names.iter().flatten()), subtrees.iter().flatten()).map_err(
+                    |error| Problem::invalid(format!("`name`, `names` or `subtrees` is not valid: {error}")),
+                )?
             }
             (.., Some(_)) => {
                 return Err(Problem::invalid(
@@ -138,7 +138,6 @@ impl AcquireBody {
                 ));
             }
         };
-        let set = set.map_err(Problem::invalid)?;
         Ok((set.first().clone(), set.unless_plain()))
     }
 
@@ -169,6 +168,9 @@ enum ModeName {
 #[serde(deny_unknown_fields)]
 struct RenewBody {
     lease_id: String,
+    /// A caller may send its name with every request. The lease id alone identifies the lease.
+    #[serde(default, rename = "agent")]
+    _agent: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -176,8 +178,11 @@ struct RenewBody {
 struct ReleaseBody {
     lease_id: String,
     /// The result of a job that runs once per period.
-    #[serde(default, deserialize_with = "whole_number::signed")]
-    exit_code: i32,
+    #[serde(default, deserialize_with = "default_if_null")]
+    exit_code: SignedNumber,
+    /// As in a renewal.
+    #[serde(default, rename = "agent")]
+    _agent: Option<String>,
 }
 
 /// The state of a lease id after its renewal.
@@ -210,7 +215,7 @@ pub(super) async fn acquire(
     let node = queue.requester();
     let timing = node.timing();
     let ttl = body.ttl_ms.map_or(timing.ttl, |ttl| Duration::from_millis(ttl.0));
-    timing.check_ttl(ttl).map_err(Problem::invalid)?;
+    timing.check_ttl(ttl).map_err(invalid_field("ttl_ms"))?;
     let wait = Duration::from_millis(body.wait_ms.0).min(REQUEST_TIMEOUT_MAX);
     let id = parse_lease_id(&body.lease_id)?;
     let (name, set) = body.requested_names()?;
@@ -223,9 +228,9 @@ pub(super) async fn acquire(
         }
         None => look_alike::log_warning(name.as_str()),
     }
-    let agent = AgentName::new(&body.agent).map_err(Problem::invalid)?;
+    let agent = AgentName::new(&body.agent).map_err(invalid_field("agent"))?;
     let program = body.program.as_deref().map(AgentName::new).transpose();
-    let program = program.map_err(|error| Problem::invalid(format!("`program` is not valid: {error}")))?;
+    let program = program.map_err(invalid_field("program"))?;
     let seen = match body.seen {
         Some(seen) => seen.0,
         None => node.applied_index(LEADER_TIMEOUT).await?,
@@ -284,7 +289,7 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
     let lease_id = parse_lease_id(&body.lease_id)?;
     let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let _work = shared.admit_work(Class::Ending, 1).await?;
-    let call = Call::release(lease_id, Some(body.exit_code));
+    let call = Call::release(lease_id, Some(body.exit_code.0));
     call.reply(queue.ask(call.request(), LEADER_TIMEOUT).await.result?)?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -423,22 +428,9 @@ fn describe_rejection(rejection: &RenewRejection) -> String {
 fn parse_lease_id(text: &str) -> Result<LeaseId, Problem> {
     let digits = text.replace('-', "").to_lowercase();
     if digits.bytes().collect::<BTreeSet<u8>>().len() < LEASE_ID_DIGITS_MIN {
-        return Err(Problem::invalid("the lease id must be random: a new UUID, or 32 hexadecimal digits"));
+        return Err(Problem::invalid("`lease_id` must be random: a new UUID, or 32 hexadecimal digits"));
     }
-    digits.parse().map_err(|error| Problem::invalid(format!("the lease id is {error}; a UUID is valid, too")))
-}
-
-/// Reads the whole body of a request.
-async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Problem> {
-    // The announced length. Without it, the body is read up to the limit.
-    if body.size_hint().lower() > HTTP_BODY_BYTES_MAX as u64 {
-        return Err(Problem::too_large(HTTP_BODY_BYTES_MAX));
-    }
-    let bytes = runtime::timeout(HTTP_READ_TIMEOUT, body::to_bytes(body, HTTP_BODY_BYTES_MAX)).await;
-    let bytes = bytes.map_err(|runtime::TimedOut| Problem::too_slow(HTTP_READ_TIMEOUT))?;
-    let bytes = bytes.map_err(|_| Problem::too_large(HTTP_BODY_BYTES_MAX))?;
-    serde_json::from_slice(&bytes)
-        .map_err(|error| Problem::invalid(format!("the body is not valid: {error}")))
+    digits.parse().map_err(|error| Problem::invalid(format!("`lease_id` is {error}; a UUID is valid, too")))
 }
 
 #[cfg(test)]

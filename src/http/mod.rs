@@ -78,6 +78,9 @@ mod page;
 mod problem;
 mod queries;
 mod queues;
+mod request_body;
+#[doc(hidden)]
+pub mod values;
 mod watch;
 mod whole_number;
 

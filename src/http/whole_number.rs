@@ -21,11 +21,17 @@ impl<'de> Deserialize<'de> for WholeNumber {
     }
 }
 
-/// Reads an integer in a body that may be negative.
-pub(super) fn signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i32, D::Error> {
-    let number = deserializer.deserialize_any(IntegerVisitor)?;
-    let out_of_range = |_| D::Error::custom(format!("{number} is not between {} and {}", i32::MIN, i32::MAX));
-    i32::try_from(number).map_err(out_of_range)
+/// An integer in a body that may be negative.
+#[derive(Default)]
+pub(super) struct SignedNumber(pub(super) i32);
+
+impl<'de> Deserialize<'de> for SignedNumber {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let number = deserializer.deserialize_any(IntegerVisitor)?;
+        let out_of_range =
+            |_| D::Error::custom(format!("{number} is not between {} and {}", i32::MIN, i32::MAX));
+        i32::try_from(number).map(Self).map_err(out_of_range)
+    }
 }
 
 /// Reads the same as [`WholeNumber`] in a query, where it consists of digits.

@@ -12,7 +12,7 @@ from schemathesis.openapi.checks import RejectedPositiveData
 WAIT_MS_MAX = 100
 DESCRIBED_IN_WORDS = {
     400: [
-        r"the lease id must be random",
+        r"`lease_id` must be random",
         r"use either `name` or `prefix`",
         r"`token` must be a fencing token",
         r"^a (period|permit|lock delay) is not possible",

@@ -1,5 +1,6 @@
 //! The OpenAPI document describes exactly the routes, and the fields that they return.
 
+mod request_body;
 mod tls;
 
 use std::collections::BTreeSet;

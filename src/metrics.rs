@@ -56,10 +56,11 @@
 //! `leasehold agent` adds the counter `leasehold_log_lines_dropped_total`: the lines of its log that were lost to a slow reader, a
 //! closed pipe or a full disk.
 //!
-//! Alert on `unanswered` renewals that continue, on a term that keeps growing, and on leases that end by
-//! `renewal_timeout`. [Monitoring](crate::operations::monitoring#metrics) lists more alerts.
+//! [Monitoring](crate::operations::monitoring#metrics) has the alert rules.
 //!
 //! The name of a lease is not a label, because the number of names is unlimited.
+
+mod help;
 
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ use crate::{rpc::StatusReport, storage::DiskUsage};
 /// Sets the counters for which there are alerts to zero. Prometheus sees only the increase of a counter that it has seen
 /// before, so an alert would otherwise miss the first event.
 pub(crate) fn register_counters() {
+    help::describe_all();
+
     for (name, label, value) in [
         ("leasehold_ended_total", "reason", "renewal_timeout"),
         ("leasehold_renewals_total", "outcome", "unanswered"),
@@ -87,6 +90,7 @@ pub(crate) fn register_counters() {
         ::metrics::counter!(name, label => value).increment(0);
     }
     ::metrics::counter!("leasehold_late_renewals_total").increment(0);
+    ::metrics::counter!("leasehold_overload_total").increment(0);
 }
 
 /// Records the result and the duration of an acquisition.
@@ -234,6 +238,9 @@ pub(crate) fn record_status(
     disk: Option<DiskUsage>,
     certificate_expires: Option<i64>,
 ) {
+    // An agent that still waits for the others has not registered its metrics.
+    help::describe_all();
+
     let set = |name: &'static str, value: f64| {
         ::metrics::gauge!(name, "agent" => status.agent.as_str().to_owned()).set(value);
     };

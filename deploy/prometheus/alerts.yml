@@ -1,4 +1,4 @@
-# Alerts for a cluster of agents that run with `--http`. Load this file with `rule_files` in prometheus.yml. Each rule
+# Alerts for a cluster of agents that serve `/metrics`. Load this file with `rule_files` in prometheus.yml. Each rule
 # assumes one cluster: with several, add a label for the cluster to the targets, and group by it.
 groups:
   - name: leasehold
@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "One of 100 acquires and releases takes longer than 0.5 s"
           description: "Check the disks of the agents, and the network between them."
+      - alert: LeaseholdOverloaded
+        expr: increase(leasehold_overload_total[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing requests, because it is overloaded"
+          description: "See \"Overload\" in docs/troubleshooting.md."
       - alert: LeaseholdClockAnomaly
         expr: increase(leasehold_clock_anomalies_total[15m]) > 0
         labels: { severity: warning }

@@ -27,6 +27,7 @@ tests:
       - { series: 'leasehold_commit_seconds_bucket{le="+Inf"}', values: 0+10x21 }
       - { series: 'leasehold_clock_anomalies_total{kind="stalled"}', values: 0x10 1x10 }
       - { series: 'leasehold_renewals_total{outcome="unanswered"}', values: 0x10 1+1x10 }
+      - { series: leasehold_overload_total, values: 0x10 1+1x10 }
       - { series: leasehold_late_renewals_total, values: 0x10 1+1x10 }
       - { series: 'leasehold_ended_total{reason="renewal_timeout"}', values: 0x18 1x2 }
     promql_expr_test:
@@ -48,6 +49,7 @@ tests:
           - { labels: '{alertname="LeaseholdLeaseExpired"}', value: 1 }
           - { labels: '{alertname="LeaseholdLeaseLost"}', value: 1 }
           - { labels: '{alertname="LeaseholdSlowCommits"}', value: 1 }
+          - { labels: '{alertname="LeaseholdOverloaded"}', value: 1 }
           - { labels: '{alertname="LeaseholdClockAnomaly"}', value: 1 }
           - { labels: '{alertname="LeaseholdRenewalsUnanswered"}', value: 1 }
           - { labels: '{alertname="LeaseholdRenewalsLate"}', value: 1 }

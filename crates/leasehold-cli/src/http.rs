@@ -1,10 +1,13 @@
 //! The port of `agent --http`, with its metrics. The agent's permissions contain the tokens.
 
-use std::{convert::Infallible, net::TcpListener, time::Duration};
+use std::{convert::Infallible, net::TcpListener};
 
 use leasehold::{
     Agent,
-    http::{HttpApi, HttpListener},
+    http::{
+        HttpApi, HttpListener,
+        values::{BUCKETS, UPKEEP_INTERVAL},
+    },
 };
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
@@ -15,10 +18,7 @@ use crate::{
     standard_error,
 };
 
-/// The exporter keeps the values of histograms until its next upkeep.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// The limits of the buckets of all histograms, in seconds.
-const BUCKETS: [f64; 12] = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0, 30.0];
+const DROPPED_LINES: &str = "leasehold_log_lines_dropped_total";
 
 /// The settings for HTTP, and the recorder for metrics. Without `--http`, there are none.
 pub(crate) struct HttpSettings(Option<Settings>);
@@ -41,6 +41,7 @@ impl HttpSettings {
         let failed = |error| CliError::new(format!("can't export metrics: {error}"));
         let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS).map_err(failed)?;
         let metrics = metrics.install_recorder().map_err(failed)?;
+        metrics::describe_counter!(DROPPED_LINES, "The lines of the log that could not be written.");
         let address = address.trim().to_owned();
         let chooses_port = args.lan && args.listen.is_none() && args.advertise.is_none();
         // `listen` reports an address that can't be used.
@@ -54,7 +55,7 @@ impl HttpSettings {
         };
         let render = metrics.clone();
         let mut api = HttpApi::new(agent).metrics(move || {
-            metrics::counter!("leasehold_log_lines_dropped_total").absolute(standard_error::dropped_lines());
+            metrics::counter!(DROPPED_LINES).absolute(standard_error::dropped_lines());
             render.render()
         });
         if plaintext {

@@ -97,7 +97,6 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
             return Ok(());
         }
     }
-    service_manager::notify_serving();
     let status = agent.status();
     let ready = format!(
         "ready agent={} address={} node={} cluster={} storage={}",
@@ -115,7 +114,8 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
             error.print();
         }
     });
-    let stopped = select2(signals.next(), agent.stopped()).await;
+    let stopping = select2(signals.next(), agent.stopped());
+    let Either::First(stopped) = select2(stopping, service_manager::report_status(agent)).await;
     stop(agent, if let Either::First(signal) = stopped { Some(signal) } else { None }).await;
     match stopped {
         Either::Second(reason) if !agent.has_left() => Err(CliError::with_exit_code(

@@ -74,6 +74,50 @@ fn systemd_is_notified_before_there_is_a_majority() {
 }
 
 #[test]
+fn status_for_systemd_follows_the_quorum() {
+    let [own, other] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let wait_for_message = |expected: &str| {
+        let mut message = [0; 256];
+        wait_for(expected, || {
+            let length = systemd.recv(&mut message).ok()?;
+            (&message[..length] == expected.as_bytes()).then_some(())
+        });
+    };
+
+    let founders = format!("{own},{other}");
+    let mut agent = leasehold(&["agent", "--name", "b", "--listen", &own, "--founder", &founders]);
+    agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join("b"));
+    let _agent = Process::spawn(agent.env("NOTIFY_SOCKET", socket));
+
+    for _ in 0..2 {
+        let (second_voter, _) = start(&other, &founders, &dir.path().join("a"));
+        wait_for_message("STATUS=serving");
+        second_voter.kill();
+        wait_for_message("STATUS=waiting for a majority of the agents");
+    }
+}
+
+#[test]
+fn every_metric_has_a_help_line_before_and_after_the_start() {
+    let [address, missing] = free_addresses();
+    for founders in [format!("{address},{missing}"), address.clone()] {
+        let dir = tempfile::tempdir().unwrap();
+        let (agent, http) = start(&address, &founders, &dir.path().join("data"));
+        if founders == address {
+            wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
+        }
+
+        let (_, metrics) = get(&http, "/metrics");
+        assert!(metrics.contains("# HELP leasehold_ready 1 if"), "{metrics}");
+        assert_eq!(metrics.matches("# HELP ").count(), metrics.matches("# TYPE ").count(), "{metrics}");
+    }
+}
+
+#[test]
 fn metrics_have_the_documented_gauges() {
     let [address] = free_addresses();
     let dir = tempfile::tempdir().unwrap();

@@ -1,50 +1,21 @@
 //! The permissions of an agent's callers: `--permissions`, `--allow-…` and `--http-token-file`.
 
-use std::{
-    collections::BTreeMap,
-    os::unix::fs::FileTypeExt as _,
-    path::{Path, PathBuf},
+mod file_format;
+
+use std::{os::unix::fs::FileTypeExt as _, path::Path};
+
+use leasehold::{
+    AgentName, LeasePermissions, NamePattern, Permissions, Role,
+    http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
+    look_alike,
 };
 
-use leasehold::{AgentName, LeasePermissions, NamePattern, Permissions, Role, look_alike};
-use serde::Deserialize;
-
+use self::file_format::{Entry, Names, PermissionsFile};
 use crate::{
     args::AgentArgs,
     error::CliError,
-    input::{file, path, toml_syntax},
+    input::{file, path},
 };
-
-/// The shortest token, in bytes. Shorter ones can be guessed.
-const TOKEN_BYTES_MIN: usize = 16;
-
-/// The file of `--permissions`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PermissionsFile {
-    /// Without this list, every member is accepted.
-    members: Option<Vec<String>>,
-    #[serde(default)]
-    client: BTreeMap<String, Entry>,
-    #[serde(default)]
-    reader: BTreeMap<String, Entry>,
-    #[serde(default)]
-    token: BTreeMap<String, Entry>,
-}
-
-/// The permissions of a certificate or a token.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table with a name, such as [client.billing]")]
-struct Entry {
-    /// The file with the token.
-    file: Option<PathBuf>,
-    #[serde(default)]
-    acquire: Vec<String>,
-    #[serde(default)]
-    revoke: Vec<String>,
-    #[serde(default)]
-    read: Vec<String>,
-}
 
 /// Reads all files, and checks them. Blocks.
 pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
@@ -85,15 +56,9 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
     if text.is_empty() && path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         return Err(error("it is an empty pipe; a pipe can be read only once, so use a file".to_owned()));
     }
-    let table =
-        toml_syntax::parse(&text).map_err(|(line, message)| error(format!("line {line}: {message}")))?;
-    let file = PermissionsFile::deserialize(toml::de::Deserializer::from(table)).map_err(|cause| {
-        let line = cause.span().map_or(1, |span| toml_syntax::line_number(&text, span.start));
-        error(format!(
-            "line {line}: {}",
-            cause.message().replace("a sequence", "a list, such as [\"a\", \"b\"]")
-        ))
-    })?;
+    let file =
+        PermissionsFile::parse(&text).map_err(|(line, message)| error(format!("line {line}: {message}")))?;
+    drop(text);
     if file.members.as_ref().is_some_and(Vec::is_empty) {
         tracing::warn!(file = %path.display(), "`members` is empty, so every member is accepted; list their names");
     }
@@ -103,26 +68,30 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         warn_about(name);
         AgentName::new(name).map_err(|cause| error(cause.to_string()))
     };
-    for name in file.members.iter().flatten() {
-        permissions = permissions.certificate(Role::Member, agent_name(name)?, LeasePermissions::all());
+    for name in file.members.into_iter().flatten() {
+        permissions = permissions.certificate(Role::Member, agent_name(&name)?, LeasePermissions::all());
     }
-    for (role, entries) in [(Role::Client, &file.client), (Role::Reader, &file.reader)] {
+    for (role, entries) in [(Role::Client, file.client), (Role::Reader, file.reader)] {
         for (name, entry) in entries {
+            let entry = entry.into_inner();
             if entry.file.is_some() {
                 return Err(error(format!(
                     "[{role}.{name}] has a file, but only a token needs one; remove it"
                 )));
             }
-            if role == Role::Reader && !(entry.acquire.is_empty() && entry.revoke.is_empty()) {
+            if role == Role::Reader
+                && entry.acquire.iter().chain(&entry.revoke).any(|names| !names.is_empty())
+            {
                 return Err(error(format!(
                     "[{role}.{name}] can only have `read`; issue a client's certificate"
                 )));
             }
             let leases = entry.leases().map_err(|cause| error(format!("[{role}.{name}]: {cause}")))?;
-            permissions = permissions.certificate(role, agent_name(name)?, leases);
+            permissions = permissions.certificate(role, agent_name(&name)?, leases);
         }
     }
-    for (name, entry) in &file.token {
+    for (name, entry) in file.token {
+        let entry = entry.into_inner();
         let Some(token) = &entry.file else {
             return Err(error(format!("[token.{name}] needs `file`, the path of a file with the token")));
         };
@@ -136,21 +105,22 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
 }
 
 impl Entry {
-    fn leases(&self) -> Result<LeasePermissions, String> {
-        let parse_one = |name: &String| match name.find('*') {
+    fn leases(self) -> Result<LeasePermissions, String> {
+        let parse_one = |name: Box<str>| match name.find('*') {
             Some(at) if at + 1 < name.len() => {
                 Err(format!("{name:?}: an asterisk stands for the rest of a name, so it must be at the end"))
             }
             _ => {
-                warn_about(name.strip_suffix('*').unwrap_or(name));
+                warn_about(name.strip_suffix('*').unwrap_or(&name));
                 name.parse::<NamePattern>().map_err(|error| error.to_string())
             }
         };
-        let parse = |names: &[String]| names.iter().map(parse_one).collect::<Result<Vec<_>, _>>();
+        let parse =
+            |names: Option<Names>| names.into_iter().flatten().map(parse_one).collect::<Result<Vec<_>, _>>();
         Ok(LeasePermissions {
-            acquire: parse(&self.acquire)?,
-            revoke: parse(&self.revoke)?,
-            read: parse(&self.read)?,
+            acquire: parse(self.acquire)?,
+            revoke: parse(self.revoke)?,
+            read: parse(self.read)?,
         })
     }
 }
@@ -169,15 +139,9 @@ fn warn_about(name: &str) {
 fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
     let text = file::read_text(path, file::TOKEN_FILE_BYTES_MAX)
         .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
-    let token = text.trim();
-    // No error may print the token.
-    let cause = match token.chars().find(|c| !c.is_ascii_graphic()) {
-        _ if token.is_empty() => "is empty".to_owned(),
-        _ if token.contains('\n') => "has several lines".to_owned(),
-        Some(' ' | '\t') => "has a space inside its text".to_owned(),
-        Some(c) => format!("has the character U+{:04X}, which is not printable ASCII", u32::from(c)),
-        None if token.len() < TOKEN_BYTES_MIN => format!("has only {} characters", token.len()),
-        None => {
+    let cause = match parse_bearer_token(&text) {
+        Err(cause) => cause,
+        Ok(token) => {
             if token.starts_with(['"', '\'']) && token.ends_with(['"', '\'']) {
                 tracing::warn!(file = %path.display(), "the quotes are a part of the token; callers must send them");
             }

@@ -9,7 +9,7 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from conftest import PATIENCE, Agents
+from conftest import LONG, PATIENCE, Agents, command_line
 from leasehold import Client
 
 APPLICATION = """
@@ -68,3 +68,36 @@ def test_workers_share_a_lock(agents: Agents, client: Client, name: str, tmp_pat
         server.communicate(timeout=PATIENCE)
     assert client.lock(name).acquire(blocking=False)
     assert client.lock(f"{name}-parent").acquire(blocking=False)
+
+
+SLOW_APPLICATION = """
+import os, time
+
+def application(environ, start_response):
+    start_response("200 OK", [])
+    yield b"begun, "
+    while not os.path.exists("reloaded"):
+        time.sleep(0.01)
+    yield b"finished"
+"""
+
+
+def test_request_survives_a_reload_under_run(agents: Agents, name: str, tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(SLOW_APPLICATION)
+    (tmp_path / "gunicorn.conf.py").write_text('bind = "127.0.0.1:0"\ntimeout = 0\ncontrol_socket_disable = True')
+    run = [command_line(), "run", name, "--connect", agents.addresses[0], "--ttl", f"{LONG}s"]
+    command = [*run, "--forward-signals", "command", "--", sys.executable, "-m", "gunicorn", "app:application"]
+
+    # Under nohup, `run` would keep ignoring the signal.
+    command = ["env", "--default-signal=HUP", *command]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            line = next(line for line in server.stderr if "Listening at: " in line)
+            with urllib.request.urlopen(line.split("Listening at: ")[1].split()[0], timeout=PATIENCE) as answer:
+                server.send_signal(signal.SIGHUP)
+                next(line for line in server.stderr if "Hang up" in line)
+                (tmp_path / "reloaded").touch()
+                assert answer.read() == b"begun, finished"
+        finally:
+            server.kill()  # The guard of `run` then ends gunicorn.
+            server.communicate(timeout=PATIENCE)

@@ -14,7 +14,7 @@ use leasehold::environment::values::parse_duration;
 pub(crate) use self::{
     agent::{AgentArgs, LogFormat, Profile},
     connection::{ConnectArgs, SecretFileArgs, TlsArgs},
-    run::RunArgs,
+    run::{RunArgs, SignalTarget},
 };
 use crate::{commands, help};
 

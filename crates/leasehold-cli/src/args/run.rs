@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, time::Duration};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use leasehold::environment::values::parse_duration;
 
 use super::ConnectArgs;
@@ -118,6 +118,11 @@ ends with 128 plus the signal's number.
     Before systemd 248, or with a script around `run`, the unit needs
     SuccessExitStatus=143.
 
+Services: with --forward-signals command, only the command gets these signals,
+so a reload doesn't end its workers. A script must start the service with exec.
+While `run` waits, it ignores SIGHUP, SIGUSR1 and SIGUSR2. Ctrl-Z and SIGCONT
+still go to the whole group, and a lost lease still ends all descendants.
+
 Events of --json, on standard error beside the command's own output: each has
 event and name (for a set, the first in sorted order).
   queued          waiting_for (a name that is in the way), position, waiters
@@ -142,6 +147,15 @@ Example:
 const LEASE: &str = "The lease";
 const SCHEDULE: &str = "When to run";
 const COMMAND: &str = "The command";
+
+/// The processes that get the signals which `run` passes on.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SignalTarget {
+    /// The command's process group, as from a terminal
+    Group,
+    /// The command alone, for a service that manages its own workers
+    Command,
+}
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
@@ -229,6 +243,9 @@ pub(crate) struct RunArgs {
     /// They go on without the lease, as with flock -o
     #[arg(long, short = 'o', help_heading = COMMAND)]
     pub(crate) leave_running: bool,
+    /// Who gets the signals that are passed on
+    #[arg(long, value_enum, default_value_t = SignalTarget::Group, value_name = "TO", help_heading = COMMAND)]
+    pub(crate) forward_signals: SignalTarget,
     /// Report events on standard error as JSON lines
     #[arg(long, help_heading = COMMAND)]
     pub(crate) json: bool,

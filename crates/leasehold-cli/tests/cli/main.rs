@@ -22,6 +22,8 @@ mod documented_commands;
 mod errors;
 mod fleet;
 mod fleet_operations;
+#[cfg(target_os = "linux")]
+mod forward_signals;
 mod full_disk;
 mod guard;
 mod harness;
@@ -31,6 +33,8 @@ mod http;
 mod input_files;
 mod input_flags;
 mod is_current;
+#[cfg(target_os = "linux")]
+mod large_permissions;
 mod leave_running;
 mod load_balancer;
 #[cfg(target_os = "linux")]

@@ -288,9 +288,11 @@ impl Guard {
                     }
                 }
                 Event::Message(Some(ToGuard::EndCommand)) => return Reason::LeaseEnds,
-                Event::Message(Some(ToGuard::SignalDaemon(signal))) => {
-                    // The guard has not reaped the daemon, so its process id can't have been reused.
-                    if let Some(signal) = Signal::from_named_raw(signal).filter(|_| self.is_daemon) {
+                // The signal to the group has reached the command.
+                Event::Message(Some(ToGuard::SignalDaemon(_))) if !self.is_daemon => {}
+                Event::Message(Some(ToGuard::SignalDaemon(signal) | ToGuard::SignalCommand(signal))) => {
+                    // The guard has not reaped the process, so its id can't have been reused.
+                    if let Some(signal) = Signal::from_named_raw(signal) {
                         let _ = kill_process(self.command, signal);
                     }
                 }

@@ -37,6 +37,8 @@ pub(super) enum ToGuard {
     EndCommand,
     /// Send this signal to the daemon that the command has become, if it has.
     SignalDaemon(i32),
+    /// Send this signal to the command alone, or to the daemon that it has become.
+    SignalCommand(i32),
 }
 
 /// From the guard to `run`.
@@ -74,6 +76,7 @@ impl fmt::Display for ToGuard {
             Self::Deadline(deadline) => write!(f, "deadline {}", deadline.as_nanos()),
             Self::EndCommand => f.write_str("end-command"),
             Self::SignalDaemon(signal) => write!(f, "signal-daemon {signal}"),
+            Self::SignalCommand(signal) => write!(f, "signal-command {signal}"),
         }
     }
 }
@@ -85,6 +88,7 @@ impl FromStr for ToGuard {
         match line.split_once(' ') {
             None if line == "end-command" => Ok(Self::EndCommand),
             Some(("signal-daemon", signal)) => signal.parse().map(Self::SignalDaemon).map_err(drop),
+            Some(("signal-command", signal)) => signal.parse().map(Self::SignalCommand).map_err(drop),
             Some(("deadline", nanos)) => {
                 nanos.parse().map(|nanos| Self::Deadline(Moment::from_nanos(nanos))).map_err(drop)
             }
@@ -227,9 +231,12 @@ mod tests {
 
     #[test]
     fn every_message_is_parsed_as_it_was_sent() {
-        for message in
-            [ToGuard::Deadline(Moment::from_nanos(u64::MAX)), ToGuard::EndCommand, ToGuard::SignalDaemon(15)]
-        {
+        for message in [
+            ToGuard::Deadline(Moment::from_nanos(u64::MAX)),
+            ToGuard::EndCommand,
+            ToGuard::SignalDaemon(15),
+            ToGuard::SignalCommand(1),
+        ] {
             assert_eq!(message.to_string().parse(), Ok(message));
         }
         for message in [

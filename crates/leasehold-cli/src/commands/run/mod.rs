@@ -71,7 +71,7 @@ use self::{
     supervisor::Outcome, time_limit::TimeLimit,
 };
 use crate::{
-    args::RunArgs,
+    args::{RunArgs, SignalTarget},
     error::{CliError, LEASE_LOST},
     runtime::{self, Either, select2},
     signals::Signals,
@@ -125,13 +125,13 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     let _child_signals = Signals::listen_always([Signal::CHILD])?;
     let mut limit = TimeLimit::start(&args);
     let connect = acquire::connect(&args, limit, reporter);
-    let client = match select2(connect, termination_signal(&mut signals)).await {
+    let client = match select2(connect, termination_signal(&mut signals, &args)).await {
         Either::First(client) => client?,
         Either::Second(signal) => return Ok(Exit::after_signal(signal)),
     };
     let nesting = Nesting::new(outer_program, &client);
     let acquire = acquire::acquire(&client, &requested, &nesting, &args, limit, reporter);
-    let result = match select2(acquire, termination_signal(&mut signals)).await {
+    let result = match select2(acquire, termination_signal(&mut signals, &args)).await {
         Either::First(Ok(lease)) => {
             limit.wait = None;
             run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await
@@ -145,7 +145,7 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
         Either::Second(signal) => Ok(Exit::after_signal(signal)),
     };
     // A second signal ends the program at once.
-    match select2(limit.run(client.close()), termination_signal(&mut signals)).await {
+    match select2(limit.run(client.close()), termination_signal(&mut signals, &args)).await {
         Either::First(_) => result,
         Either::Second(signal) => result.map(|exit| interrupt(exit, signal)),
     }
@@ -171,14 +171,21 @@ fn check_user(command: &[OsString]) -> Result<(), CliError> {
 }
 
 /// The next signal that ends `run` while there is no command.
-async fn termination_signal(signals: &mut Signals) -> Signal {
+async fn termination_signal(signals: &mut Signals, args: &RunArgs) -> Signal {
     loop {
         match signals.next().await {
             Signal::TSTP => supervisor::stop_self(),
             Signal::WINCH | Signal::CONT => {}
+            // A service that starts later reads its new settings anyway.
+            signal if is_reload(signal, args.forward_signals) => {}
             signal => return signal,
         }
     }
+}
+
+/// Whether the signal asks a service to read its settings or to open its logs again, and not to end.
+fn is_reload(signal: Signal, target: SignalTarget) -> bool {
+    target == SignalTarget::Command && matches!(signal, Signal::HUP | Signal::USR1 | Signal::USR2)
 }
 
 async fn run_and_release(
@@ -216,7 +223,7 @@ async fn run_and_release(
     let result = exit_code.as_ref().map_or_else(CliError::exit_code, |code| *code);
     let exit = exit_code.map(|code| Exit::after_command(code, signals, &typed));
     let release = runtime::timeout(release_timeout, lease.release_with_exit_code(result.into()));
-    match select2(release, termination_signal(signals)).await {
+    match select2(release, termination_signal(signals, args)).await {
         Either::First(Some(Ok(Released::Released))) if !is_lost => reporter.released(),
         Either::First(Some(Err(error))) if !is_lost => reporter.note(&format!("{name:?}: {error}")),
         Either::First(_) => {}

@@ -9,6 +9,7 @@ use super::{
     guard::{self, grace_period},
     guard_handle::GuardHandle,
     guard_protocol::FromGuard,
+    is_reload,
     nesting::Nesting,
     process_group::ProcessGroup,
     process_tree::has_job_control,
@@ -18,7 +19,7 @@ use super::{
     termination_signal,
 };
 use crate::{
-    args::RunArgs,
+    args::{RunArgs, SignalTarget},
     error::{CliError, FAILURE, LEASE_LOST, signal_exit_code},
     runtime::{self, Either, select2},
     signals::Signals,
@@ -63,6 +64,7 @@ pub(super) async fn supervise(
         guard,
         lease,
         reporter,
+        signal_target: args.forward_signals,
         terminal: ProcessGroup::own().and_then(Terminal::open),
         wants_terminal: false,
         exit_code: None,
@@ -87,7 +89,7 @@ pub(super) async fn supervise(
             "can't kill process {} of the command; the lease is kept until it has ended; if the command uses sudo, start it with `sudo leasehold run` instead",
             list(&survivors)
         ));
-        let _ = select2(supervisor.guard.wait_for_survivors(lease), termination_signal(signals)).await;
+        let _ = select2(supervisor.guard.wait_for_survivors(lease), termination_signal(signals, args)).await;
     }
     Outcome {
         exit_code: started.and_then(|()| supervisor.exit_code()),
@@ -120,6 +122,7 @@ struct Supervisor<'a> {
     guard: GuardHandle,
     lease: &'a Lease,
     reporter: &'a Reporter,
+    signal_target: SignalTarget,
     terminal: Option<Terminal>,
     /// The command is stopped until it gets the terminal.
     wants_terminal: bool,
@@ -258,12 +261,21 @@ impl Supervisor<'_> {
                 }
                 self.guard.signal(Signal::CONT);
             }
-            signal => {
-                self.is_signalled |=
-                    matches!(signal, Signal::TERM | Signal::INT | Signal::HUP | Signal::QUIT);
+            signal => self.forward(signal),
+        }
+    }
+
+    fn forward(&mut self, signal: Signal) {
+        if !is_reload(signal, self.signal_target) {
+            self.is_signalled |= matches!(signal, Signal::TERM | Signal::INT | Signal::HUP | Signal::QUIT);
+        }
+
+        match self.signal_target {
+            SignalTarget::Group => {
                 self.guard.signal(signal);
                 self.guard.signal_daemon(signal);
             }
+            SignalTarget::Command => self.guard.signal_command(signal),
         }
     }
 

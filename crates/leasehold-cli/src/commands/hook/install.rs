@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use leasehold::diagnostics::Diagnostic;
 use serde_json::{Value, json};
 
 use super::{
@@ -17,15 +18,18 @@ use super::{
     json_text, prefix,
 };
 use crate::{
+    args::ConnectArgs,
     commands::claims::{
         checkout,
         project::Project,
         settings::{is_hook_command, value_of},
     },
     connect::Connector,
+    credentials,
     error::CliError,
     input::file,
     output::{print_line, quote_for_shell},
+    variables,
 };
 
 const PROGRAM: &str = "leasehold";
@@ -47,9 +51,12 @@ pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliErro
     Connector::new(&args.connect, None)?;
     let project = Project::open(Path::new("."), args.root.as_deref(), "")?;
     let (root, directory) = (project.root(), project.directory());
-    let own_prefix = Settings::read(root.join(layout.servers_file))?
-        .server_words()
-        .map(|words| value_of(&words, "--prefix").unwrap_or_default().to_owned());
+    let servers = Settings::read(root.join(layout.servers_file))?;
+    if matches!(agent, CodingAgent::Gemini) {
+        refuse_hidden_secret(&args.connect, &servers)?;
+    }
+    let own_prefix =
+        servers.server_words().map(|words| value_of(&words, "--prefix").unwrap_or_default().to_owned());
     let (prefix, mut remarks) = prefix::choose(&project, args.prefix.as_deref().or(own_prefix.as_deref()));
 
     let mut files = prepare(&layout, root, &flags(args, args.root.as_deref(), &prefix)?)?;
@@ -79,6 +86,37 @@ pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliErro
         layout.name
     ))?;
     print_line("Start the coding agents in this project again, and approve the server leasehold.")
+}
+
+/// Gemini CLI starts a server without the variables that have `SECRET` in their names, unless the server's settings list them.
+fn refuse_hidden_secret(connect: &ConnectArgs, servers: &Settings) -> Result<(), CliError> {
+    const SECRET: &str = "LEASEHOLD_SECRET";
+    let has_other_credentials = connect.secret.secret_file.is_some()
+        || connect.tls.tls_cert.is_some()
+        || credentials::ticket_origin(connect).is_some();
+    if connect.local || has_other_credentials || variables::value(SECRET).is_none() {
+        return Ok(());
+    }
+
+    // The user may have given the server its credentials by hand.
+    let server = servers.get(&SERVER_KEYS).unwrap_or_default();
+    let words = servers.server_words().unwrap_or_default();
+    let has_file = ["--secret-file", "--ticket-file", "--tls-cert", "--config"]
+        .iter()
+        .any(|flag| value_of(&words, flag).is_some());
+    let has_variable = ["SECRET", "SECRET_FILE", "TICKET", "TICKET_FILE", "TLS_CERT", "CONFIG"]
+        .iter()
+        .any(|name| server["env"].get(format!("LEASEHOLD_{name}")).is_some());
+    if has_file || has_variable {
+        return Ok(());
+    }
+
+    Err(CliError::usage(
+        Diagnostic::new("Gemini CLI hides LEASEHOLD_SECRET from MCP servers, so nothing was changed")
+            .with_remedy(
+                "save a ticket or the secret outside of the project, and give --ticket-file or --secret-file",
+            ),
+    ))
 }
 
 /// The files of this folder with the server and the hook. Nothing is written yet.

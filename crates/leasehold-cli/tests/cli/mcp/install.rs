@@ -180,3 +180,30 @@ fn gemini_gets_its_server_and_hook_in_one_file() {
         run(laptop.prepare(command("sh").args(["-c", script])), &input).stdout.parse().unwrap();
     assert_eq!(output["hookSpecificOutput"]["tool_input"], json!({ "caller": "session:s" }));
 }
+
+#[test]
+fn gemini_needs_the_secret_in_a_file() {
+    let secret = run(&mut leasehold(&["secret"]), &"").stdout;
+    let [address] = crate::harness::free_addresses();
+    let install = |laptop: &Laptop, flags: &[&str]| {
+        let mut install = leasehold(&["hook", "--install"]);
+        run(laptop.prepare(install.args(flags).env("LEASEHOLD_SECRET", &secret)), &"")
+    };
+
+    let laptop = Laptop::new();
+    install(&laptop, &["gemini", "--connect", &address]).assert(2, &["LEASEHOLD_SECRET", "--secret-file"]);
+    assert!(!laptop.root().join(".gemini").exists());
+
+    fs::write(laptop.0.path().join("secret"), &secret).unwrap();
+    install(&laptop, &["gemini", "--connect", &address, "--secret-file", "../../secret"]).assert(0, &[]);
+    install(&Laptop::new(), &["gemini", "--local"]).assert(0, &[]);
+    install(&Laptop::new(), &["claude", "--connect", &address]).assert(0, &[]);
+
+    // Settings that pass the variable on can be upgraded.
+    let laptop = Laptop::new();
+    laptop.install(&["gemini", "--connect", &address]).assert(0, &[]);
+    let mut settings = laptop.json(".gemini/settings.json");
+    settings["mcpServers"]["leasehold"]["env"] = json!({ "LEASEHOLD_SECRET": "$LEASEHOLD_SECRET" });
+    fs::write(laptop.root().join(".gemini/settings.json"), settings.to_string()).unwrap();
+    install(&laptop, &["gemini", "--connect", &address]).assert(0, &[]);
+}

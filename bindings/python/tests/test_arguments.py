@@ -123,3 +123,22 @@ def test_names_are_checked_wherever_they_are_used(
     for number, call in enumerate(calls):
         call(odd := f" {name}/{number}")
         assert ascii(odd) in caplog.text
+
+
+@pytest.mark.parametrize("wrong", [7, b"orders", Path("orders"), None])
+def test_name_of_the_wrong_type_is_a_plain_type_error(agents: Agents, client: Client, wrong: object) -> None:
+    calls = [client.lock, client.lock_all, client.lock_any, client.election, client.holder, client.watch]
+    calls += [lambda name: client.lock_all(["a", name]), lambda name: client.shards(name, 1)]
+    if wrong is not None:
+        calls += [
+            leasehold.Agent,
+            lambda name: leasehold.Agent(cluster_name=name),
+            lambda name: connect(agents.addresses, name=name),
+            lambda name: connect(agents.addresses, cluster_name=name),
+            lambda name: client.lock("a", program=name),
+        ]
+
+    for call in calls:
+        with pytest.raises(TypeError, match=f" is a str, not {type(wrong).__name__}") as refused:
+            call(wrong)
+        assert refused.value.__cause__ is None

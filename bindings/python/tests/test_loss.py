@@ -108,3 +108,35 @@ def test_lease_survives_the_death_of_an_agent(mortal_agents: Agents, name: str) 
             mortal_agents.restart(number)
             lease.check()
         lease.extend()
+
+
+@pytest.mark.parametrize("call", ["release", "arelease", "check", "extend", "aextend", "transfer", "__enter__"])
+def test_loss_keeps_the_error_of_the_job(client: Client, other: Client, name: str, call: str) -> None:
+    lease = client.lock(name, ttl=LONG).acquire()
+    revoke(other, lease)
+    failure = ConnectionError("the database is gone")
+
+    async def job() -> None:
+        try:
+            raise failure
+        finally:
+            await getattr(lease, call)()
+
+    with pytest.raises(leasehold.LeaseLost) as lost:
+        asyncio.run(job())
+    assert lost.value.__context__ is failure and not lost.value.__suppress_context__
+    assert (lost.value.name, lost.value.token, lost.value.reason) == (name, lease.token, "revoked")
+
+
+def test_only_the_first_release_reports_the_loss(client: Client, other: Client, name: str) -> None:
+    lease = client.lock(name, ttl=LONG).acquire()
+    revoke(other, lease)
+    with pytest.raises(leasehold.LeaseLost):
+        lease.release()
+    with pytest.raises(leasehold.LeaseLost), client.lock(f"{name}-block", ttl=LONG) as of_block:
+        revoke(other, of_block)
+
+    for released in (lease, of_block):
+        released.release()
+        asyncio.run(released.arelease())
+        assert released.lost.reason.reason == "revoked"

@@ -12,11 +12,10 @@ from ._arguments import (
     LONGEST_TIMEOUT,
     Duration,
     address_list,
-    refuse_secret,
     timeout_seconds,
     variable_is_on,
 )
-from ._cluster import Cluster, Tls, check_name, warn_of_unknown_variables
+from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._errors import Rejected
 from ._events import result, wait
 from ._greenlets import refuse_eventlet
@@ -78,7 +77,7 @@ def _client_settings(
         "peers": native_lists(peers),
         "lan": lan,
         "name": name,
-        "cluster_name": cluster_name and refuse_secret(cluster_name, "the cluster name"),
+        "cluster_name": None if cluster_name is None else checked_cluster_name(cluster_name),
         "default_name": _default_name(),
         "connect_within": LONGEST_TIMEOUT if limit is None else limit,
         "tls": tls and tls._fields(),

@@ -24,7 +24,7 @@ from ._events import result, wait
 from ._events import start as start_events
 from ._lease_users import begin_close
 from ._lock import Lock
-from ._names import Names, warn_of_look_alike
+from ._names import Names, checked_name_type, examine_name
 from ._processes import close_at_exit
 from ._reports import Holder, Leader, Member, NameReport, Waiter
 from ._shards import ShardWorker, checked_count
@@ -153,7 +153,7 @@ class Cluster:
         refuse_keywords("lock", unknown, has_ttl=True)
         if isinstance(name, (list, tuple, set)):
             raise TypeError("`lock` takes one name; for several, use `lock_all` or `lock_any`")
-        warn_of_look_alike(name)
+        examine_name(name)
         options = {
             "ttl": seconds(ttl),
             "metadata": metadata.encode() if isinstance(metadata, str) else metadata,
@@ -163,7 +163,7 @@ class Cluster:
             "renew": renew,
             "once_per": seconds(once_per),
             "retry_failed": retry_failed,
-            "program": _program_of_run() if program is None else program,
+            "program": _program_of_run() if program is None else checked_name_type(program, "`program`"),
         }
         return Lock(self._handle, Names((name,)), blocking, blocking_timeout, options)
 
@@ -231,7 +231,7 @@ class Cluster:
         Raises `Rejected` if the other workers have another `count`. `ShardWorker` has an example.
         """
         options = _join_options(ttl, grace_period, address, join_within)
-        warn_of_look_alike(group)
+        examine_name(group)
         return ShardWorker(self._handle, wait(self._handle.shards(group, checked_count(count), options)))
 
     async def ashards(
@@ -246,22 +246,22 @@ class Cluster:
     ) -> ShardWorker:
         """`shards` for asyncio."""
         options = _join_options(ttl, grace_period, address, join_within)
-        warn_of_look_alike(group)
+        examine_name(group)
         return ShardWorker(self._handle, await result(self._handle.shards(group, checked_count(count), options)))
 
     def election(self, name: str) -> Election:
         """The leader election with this name."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return Election(self, name)
 
     def holder(self, name: str) -> Holder | None:
         """The holder of the name, or `None` if it is free. The cluster confirms that the answer is up to date."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return _holder(wait(self._handle.holder(name)))
 
     async def aholder(self, name: str) -> Holder | None:
         """`holder` for asyncio."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return _holder(await result(self._handle.holder(name)))
 
     def is_current(self, name: str, token: int) -> bool:
@@ -269,22 +269,22 @@ class Cluster:
 
         The lease can end right after the answer. So only a `Fence`, or a check in the storage, prevents a late write.
         """
-        warn_of_look_alike(name)
+        examine_name(name)
         return wait(self._handle.is_current(name, _checked_token(token)))
 
     async def ais_current(self, name: str, token: int) -> bool:
         """`is_current` for asyncio."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return await result(self._handle.is_current(name, _checked_token(token)))
 
     def inspect(self, name: str) -> NameReport:
         """The holders and waiters of the name. The cluster confirms that the answer is up to date."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return NameReport.from_fields(wait(self._handle.inspect(name)))
 
     async def ainspect(self, name: str) -> NameReport:
         """`inspect` for asyncio."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return NameReport.from_fields(await result(self._handle.inspect(name)))
 
     def leases(self, prefix: str = "") -> list[tuple[str, Holder]]:
@@ -292,22 +292,22 @@ class Cluster:
 
         More than 1000 leases are read in several steps, so the list need not be the state of one moment.
         """
-        warn_of_look_alike(prefix, is_prefix=True)
+        examine_name(prefix, is_prefix=True)
         return _leases(wait(self._handle.leases(prefix)))
 
     async def aleases(self, prefix: str = "") -> list[tuple[str, Holder]]:
         """`leases` for asyncio."""
-        warn_of_look_alike(prefix, is_prefix=True)
+        examine_name(prefix, is_prefix=True)
         return _leases(await result(self._handle.leases(prefix)))
 
     def waiters(self, prefix: str = "") -> list[tuple[str, Waiter]]:
         """As `leases`, for the waiters. A set is listed under each of its names, also under the free ones."""
-        warn_of_look_alike(prefix, is_prefix=True)
+        examine_name(prefix, is_prefix=True)
         return _waiters(wait(self._handle.waiters(prefix)))
 
     async def awaiters(self, prefix: str = "") -> list[tuple[str, Waiter]]:
         """`waiters` for asyncio."""
-        warn_of_look_alike(prefix, is_prefix=True)
+        examine_name(prefix, is_prefix=True)
         return _waiters(await result(self._handle.waiters(prefix)))
 
     def watch(
@@ -324,14 +324,14 @@ class Cluster:
                 for change in changes:
                     print(change.kind, change.name, change.agent)
         """
-        warn_of_look_alike(name, is_prefix=prefix)
+        examine_name(name, is_prefix=prefix)
         return Watch(self._handle, wait(self._handle.watch(name, prefix, since, current)))
 
     async def awatch(
         self, name: str, *, prefix: bool = False, since: int | None = None, current: bool = False
     ) -> Watch:
         """`watch` for asyncio."""
-        warn_of_look_alike(name, is_prefix=prefix)
+        examine_name(name, is_prefix=prefix)
         return Watch(self._handle, await result(self._handle.watch(name, prefix, since, current)))
 
     def revoke(self, name: str, reason: str) -> int:
@@ -339,12 +339,12 @@ class Cluster:
 
         If it revokes only some of them, it raises `UnknownEffect`, whose message names those and the others.
         """
-        warn_of_look_alike(name)
+        examine_name(name)
         return wait(self._handle.revoke(name, reason))
 
     async def arevoke(self, name: str, reason: str) -> int:
         """`revoke` for asyncio."""
-        warn_of_look_alike(name)
+        examine_name(name)
         return await result(self._handle.revoke(name, reason))
 
     def members(self) -> list[Member]:
@@ -450,8 +450,12 @@ def _join_options(
 
 
 def check_name(name: str | None) -> None:
-    refuse_secret(name or "", "a name")
-    warn_of_look_alike(name)
+    if name is not None:
+        examine_name(refuse_secret(name, "a name"))
+
+
+def checked_cluster_name(name: str) -> str:
+    return refuse_secret(checked_name_type(name, "the cluster name"), "the cluster name")
 
 
 def warn_of_unknown_variables() -> None:

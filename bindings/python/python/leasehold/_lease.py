@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Generator
+from contextlib import AbstractContextManager, nullcontext, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +14,7 @@ from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Error, LeaseLost, Unavailable
 from ._lease_users import LeaseUsers
-from ._names import warn_of_look_alike
+from ._names import examine_name
 from ._task_guard import TaskGuard
 
 if TYPE_CHECKING:
@@ -106,12 +107,18 @@ class Lease:
 
         If the call is interrupted or cancelled, the release finishes in the background.
         """
-        _events.wait(self._begin_release(exit_code))
+        with self._reporting_loss_once():
+            _events.wait(self._begin_release(exit_code))
 
     @begins_even_if_cancelled
     async def arelease(self, exit_code: int = 0) -> None:
         """`release` for asyncio."""
-        await _events.result(self._begin_release(exit_code))
+        with self._reporting_loss_once():
+            await _events.result(self._begin_release(exit_code))
+
+    def _reporting_loss_once(self) -> AbstractContextManager[None]:
+        """Only the first release of a lost lease raises `LeaseLost`."""
+        return suppress(LeaseLost) if self._native.is_given_up else nullcontext()
 
     def transfer(self, to: str | None = None) -> None:
         """Hands the lease over to the agent or client with this name, or to the first one that waits for the name.
@@ -122,7 +129,8 @@ class Lease:
 
         If the call is interrupted or cancelled, the lease ends: it is transferred, or else released.
         """
-        warn_of_look_alike(to)
+        if to is not None:
+            examine_name(to)
         call = self._native.transfer(to)
         try:
             succeeded = _events.wait(call)
@@ -134,7 +142,8 @@ class Lease:
     @begins_even_if_cancelled
     async def atransfer(self, to: str | None = None) -> None:
         """`transfer` for asyncio."""
-        warn_of_look_alike(to)
+        if to is not None:
+            examine_name(to)
         call = self._native.transfer(to)
         try:
             succeeded = await _events.result(call)

@@ -42,18 +42,28 @@ class Names(NamedTuple):
 
 
 def _name_tuple(names: str | Iterable[str]) -> tuple[str, ...]:
-    listed = (names,) if isinstance(names, str) else tuple(names)
+    # The error for `bytes` must not be about their first number.
+    is_one = isinstance(names, str | bytes) or not (isinstance(names, Iterable) or hasattr(names, "__getitem__"))
+    listed = tuple(checked_name_type(name) for name in ((names,) if is_one else names))
     for name in listed:
-        if not isinstance(name, str):
-            raise TypeError(f"a name is a str, not {type(name).__name__}; convert it, as with str(name)")
-        warn_of_look_alike(name)
+        examine_name(name)
     return listed
 
 
-def warn_of_look_alike(name: str | None, *, is_prefix: bool = False) -> None:
-    """Logs a warning if a reader would take the name for another one."""
-    # The call that uses the name reports a wrong type.
-    if isinstance(name, str) and len(name) <= _NAME_CHARACTERS_MAX:
+def checked_name_type(name: object, what: str = "a name") -> str:
+    """Returns the name, or raises `TypeError`. The native half would report its own fields instead."""
+    if isinstance(name, str):
+        return name
+
+    text = f"{what} is a str, not {type(name).__name__}"
+    if name is not None:
+        text += f"; convert it, as with {'name.decode()' if isinstance(name, bytes) else 'str(name)'}"
+    raise TypeError(text)
+
+
+def examine_name(name: str, *, is_prefix: bool = False) -> None:
+    """Raises `TypeError` for a wrong type. Logs a warning if a reader would take the name for another one."""
+    if len(checked_name_type(name)) <= _NAME_CHARACTERS_MAX:
         cause = _cause(name.rstrip(" ") if is_prefix else name)
         if cause is not None:
             _warn_once(name, cause)

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::{
-    duration, quotas,
+    duration,
+    names::unread_agent_variables,
+    quotas,
     security::{self, Security},
     variables::{Variables, parse_count},
 };
@@ -26,6 +28,8 @@ impl AgentBuilder {
     /// [Configuration](crate::operations::configuration#environment-variables) lists all of them. An empty variable counts as
     /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. Paths are used as
     /// they are written: unlike the CLI, this expands no `~` and no variable in them.
+    ///
+    /// `LEASEHOLD_HTTP`, `LEASEHOLD_HTTP_TOKEN_FILE`, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -98,6 +102,9 @@ impl AgentBuilder {
         }
         if variables.is_on("DANGER_PLAINTEXT") {
             builder = builder.danger_plaintext();
+        }
+        for warning in unread_agent_variables("leasehold::http::HttpApi") {
+            tracing::warn!("{warning}");
         }
         let builder = Security::read(&mut variables).add_to_agent(builder);
         variables.finish(builder)

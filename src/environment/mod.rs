@@ -21,12 +21,13 @@ mod variables;
 pub(crate) use self::agent_variables::AgentVariables;
 pub use self::names::unknown_variables;
 
-/// For the command line, which must read values in the same way. Not part of the public interface.
+/// For the command line and the Python package, which must read values in the same way. Not part of the public interface.
 #[doc(hidden)]
 pub mod values {
     pub use super::{
         builders::process_name,
         duration::parse as parse_duration,
+        names::unread_agent_variables,
         quotas::{QuotaList, parse as parse_quotas},
         variables::{contains_secret, parse_count, parse_switch},
     };

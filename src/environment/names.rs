@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::variables::Variables;
+
 /// The start of every variable's name.
 pub(super) const PREFIX: &str = "LEASEHOLD_";
 
@@ -71,6 +73,30 @@ pub fn unknown_variables() -> Vec<String> {
     let is_known = |name: &str| SETTINGS.contains(&name) || OTHERS.contains(&name);
     let unknown = names.iter().filter(|name| !is_known(name) && !describes_a_service(name, &names));
     unknown.map(|name| warning(name)).collect()
+}
+
+/// A warning for each variable that is set and that `leasehold agent` reads, but an embedded agent doesn't. `http_call` serves
+/// HTTP in the program's language.
+///
+/// The variables of clients get no warning, because a client may share the environment with the agent.
+#[must_use]
+pub fn unread_agent_variables(http_call: &str) -> Vec<String> {
+    let remedies = [
+        ("CONFIG", "give each setting in a variable of its own"),
+        ("HTTP", &format!("to open the port, use {http_call}")),
+        ("HTTP_TOKEN_FILE", &format!("give the bearer token to {http_call}")),
+        ("LOG_FORMAT", "set the format in the program's own logging"),
+    ];
+
+    let variables = Variables::default();
+    let mut warnings = Vec::new();
+    for (name, remedy) in remedies {
+        if variables.is_set(name) {
+            warnings
+                .push(format!("the variable {PREFIX}{name} has no effect on an embedded agent; {remedy}"));
+        }
+    }
+    warnings
 }
 
 /// Whether Kubernetes has set this variable, for a service `leasehold` or for one such as `leasehold-http`.

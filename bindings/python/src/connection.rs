@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use crate::{
     call::Call,
     errors::rejected,
+    http::HttpPorts,
     lease::{InUse, Lease},
     process::{Process, lock, pause_at_exit},
 };
@@ -83,6 +84,7 @@ struct Shared {
     key: u64,
     inner: AgentOrClient,
     is_closing: AtomicBool,
+    http_ports: HttpPorts,
 }
 
 impl Drop for Shared {
@@ -99,7 +101,13 @@ impl Connection {
     pub(crate) fn new(process: &'static Process, inner: AgentOrClient) -> Self {
         let key = process.connections.next_key.fetch_add(1, Ordering::Relaxed);
         lock(&process.connections.open).insert(key, inner.clone());
-        Self(Arc::new(Shared { process, key, inner, is_closing: AtomicBool::new(false) }))
+        Self(Arc::new(Shared {
+            process,
+            key,
+            inner,
+            is_closing: AtomicBool::new(false),
+            http_ports: HttpPorts::default(),
+        }))
     }
 
     /// `None` for a client.
@@ -108,6 +116,10 @@ impl Connection {
             AgentOrClient::Agent(agent) => Some(agent),
             AgentOrClient::Client(_) => None,
         }
+    }
+
+    pub(crate) fn http_ports(&self) -> &HttpPorts {
+        &self.0.http_ports
     }
 
     /// Whether Python has begun to close it: see `leasehold/_lease_users.py`.
@@ -138,6 +150,7 @@ impl Connection {
 
     pub(crate) async fn close(&self) {
         self.0.inner.close().await;
+        self.0.http_ports.close().await;
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `settings.rs` | starting agents, and connecting clients |
 //! | `peers.rs` | lists of peers that the program keeps current |
 //! | `connection.rs`, `handle.rs` | the life of an agent or client, and its calls |
+//! | `http.rs`, `recorder.rs` | the HTTP ports of an agent; the metrics of the process |
 //! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
 //! | `names.rs`, `shards.rs` | the names and subtrees of a lock; the worker of a shard group |
@@ -20,12 +21,14 @@ mod connection;
 mod errors;
 mod fence;
 mod handle;
+mod http;
 mod lease;
 mod log;
 mod names;
 mod own_leases;
 mod peers;
 mod process;
+mod recorder;
 mod releasing_method;
 mod reports;
 mod secret;
@@ -54,7 +57,10 @@ mod _native {
         process::{after_fork, begin_exit, end_exit, next_events},
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},
-        settings::{connect, connect_local, connect_per_host, init_cluster, start_agent, unknown_variables},
+        settings::{
+            connect, connect_local, connect_per_host, init_cluster, start_agent, unknown_variables,
+            unread_agent_variables,
+        },
         shards::{ShardWorker, shard_of},
         test_cluster::TestCluster,
         watch::{Observer, Watch},

@@ -23,12 +23,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use metrics_exporter_prometheus::PrometheusHandle;
 use pyo3::{exceptions::PyOSError, prelude::*};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     connection::OpenConnections,
     log::{Messages, log_to},
+    recorder,
 };
 
 /// The library needs little CPU time. The second thread continues while the first one is busy.
@@ -93,6 +95,7 @@ pub(crate) struct Process {
     pub(crate) events: &'static Events,
     pub(crate) messages: &'static Messages,
     pub(crate) connections: OpenConnections,
+    pub(crate) metrics: PrometheusHandle,
 }
 
 impl Process {
@@ -113,8 +116,11 @@ impl Process {
                     .enable_all()
                     .build()
                     .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
+                let metrics = recorder::start(&runtime)
+                    .map_err(|error| PyOSError::new_err(format!("can't record metrics: {error}")))?;
                 let connections = OpenConnections::default();
-                let process = Self { id: ProcessId::current(), runtime, events, messages, connections };
+                let process =
+                    Self { id: ProcessId::current(), runtime, events, messages, connections, metrics };
                 Ok(current.insert(Box::leak(Box::new(process))))
             }
         }

@@ -56,6 +56,12 @@ pub(crate) fn unknown_variables() -> Vec<String> {
     leasehold::environment::unknown_variables()
 }
 
+/// The warnings about variables that only the program `leasehold agent` reads.
+#[pyfunction]
+pub(crate) fn unread_agent_variables() -> Vec<String> {
+    leasehold::environment::values::unread_agent_variables("agent.serve_http()")
+}
+
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct ClientSettings {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import os
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal
@@ -18,7 +19,7 @@ from ._arguments import (
     timeout_seconds,
     variable_is_on,
 )
-from ._cluster import Cluster, Tls, check_name, warn_of_unknown_variables
+from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Rejected
 from ._events import result, wait
@@ -38,7 +39,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     check_name(given.get("name"))
     conversions: list[tuple[str, Callable[[Any], object]]] = [
         ("name lan expect profile learner_only leave_on_stop voters_max voters_min", lambda value: value),
-        ("cluster_name", lambda name: refuse_secret(name, "the cluster name")),
+        ("cluster_name", checked_cluster_name),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
         ("data_dir", expanded_path),
@@ -94,7 +95,7 @@ class Agent(Cluster):
     `per_host` instead. Only `from_env` reads environment variables.
 
     A readiness probe needs `waiting_for() is None` and `has_quorum()`. An agent stops for good if its disk fails, so
-    let the liveness probe fail when `stopped(0)` returns a reason.
+    let the liveness probe fail when `stopped(0)` returns a reason. `serve_http` serves both probes, and metrics.
 
     On one LAN, agents and clients need only the secret. They find each other with mDNS:
 
@@ -188,7 +189,8 @@ class Agent(Cluster):
 
         The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as
         `LEASEHOLD_DISCOVER` and `LEASEHOLD_SECRET`. The name is in `LEASEHOLD_AGENT_NAME`. An unknown variable that
-        begins with `LEASEHOLD_` gets a warning in the log.
+        begins with `LEASEHOLD_` gets a warning in the log. So does one that has no effect here, such as
+        `LEASEHOLD_HTTP`: only `serve_http` opens that port.
 
         The `allow_` arguments, and `False` for a `danger_` argument, raise `Rejected` if their variable is set.
         """
@@ -196,6 +198,8 @@ class Agent(Cluster):
         settings["secret"] = given_secret(settings.pop("secret", None), settings.pop("secret_file", None))
         _refuse_weaker_variables(settings)
         warn_of_unknown_variables()
+        for warning in _native.unread_agent_variables():
+            logging.getLogger("leasehold").warning("%s", warning)
         return cls._of(_start_agent(True, settings))
 
     @classmethod
@@ -207,6 +211,32 @@ class Agent(Cluster):
     def waiting_for(self) -> str | None:
         """For whom the agent waits, and why. `None` once it has started; then see `has_quorum`."""
         return self._handle.waiting_for()
+
+    def serve_http(self, address: str, *, token: str | None = None, danger_plaintext: bool = False) -> str:
+        """Serves what `leasehold agent --http` does: `/livez`, `/readyz`, `/metrics`, the dashboard, and leases.
+
+        Opens the port at `address`, `host:port`, and returns that address at once. With port 0, the system chooses.
+        The port answers in the background until the agent is closed, also while the agent waits for the others. The
+        metrics are those of the whole process, so monitor one agent in each process.
+
+        On a loopback address there is no TLS, and every process of the machine can read. Other addresses use the
+        agent's secret or certificates. There, only the probes need no bearer token or certificate.
+
+        - `token`: the bearer token, of at least 16 characters. It permits to read, acquire and release every lease.
+        - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+
+        Raises `Rejected` if the port can't be opened, or if other machines could reach it without protection.
+        """
+        try:
+            if not isinstance(address, str):
+                raise TypeError(f"an address is a str, not {type(address).__name__}; write it as '127.0.0.1:7180'")
+            call = self._handle.serve_http(refuse_secret(address, "an address").strip(), token, danger_plaintext)
+        finally:
+            del token  # Tools for errors record the local variables of each frame.
+
+        listening = wait(call)
+        close_listener_after_fork(int(listening.rpartition(":")[2]))
+        return listening
 
     def init(self) -> str:
         """Forms a cluster of the agents that `discover`, `peers` or `lan` finds. Returns its id.

@@ -36,6 +36,8 @@ PUBLIC_PATHS = {
 IGNORED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # The futures of a simulation are not `Send`.
 SINGLE_THREADED = re.compile(r"chaos::Sim\b")
+# A type for an argument whose trait no program can name.
+IMPLEMENTORS = {"AgentOrClient": "leasehold::Client"}
 
 
 class Unnameable(Exception):
@@ -117,7 +119,12 @@ class Interface:
                 lifetime = f"{inner['lifetime']} " if inner["lifetime"] else ""
                 return f"&{lifetime}{'mut ' if inner['is_mutable'] else ''}{target}"
             case "impl_trait":
-                return f"impl {self.bounds(inner)}"
+                try:
+                    return f"impl {self.bounds(inner)}"
+                except Unnameable as sealed:
+                    if str(sealed) not in IMPLEMENTORS:
+                        raise
+                    return IMPLEMENTORS[str(sealed)]
             case "dyn_trait":
                 traits = [self.path(one["trait"]) for one in inner["traits"]]
                 return "dyn " + " + ".join(traits + ([inner["lifetime"]] if inner["lifetime"] else []))

@@ -6,7 +6,7 @@ use crate::{
     error::THE_LAN,
     raft::JournalSummary,
     runtime::{clock::Clock, lock},
-    types::{Diagnostic, Moment},
+    types::{Diagnostic, Moment, text, user},
 };
 
 /// A shorter wait is not logged, because agents often start one after the other.
@@ -59,18 +59,20 @@ impl Wait {
         let mut particular = None;
         for (agent, reason) in &self.failures {
             let Diagnostic { summary, remedy, .. } = Diagnostic::new(reason);
-            by_reason.entry(summary).or_default().push(agent);
+            by_reason.entry(summary.to_string()).or_default().push(agent);
             // mDNS also finds nobody if the missing agents don't run.
             particular = particular.or(remedy.filter(|_| self.is_ordinary || agent != THE_LAN));
         }
-        let suspicion = self.suspicion.filter(|_| has_lasted >= SUSPICION_TIME).map(str::to_owned);
-        Diagnostic {
-            summary: self.what.clone(),
-            details: by_reason
-                .iter()
-                .map(|(reason, agents)| format!("{}: {reason}", agents.join(", ")))
-                .collect(),
-            remedy: Some(suspicion.or(particular).unwrap_or_else(|| self.remedy.clone())),
+
+        let mut described = Diagnostic::unsplit(&self.what);
+        for (reason, agents) in by_reason {
+            described = described.detail(user(agents.join(", ")).because(Diagnostic::unsplit(reason)));
+        }
+
+        match (self.suspicion, particular) {
+            (Some(suspicion), _) if has_lasted >= SUSPICION_TIME => described.with_remedy(suspicion),
+            (_, Some(particular)) => described.help(particular),
+            _ => described.with_remedy(&self.remedy),
         }
     }
 }
@@ -99,7 +101,7 @@ impl ProgressLog {
         Self(Mutex::new(Progress {
             last: now,
             logged: None,
-            wait: Diagnostic::new("there is no leader"),
+            wait: Diagnostic::of("there is no leader"),
             suspicion: None,
             since: now,
             voters: Vec::new(),
@@ -119,15 +121,19 @@ impl ProgressLog {
         let mut progress = lock(&self.0);
         // If the clock goes back, the lost time doesn't count.
         progress.last = progress.last.min(now);
-        let is_same = progress.wait.summary == wait.what && progress.suspicion == wait.suspicion;
+        let is_same = progress.wait.summary.to_string() == wait.what && progress.suspicion == wait.suspicion;
         progress.since = if is_same { progress.since.min(now) } else { now };
         let has_lasted = now.since(progress.since);
         let mut described = wait.describe(has_lasted);
         if !progress.voters.is_empty() {
             let voters = progress.voters.join(", ");
-            described.details.push(format!("a majority of the last known voters must run: {voters}"));
+            described =
+                described.detail(text!["a majority of the last known voters must run: ", user(voters)]);
         }
-        let line = Some((wait.failures.keys().cloned().collect(), described.remedy.clone()));
+        let line = Some((
+            wait.failures.keys().cloned().collect(),
+            described.remedy.as_ref().map(ToString::to_string),
+        ));
         let interval = if progress.logged == line { REPEAT_INTERVAL } else { QUIET_TIME };
         if now.since(progress.last) >= interval {
             progress.last = now;
@@ -156,14 +162,14 @@ impl ProgressLog {
     /// The same for a refusal, whose length is limited: the remedy stays whole.
     pub(crate) fn summary(&self) -> String {
         let mut wait = lock(&self.0).wait.clone();
-        let mut length = wait.summary.chars().count();
+        let mut length = wait.summary.to_string().chars().count();
         let all = wait.details.len();
         wait.details.retain(|detail| {
-            length += detail.chars().count();
+            length += detail.to_string().chars().count();
             length <= SUMMARY_CHARS_MAX
         });
         if wait.details.len() < all {
-            wait.details.push("…".to_owned());
+            wait = wait.detail("…");
         }
         wait.to_string()
     }

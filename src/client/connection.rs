@@ -48,7 +48,7 @@ use crate::{
     transport::{
         CallError, Lan, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
     },
-    types::{AgentName, ClusterId, ClusterName, Deadline, Diagnostic, NodeId, round_to_ms},
+    types::{AgentName, ClusterId, ClusterName, Deadline, Diagnostic, NodeId, round_to_ms, user},
 };
 
 /// The timeout for each agent.
@@ -299,12 +299,12 @@ impl Connector {
                 let is_found = hosts.len() == 1 || has_leader(transport, address, &status).await;
                 Ok((at, status, is_found))
             }
-            Ok(Err(failure)) => Err((self.unreachable(format!("{address}: {failure}")), false)),
+            Ok(Err(failure)) => Err((self.unreachable(format!("{}: {failure}", user(address))), false)),
             Err(error) if error.is_certificate_refusal() => {
                 Err((ConnectError::Refused { address: address.clone(), detail: error.reason() }, true))
             }
             Err(error) => {
-                Err((self.unreachable(format!("{address}: {}", error.reason())), error.is_refusal()))
+                Err((self.unreachable(format!("{}: {}", user(address), error.reason())), error.is_refusal()))
             }
         }
     }
@@ -349,12 +349,12 @@ impl Connector {
                 };
                 match result {
                     Err(InitError::Refused { detail }) if !may_have_formed.load(Ordering::Relaxed) => {
-                        let refusal = Diagnostic::new(format!("{host}: {detail}"));
+                        let refusal = user(&host).because(Diagnostic::new(detail));
                         let detail = failures.iter().fold(refusal, Diagnostic::with_cause).to_string();
                         return Err(InitError::Refused { detail });
                     }
                     Err(InitError::Refused { detail } | InitError::Unavailable { detail }) => {
-                        failures.push(format!("{host}: {detail}"));
+                        failures.push(format!("{}: {detail}", user(&host)));
                     }
                     result => return result,
                 }

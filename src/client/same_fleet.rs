@@ -17,7 +17,7 @@ use crate::{
     rpc::{Call, DISCOVERY_NAMES, StatusReport},
     runtime::injected_bug::injected,
     transport::{ConnectionClass, Peer, Transport},
-    types::ClusterId,
+    types::{ClusterId, user},
 };
 
 /// The timeout for the names of an agent that has just answered.
@@ -100,7 +100,8 @@ impl Connector {
         let witnesses: Vec<Witness> = answers.iter().map(witness).collect();
         let at = choose(&witnesses, first, is_outsider).map_err(|doubt| {
             self.unreachable(format!(
-                "{agent} answers at {}, but may be of another fleet: {doubt}; to be certain, give agents and clients a cluster name (ClientBuilder::cluster_name)",
+                "{} answers at {}, but may be of another fleet: {doubt}; to be certain, give agents and clients a cluster name (ClientBuilder::cluster_name)",
+                user(agent),
                 hosts[first]
             ))
         })?;

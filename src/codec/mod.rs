@@ -25,20 +25,19 @@ pub(crate) use self::version::FORMAT_VERSION;
 pub(crate) use self::version::{
     OLDEST_FORMAT_VERSION, OutdatedProgram, Since, is_retired, is_supported, newest_version, present_version,
 };
-use crate::types::limits::DECODED_BYTES_MAX;
+use crate::types::{Diagnose, Diagnostic, limits::DECODED_BYTES_MAX, text};
 
 /// Why bytes can't be decoded.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum CodecError {
     /// Another version of the program wrote the bytes, in a format that this one doesn't know.
-    #[error("the format version is {found}, {}", version_advice(*found))]
     Version {
         /// The version in the bytes.
         found: u8,
     },
     /// The bytes are not an encoded value of the expected type.
-    #[error("malformed {what}: {detail}")]
     Malformed {
         /// The expected type.
         what: &'static str,
@@ -47,15 +46,22 @@ pub enum CodecError {
     },
 }
 
-fn version_advice(found: u8) -> String {
-    if is_retired(found) {
-        return "of a program that is older than release 0.1.0; upgrade that program".to_owned();
+impl Diagnose for CodecError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Version { found } => text!["the format version is {found}, ", version_advice(*found)],
+            Self::Malformed { what, detail } => text!["malformed {what}"].because(detail),
+        }
     }
-    format!(
-        "and this program reads versions {OLDEST_FORMAT_VERSION} to {}; use the version of the program that wrote the data, \
-         or upgrade this one",
-        newest_version()
-    )
+}
+
+fn version_advice(found: u8) -> Diagnostic {
+    if is_retired(found) {
+        return text!["of a program that is older than release 0.1.0"].help("upgrade that program");
+    }
+    let newest = newest_version();
+    text!["and this program reads versions {OLDEST_FORMAT_VERSION} to {newest}"]
+        .help("use the version of the program that wrote the data, or upgrade this one")
 }
 
 /// Most requests and entries fit, so a buffer of this size rarely has to grow.

@@ -7,6 +7,7 @@ mod peers;
 mod quotas;
 pub(crate) mod timers;
 mod timing;
+mod tls_error;
 
 #[cfg(feature = "tls")]
 pub(crate) use self::address::address_list;
@@ -18,8 +19,9 @@ pub(crate) use self::address::{
 };
 pub(crate) use self::peers::LAN_CLUSTER_NAME;
 pub use self::{
-    error::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
+    error::{ConfigError, ConfigFault, TtlError},
     peers::Peers,
     quotas::Quotas,
     timing::Timing,
+    tls_error::{TlsError, TlsFault},
 };

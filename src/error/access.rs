@@ -1,31 +1,28 @@
 //! Errors of an [`Access`](crate::Access) and its write guard.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
-use crate::{expiry::holder::LossReason, types::Token};
+use crate::{
+    expiry::holder::LossReason,
+    types::{Diagnose, Diagnostic, Token, text},
+};
 
 /// Why an [`Access`](crate::Access) gave no write guard, or why a guard was not released. Errors of the
 /// provider itself are returned unchanged.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum AccessError {
     /// *No effect*: the access was opened for reading.
-    #[error("this access is read-only; open it with Access::read_write(…) to write")]
     ReadOnly,
     /// *No effect*: the access already has a write guard, or another call is acquiring one.
-    #[error("this access already has a write guard; drop or close that one first")]
     AlreadyWriting,
     /// The access was closed. *No effect*, or the lease that was granted in the meantime is being released.
-    #[error("this access was closed; open a new one to write")]
     Closed,
     /// *No effect*: a task has to keep the guard alive, and there is no runtime for it.
-    #[error("write() was called outside a tokio runtime; call it on a runtime whose time driver is enabled")]
     NoRuntime,
     /// *Nothing is held*: by the wall clock of this machine, the write lease had already expired. It is being
     /// released.
-    #[error(
-        "{lease} was granted until {expires_at}, but the clock of this machine already shows {now}: this clock and the provider's are different, or the answer took longer than the lease; synchronise both clocks (NTP), or request a longer lease"
-    )]
     ClocksDisagree {
         /// The write lease.
         lease: String,
@@ -35,9 +32,6 @@ pub enum AccessError {
         now: chrono::DateTime<chrono::Utc>,
     },
     /// *Nothing is held*: the answer took longer than the rest of the write lease. It is being released.
-    #[error(
-        "{lease} was granted for another {remaining:?}, but the answer took {elapsed:?}; request a longer lease, or find out what is slow"
-    )]
     TooLate {
         /// The write lease.
         lease: String,
@@ -48,7 +42,6 @@ pub enum AccessError {
     },
     /// The time of [`write_within`](crate::Access::write_within) has ended. *No effect*, unless `has_unknown_effect` is
     /// set: then a lease may have been granted, and expires.
-    #[error("{lease} was not granted within {within:?} ({detail}); wait longer, or check who holds it")]
     #[non_exhaustive]
     TimedOut {
         /// The write lease.
@@ -61,9 +54,6 @@ pub enum AccessError {
         has_unknown_effect: bool,
     },
     /// *Unknown effect*: the guard is not valid any more, but its release was not confirmed.
-    #[error(
-        "it is unknown whether {lease} was released ({detail}) | it expires within {ttl:?} at the latest"
-    )]
     ReleaseUnknown {
         /// The write lease.
         lease: String,
@@ -75,6 +65,40 @@ pub enum AccessError {
     /// The guard was lost. Writes after its end count as refused.
     #[error(transparent)]
     Lost(#[from] WriteLost),
+}
+
+impl Diagnose for AccessError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::ReadOnly => {
+                text!["this access is read-only"].help("open it with Access::read_write(…) to write")
+            }
+            Self::AlreadyWriting => {
+                text!["this access already has a write guard"].help("drop or close that one first")
+            }
+            Self::Closed => text!["this access was closed"].help("open a new one to write"),
+            Self::NoRuntime => text!["write() was called outside a tokio runtime"]
+                .help("call it on a runtime whose time driver is enabled"),
+            Self::ClocksDisagree { lease, expires_at, now } => text![
+                "{lease} was granted until {expires_at}, but the clock of this machine already shows {now}"
+            ]
+            .because("this clock and the provider's are different, or the answer took longer than the lease")
+            .help("synchronise both clocks (NTP), or request a longer lease"),
+            Self::TooLate { lease, remaining, elapsed } => {
+                text!["{lease} was granted for another {remaining:?}, but the answer took {elapsed:?}"]
+                    .help("request a longer lease, or find out what is slow")
+            }
+            Self::TimedOut { lease, within, detail, .. } => {
+                text!["{lease} was not granted within {within:?} ({detail})"]
+                    .help("wait longer, or check who holds it")
+            }
+            Self::ReleaseUnknown { lease, detail, ttl } => {
+                text!["it is unknown whether {lease} was released ({detail})"]
+                    .detail(text!["it expires within {ttl:?} at the latest"])
+            }
+            Self::Lost(error) => error.diagnostic(),
+        }
+    }
 }
 
 impl AccessError {
@@ -92,7 +116,8 @@ impl AccessError {
 }
 
 /// A write guard was lost.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.diagnostic())]
 #[non_exhaustive]
 pub struct WriteLost {
     /// The write lease, as [`WriteLease`](crate::WriteLease) prints it.
@@ -112,18 +137,17 @@ impl WriteLost {
         acquire it again on a multi-thread runtime, and keep blocking work off its threads";
 }
 
-impl fmt::Display for WriteLost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the write guard of {}", self.lease)?;
-        if let Some(token) = self.token {
-            write!(f, " (token {token})")?;
-        }
-        match self.last_failure.as_deref() {
-            Some(cause @ Self::RUNTIME_STOOD_STILL) => write!(f, " is lost: {cause}"),
-            Some(failure) => write!(f, " is lost: {} (the last heartbeat failed: {failure})", self.reason),
-            None => write!(f, " is lost: {}", self.reason),
+impl Diagnose for WriteLost {
+    fn diagnostic(&self) -> Diagnostic {
+        let Self { lease, token, reason, last_failure } = self;
+        let token = token.map(|token| format!(" (token {token})")).unwrap_or_default();
+        let lost = text!["the write guard of {lease}{token} is lost"];
+        match last_failure.as_deref() {
+            Some(cause @ Self::RUNTIME_STOOD_STILL) => lost.because(Diagnostic::new(cause)),
+            Some(failure) => {
+                lost.because(reason).ending_with(text![" (the last heartbeat failed: {failure})"])
+            }
+            None => lost.because(reason),
         }
     }
 }
-
-impl std::error::Error for WriteLost {}

@@ -3,37 +3,49 @@
 use crate::{
     config::ConfigError,
     rpc::{InitReply, RequestError},
-    types::{ClusterId, Diagnostic},
+    types::{ClusterId, Diagnose, Diagnostic, text},
 };
 
 /// Why [`Agent::init`](crate::Agent::init) or [`ClientBuilder::init`](crate::ClientBuilder::init) did not form a cluster. A retry
 /// is harmless: it never forms a second one beside one that answers.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum InitError {
     /// The settings are wrong. The error lists all faults.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// An agent belongs to a cluster already. If an answer was lost, an earlier attempt of this call may have formed it.
-    #[error(
-        "the agents have formed cluster {cluster} already, and new agents join it by themselves; see `leasehold status`"
-    )]
     AlreadyFormed {
         /// That cluster.
         cluster: ClusterId,
     },
     /// No agent formed a cluster in time. One may still do so.
-    #[error("{}", Diagnostic::new("no cluster was formed in time").with_cause(detail).or_remedy("check that the agents run, and try again"))]
     Unavailable {
         /// The last cause at each host.
         detail: String,
     },
     /// The agent has no discovery, or doesn't accept the caller.
-    #[error("no cluster was formed: {detail}")]
     Refused {
         /// The reason, and what to do.
         detail: String,
     },
+}
+
+impl Diagnose for InitError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Config(error) => error.diagnostic(),
+            Self::AlreadyFormed { cluster } => text![
+                "the agents have formed cluster {cluster} already, and new agents join it by themselves"
+            ]
+            .help("see `leasehold status`"),
+            Self::Unavailable { detail } => text!["no cluster was formed in time"]
+                .with_cause(detail)
+                .or_help("check that the agents run, and try again"),
+            Self::Refused { detail } => text!["no cluster was formed"].because(Diagnostic::new(detail)),
+        }
+    }
 }
 
 impl InitError {

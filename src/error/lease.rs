@@ -11,15 +11,16 @@ use crate::{
     },
     state_machine::{HolderInfo, RunInfo},
     types::{
-        AgentName, Diagnostic, Mode, Name, NameError, SetError,
+        AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
-        mistakes,
+        mistakes, text, user,
     },
 };
 
 /// Why a lease was not acquired.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum AcquireError {
     /// *No effect*: the name is invalid.
     #[error(transparent)]
@@ -28,21 +29,16 @@ pub enum AcquireError {
     #[error(transparent)]
     Ttl(TtlError),
     /// *No effect*: the metadata is too long.
-    #[error(
-        "the metadata has {bytes} bytes, the limit is {METADATA_BYTES_MAX}; store it elsewhere and keep a reference"
-    )]
     Metadata {
         /// The length in bytes.
         bytes: usize,
     },
     /// *No effect*: the number of permits is out of range.
-    #[error("the mode is {mode}; the number of permits must be from 1 to {PERMITS_MAX}")]
     InvalidMode {
         /// The requested mode.
         mode: Mode,
     },
     /// *No effect*: the lock delay is too long, or the lease is not exclusive.
-    #[error("{}", mistakes::lock_delay(*span, *mode))]
     InvalidLockDelay {
         /// The requested delay.
         span: Duration,
@@ -51,9 +47,6 @@ pub enum AcquireError {
     },
     /// *No effect*: the name is in a lock delay, or an earlier waiter for it needs another name that is. This call doesn't
     /// wait.
-    #[error(
-        "{name:?} is in a lock delay of {delay:?}, because the lease of {agent} expired; try again later, or wait for it"
-    )]
     InLockDelay {
         /// The name.
         name: Name,
@@ -64,7 +57,6 @@ pub enum AcquireError {
     },
     /// *No effect*: another agent holds the name, or an earlier waiter needs it ([`HolderInfo::waiter_ahead`]). This call
     /// doesn't wait.
-    #[error("{name:?} is {holder}; try again later, or wait for it")]
     Held {
         /// The name.
         name: Name,
@@ -72,7 +64,6 @@ pub enum AcquireError {
         holder: Box<HolderInfo>,
     },
     /// *No effect*: the period is too long or zero, or the lease is not exclusive.
-    #[error("{}", mistakes::period(*period, *mode))]
     InvalidPeriod {
         /// The requested period.
         period: Duration,
@@ -81,7 +72,6 @@ pub enum AcquireError {
     },
     /// *No effect*: the job runs once per period ([`LeaseRequest::once_per`](crate::LeaseRequest::once_per)). It has run in
     /// this period, or runs now. This is not a failure.
-    #[error("{name:?} {run}")]
     AlreadyRan {
         /// The name.
         name: Name,
@@ -92,7 +82,6 @@ pub enum AcquireError {
     /// happens if the process sends too many acquires at the same time
     /// ([`ACQUIRES_IN_FLIGHT_MAX`](crate::types::limits::ACQUIRES_IN_FLIGHT_MAX)), unless an overloaded agent has refused some:
     /// then the error is [`Unavailable`](Self::Unavailable).
-    #[error("{name:?} was not granted within {within:?}; wait longer, or check who holds it")]
     TimedOut {
         /// The name. Of several, the first, which need not be the one that was in the way.
         name: Name,
@@ -100,7 +89,6 @@ pub enum AcquireError {
         within: Duration,
     },
     /// *No effect*: no leader answered in time.
-    #[error("could not request {name:?}: {detail}")]
     Unavailable {
         /// The name.
         name: Name,
@@ -109,7 +97,6 @@ pub enum AcquireError {
     },
     /// *Unknown effect*: the lease may have been granted. It is being cancelled in the background. If that
     /// fails, it expires.
-    #[error("{}", Diagnostic::new(format!("it is unknown whether {name:?} was granted: {detail}")).with_cause(format!("it is being cancelled, and the name is free within {ttl:?} at the latest")))]
     Unknown {
         /// The name.
         name: Name,
@@ -119,7 +106,6 @@ pub enum AcquireError {
         ttl: Duration,
     },
     /// *No effect*: the request was refused. The same request will be refused again.
-    #[error("the request for {name:?} was refused: {detail}")]
     Refused {
         /// The name.
         name: Name,
@@ -128,7 +114,6 @@ pub enum AcquireError {
     },
     /// The agent has stopped. If it stopped during this call, the lease may have been granted. Then it
     /// expires within its ttl.
-    #[error("the agent has stopped ({detail}); start it again")]
     Stopped {
         /// Why it stopped.
         detail: String,
@@ -136,6 +121,74 @@ pub enum AcquireError {
     /// *No effect*: the names can't be requested together, or not with these options.
     #[error(transparent)]
     InvalidSet(#[from] SetError),
+}
+
+impl Diagnose for AcquireError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Name(error) => error.diagnostic(),
+            Self::Ttl(error) => error.diagnostic(),
+            Self::Metadata { bytes } => {
+                text!["the metadata has {bytes} bytes, the limit is {METADATA_BYTES_MAX}"]
+                    .help("store it elsewhere and keep a reference")
+            }
+            Self::InvalidMode { mode } => text!["the mode is {mode}"]
+                .help(text!["the number of permits must be from 1 to {PERMITS_MAX}"]),
+            Self::InvalidLockDelay { span, mode } => mistakes::lock_delay(*span, *mode),
+            Self::InLockDelay { name, agent, delay } => text![
+                "{name:?} is in a lock delay of {delay:?}, because the lease of ",
+                user(agent),
+                " expired"
+            ]
+            .help("try again later, or wait for it"),
+            Self::Held { name, holder } => describe_held(name, holder),
+            Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
+            Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
+            Self::TimedOut { name, within } => {
+                text!["{name:?} was not granted within {within:?}"].help("wait longer, or check who holds it")
+            }
+            Self::Unavailable { name, detail } => {
+                text!["could not request {name:?}"].because(Diagnostic::new(detail))
+            }
+            Self::Unknown { name, detail, ttl } => text!["it is unknown whether {name:?} was granted"]
+                .because(Diagnostic::new(detail))
+                .detail(text!["it is being cancelled, and the name is free within {ttl:?} at the latest"]),
+            Self::Refused { name, detail } => {
+                text!["the request for {name:?} was refused"].because(Diagnostic::new(detail))
+            }
+            Self::Stopped { detail } => {
+                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
+            }
+            Self::InvalidSet(error) => error.diagnostic(),
+        }
+    }
+}
+
+fn describe_held(name: &Name, holder: &HolderInfo) -> Diagnostic {
+    let held = text!["{name:?} is {holder}"];
+    match holder.mode {
+        // The error lacks the mode of the request. But only another mode is refused a free permit that nobody waits for.
+        Mode::Permits { of }
+            if holder.holders < u64::from(of) && holder.waiters == 0 && holder.waiter_ahead.is_none() =>
+        {
+            held.detail("its free permits are only for requests with the same total")
+                .help("give all permits the same total, or wait until all holders have ended")
+        }
+        _ => held.help("try again later, or wait for it"),
+    }
+}
+
+/// The cause and the remedy, if a request for a permit has another total than this holder.
+#[must_use]
+pub fn other_total(requested: Mode, holder: &HolderInfo) -> Option<Diagnostic> {
+    match (requested, holder.mode) {
+        (Mode::Permits { of: ours }, Mode::Permits { of: theirs }) if ours != theirs => Some(
+            text!["permits with different totals exclude each other"]
+                .because(text!["the holders have a total of {theirs}, and this request of {ours}"])
+                .help("give all of them the same number of permits"),
+        ),
+        _ => None,
+    }
 }
 
 impl AcquireError {
@@ -173,18 +226,30 @@ impl AcquireError {
 /// Why a call to renew a lease failed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum RenewError {
     /// The lease is lost.
     #[error(transparent)]
     Lost(#[from] LeaseLost),
     /// *Unknown effect*, but the lease is valid until its deadline. Try again.
-    #[error("{}", Diagnostic::new(format!("could not renew the lease on {name:?}: {detail}")).with_cause("it is valid until its deadline").or_remedy("try again"))]
     Unavailable {
         /// The name.
         name: Name,
         /// The cause.
         detail: String,
     },
+}
+
+impl Diagnose for RenewError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Lost(error) => error.diagnostic(),
+            Self::Unavailable { name, detail } => text!["could not renew the lease on {name:?}"]
+                .because(Diagnostic::new(detail))
+                .detail("it is valid until its deadline")
+                .or_help("try again"),
+        }
+    }
 }
 
 impl RenewError {
@@ -204,9 +269,9 @@ impl RenewError {
 /// Why a release was not confirmed. In each case, the caller doesn't hold the lease any more.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum ReleaseError {
     /// *Unknown effect*: no leader answered. If the release failed, the lease expires within its ttl.
-    #[error("{}", Diagnostic::new(format!("it is unknown whether {name:?} was released: {detail}")).with_cause(format!("the name is free within {ttl:?} at the latest")))]
     Unknown {
         /// The name.
         name: Name,
@@ -216,13 +281,25 @@ pub enum ReleaseError {
         detail: String,
     },
     /// *No effect*: the request was refused.
-    #[error("the release of {name:?} was refused: {detail}")]
     Refused {
         /// The name.
         name: Name,
         /// The reason.
         detail: String,
     },
+}
+
+impl Diagnose for ReleaseError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Unknown { name, ttl, detail } => text!["it is unknown whether {name:?} was released"]
+                .because(Diagnostic::new(detail))
+                .detail(text!["the name is free within {ttl:?} at the latest"]),
+            Self::Refused { name, detail } => {
+                text!["the release of {name:?} was refused"].because(Diagnostic::new(detail))
+            }
+        }
+    }
 }
 
 impl ReleaseError {
@@ -242,28 +319,41 @@ impl ReleaseError {
 /// Why a query about leases failed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum ReadError {
     /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// No leader confirmed in time that the answer is up to date.
-    #[error("{}", Diagnostic::new(format!("no up-to-date answer: {detail}")).or_remedy("try again later"))]
     Unavailable {
         /// The cause.
         detail: String,
     },
     /// This process may not read that.
-    #[error("{detail}")]
     Refused {
         /// The reason, and what to do.
         detail: String,
     },
     /// The agent has stopped.
-    #[error("the agent has stopped ({detail}); start it again")]
     Stopped {
         /// Why it stopped.
         detail: String,
     },
+}
+
+impl Diagnose for ReadError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Name(error) => error.diagnostic(),
+            Self::Unavailable { detail } => {
+                text!["no up-to-date answer"].because(Diagnostic::new(detail)).or_help("try again later")
+            }
+            Self::Refused { detail } => Diagnostic::new(detail),
+            Self::Stopped { detail } => {
+                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
+            }
+        }
+    }
 }
 
 impl ReadError {
@@ -277,20 +367,17 @@ impl ReadError {
 /// Why a lease was not revoked, or not all leases of a name.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum RevokeError {
     /// *No effect*: the holder of the name could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// *No effect*: the reason is too long, or has control characters.
-    #[error("{}", mistakes::reason(*bytes as u64))]
     Reason {
         /// The length in bytes.
         bytes: usize,
     },
     /// *No effect*: the chosen agent doesn't wait for the name.
-    #[error(
-        "can't transfer {name:?} to {to}, which doesn't wait for it; let {to} acquire the name first, or revoke the lease for the first waiter"
-    )]
     NoSuchWaiter {
         /// The name.
         name: Name,
@@ -298,7 +385,6 @@ pub enum RevokeError {
         to: AgentName,
     },
     /// *No effect*: the chosen agent holds the lease, and doesn't wait for it.
-    #[error("{to} already holds {name:?}, so nothing was transferred")]
     AlreadyHeld {
         /// The name.
         name: Name,
@@ -306,9 +392,6 @@ pub enum RevokeError {
         to: AgentName,
     },
     /// *No effect*: the lease was revoked before, so this call can't choose the next holder.
-    #[error(
-        "can't transfer {name:?} to {to}, because its lease was revoked before; wait until it has ended, then transfer the lease of the next holder"
-    )]
     AlreadyRevoked {
         /// The name.
         name: Name,
@@ -316,9 +399,6 @@ pub enum RevokeError {
         to: AgentName,
     },
     /// *No effect*: the name has several holders, and a transfer needs a single one.
-    #[error(
-        "can't transfer {name:?}, because it has {holders} holders; to end all their leases, revoke them"
-    )]
     SeveralHolders {
         /// The name.
         name: Name,
@@ -326,7 +406,6 @@ pub enum RevokeError {
         holders: u64,
     },
     /// *No effect*: no leader answered in time.
-    #[error("could not revoke {name:?}: {detail}")]
     Unavailable {
         /// The name.
         name: Name,
@@ -334,7 +413,6 @@ pub enum RevokeError {
         detail: String,
     },
     /// *No effect*: the request was refused.
-    #[error("{name:?} was not revoked: {detail}")]
     Refused {
         /// The name.
         name: Name,
@@ -342,7 +420,6 @@ pub enum RevokeError {
         detail: String,
     },
     /// *Unknown effect*: the lease may be revoked. A retry is harmless.
-    #[error("{}", Diagnostic::new(format!("it is unknown whether {name:?} was revoked: {detail}")).with_remedy("check who holds it, or revoke it again"))]
     Unknown {
         /// The name.
         name: Name,
@@ -350,19 +427,11 @@ pub enum RevokeError {
         detail: String,
     },
     /// The agent has stopped. If it stopped during this call, the lease may be revoked.
-    #[error("the agent has stopped ({detail}); start it again")]
     Stopped {
         /// Why it stopped.
         detail: String,
     },
     /// *Partial effect*: the name has several holders, and only some of their leases are revoked. A retry is harmless.
-    #[error(
-        "{name:?} was revoked only in part | Revoked: {} | {}: {} | {}",
-        list_holders(revoked),
-        if cause.has_unknown_effect() { "Perhaps still valid" } else { "Still valid" },
-        list_holders(remaining),
-        cause.detail()
-    )]
     #[non_exhaustive]
     Partial {
         /// The name.
@@ -376,23 +445,72 @@ pub enum RevokeError {
     },
 }
 
+impl Diagnose for RevokeError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Read(error) => error.diagnostic(),
+            Self::Reason { bytes } => mistakes::reason(*bytes as u64),
+            Self::NoSuchWaiter { name, to } => {
+                text!["can't transfer {name:?} to ", user(to), ", which doesn't wait for it"].help(text![
+                    "let ",
+                    user(to),
+                    " acquire the name first, or revoke the lease for the first waiter"
+                ])
+            }
+            Self::AlreadyHeld { name, to } => {
+                text![user(to), " already holds {name:?}, so nothing was transferred"]
+            }
+            Self::AlreadyRevoked { name, to } => {
+                text!["can't transfer {name:?} to ", user(to), ", because its lease was revoked before"]
+                    .help("wait until it has ended, then transfer the lease of the next holder")
+            }
+            Self::SeveralHolders { name, holders } => {
+                text!["can't transfer {name:?}, because it has {holders} holders"]
+                    .help("to end all their leases, revoke them")
+            }
+            Self::Unavailable { name, detail } => {
+                text!["could not revoke {name:?}"].because(Diagnostic::new(detail))
+            }
+            Self::Refused { name, detail } => {
+                text!["{name:?} was not revoked"].because(Diagnostic::new(detail))
+            }
+            Self::Unknown { name, detail } => text!["it is unknown whether {name:?} was revoked"]
+                .because(Diagnostic::new(detail))
+                .help("check who holds it, or revoke it again"),
+            Self::Stopped { detail } => {
+                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
+            }
+            Self::Partial { name, revoked, remaining, cause } => {
+                let state = if cause.has_unknown_effect() { "Perhaps still valid" } else { "Still valid" };
+                text!["{name:?} was revoked only in part"]
+                    .detail(text!["Revoked: ", list_holders(revoked)])
+                    .detail(text!["{state}: ", list_holders(remaining)])
+                    .detail(cause.detail())
+            }
+        }
+    }
+}
+
 /// The first few holders, each with its token.
 fn list_holders(holders: &[HolderInfo]) -> String {
     const LISTED_MAX: usize = 10;
-    let listed = holders.iter().take(LISTED_MAX).map(|it| format!("{} (token {})", it.agent, it.token));
+    let listed = holders
+        .iter()
+        .take(LISTED_MAX)
+        .map(|holder| format!("{} (token {})", user(&holder.agent), holder.token));
     let more = (holders.len() > LISTED_MAX).then(|| format!("and {} more", holders.len() - LISTED_MAX));
     listed.chain(more).collect::<Vec<_>>().join(", ")
 }
 
 impl RevokeError {
     /// The cause, without a word about the effect.
-    fn detail(&self) -> String {
+    fn detail(&self) -> Diagnostic {
         match self {
-            Self::Refused { detail, .. } => detail.clone(),
+            Self::Refused { detail, .. } => Diagnostic::new(detail),
             Self::Unavailable { detail, .. } | Self::Unknown { detail, .. } => {
-                Diagnostic::new(detail).with_remedy("revoke it again").to_string()
+                Diagnostic::new(detail).help("revoke it again")
             }
-            other => other.to_string(),
+            other => other.diagnostic(),
         }
     }
 

@@ -1,41 +1,39 @@
 //! Errors of changing the cluster.
 
-use crate::rpc::{
-    Cause, RequestError,
-    words::{LEASES_ARE_RELEASED, was_stopped_before},
+use crate::{
+    rpc::{
+        Cause, RequestError,
+        words::{LEASES_ARE_RELEASED, was_stopped_before},
+    },
+    types::{Diagnose, Diagnostic, text},
 };
-use crate::types::Diagnostic;
 
 /// Why the members or the memory budget of the cluster were not changed. A retry is always harmless.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum MemberError {
     /// *No effect*: the change is not possible, or the cluster could lose its majority.
-    #[error("the cluster was not changed: {detail}")]
     Refused {
         /// The reason, and what to do.
         detail: String,
     },
     /// *No effect*: no leader was available in time.
-    #[error("{}", Diagnostic::new(format!("the cluster could not be changed in time: {detail}")).or_remedy("try again when a majority of the voters is connected"))]
     Unavailable {
         /// The cause.
         detail: String,
     },
     /// *Unknown effect*: the cluster may have been changed.
-    #[error("{}", Diagnostic::new(format!("it is unknown whether the cluster was changed: {detail}")).or_remedy("look at it, or try again"))]
     Unknown {
         /// The cause.
         detail: String,
     },
     /// The agent has stopped. If it stopped during this call, the cluster may have been changed.
-    #[error("the agent has stopped ({detail}); start it again")]
     Stopped {
         /// Why it stopped.
         detail: String,
     },
     /// *Partial effect*: an agent has given up its leases in order to leave the cluster, and then could not leave.
-    #[error("leaving the cluster has failed halfway: {detail}")]
     #[non_exhaustive]
     Partial {
         /// The cause.
@@ -43,11 +41,31 @@ pub enum MemberError {
     },
 }
 
+impl Diagnose for MemberError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Refused { detail } => text!["the cluster was not changed"].because(Diagnostic::new(detail)),
+            Self::Unavailable { detail } => text!["the cluster could not be changed in time"]
+                .because(Diagnostic::new(detail))
+                .or_help("try again when a majority of the voters is connected"),
+            Self::Unknown { detail } => text!["it is unknown whether the cluster was changed"]
+                .because(Diagnostic::new(detail))
+                .or_help("look at it, or try again"),
+            Self::Stopped { detail } => {
+                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
+            }
+            Self::Partial { detail } => {
+                text!["leaving the cluster has failed halfway"].because(Diagnostic::new(detail))
+            }
+        }
+    }
+}
+
 impl MemberError {
     /// The failure of a leave that has ended leases. It becomes [`Partial`](Self::Partial).
     pub(crate) fn after_releases(failure: RequestError) -> RequestError {
         RequestError::Unknown(
-            Cause::LeasesReleased.with(Diagnostic::new(failure).with_cause(LEASES_ARE_RELEASED)),
+            Cause::LeasesReleased.with(Diagnostic::new(failure).detail(LEASES_ARE_RELEASED)),
         )
     }
 

@@ -1,6 +1,6 @@
 //! Errors: one enum for each kind of call. Each variant says whether the call may have had an effect.
 //!
-//! `src/types/diagnostic.rs` describes the shape of their texts.
+//! `src/types/diagnostic/mod.rs` describes the parts of their messages.
 //!
 //! [`Error`](crate::Error), which contains all of them, is in `src/lease/error.rs`, because one of its
 //! variants contains a lease.
@@ -34,8 +34,9 @@ pub(crate) use self::{
 /// For the command line and the Python package, which show errors to people. Not part of the public interface.
 #[doc(hidden)]
 pub mod diagnostics {
+    pub use super::lease::other_total;
     use crate::rpc::{Cause, words::cause_in};
-    pub use crate::types::{Diagnostic, SettingNames};
+    pub use crate::types::{Diagnose, Diagnostic, SettingNames};
 
     /// Whether this text of an error says that no leader has answered in time.
     #[must_use]

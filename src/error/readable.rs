@@ -12,7 +12,7 @@ use crate::{
     expiry::holder::LeaseLost,
     storage::StorageError,
     transport::BindError,
-    types::{Diagnostic, DriftError, IdError, NameError, RoleError, SetError},
+    types::{Diagnose, DriftError, IdError, NameError, RoleError, SetError},
 };
 
 /// Implements `Debug` for error types with [`write_message`].
@@ -28,14 +28,14 @@ macro_rules! readable_debug {
 pub(crate) use readable_debug;
 
 /// Writes the message, and those of its causes that it doesn't contain.
-pub(crate) fn write_message(error: &dyn Error, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut message = error.to_string();
+pub(crate) fn write_message(error: &(impl Error + Diagnose), f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let mut message = error.diagnostic();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string) {
-        if !message.contains(&cause) {
-            message = format!("{message}: {cause}");
+        if !message.to_string().contains(&cause) {
+            message = message.because(cause);
         }
     }
-    f.write_str(&Diagnostic::new(message).to_lines())
+    f.write_str(&message.to_lines())
 }
 
 readable_debug!(AccessError, AcquireError, ConnectError, InitError, MemberError, ReadError, RecoverError);

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use crate::{
     storage::StorageError,
-    types::{ClusterId, Token},
+    types::{ClusterId, Diagnose, Diagnostic, Token, text},
 };
 
 /// Why a data directory was not recovered.
@@ -14,15 +14,13 @@ use crate::{
 /// one.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum RecoverError {
     /// The directory can't be used: it is in use, damaged, in another format, or not the directory of an
     /// agent.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The log or the snapshot can't be read.
-    #[error(
-        "can't read the content of {path:?}: {detail}; use the directory of another member, or a copy of this one"
-    )]
     Unreadable {
         /// The directory.
         path: PathBuf,
@@ -30,17 +28,11 @@ pub enum RecoverError {
         detail: String,
     },
     /// The member of this directory never belonged to a working cluster.
-    #[error(
-        "{path:?} contains nothing to recover, because its member never belonged to a working cluster; use the directory of another member, or create a new cluster"
-    )]
     NeverBootstrapped {
         /// The directory.
         path: PathBuf,
     },
     /// The directory belongs to another cluster than the given one.
-    #[error(
-        "{path:?} belongs to cluster {found}, not to {named}; give the id of this cluster, or the directory of the other one"
-    )]
     OtherCluster {
         /// The directory.
         path: PathBuf,
@@ -50,9 +42,6 @@ pub enum RecoverError {
         named: ClusterId,
     },
     /// A lease in the directory can last longer than the given waiting time.
-    #[error(
-        "the waiting time of {span:?} is too short: the directory contains a lease, a waiter or a lock delay of {known:?} (ttl and lock delay); wait for the longest ttl and lock delay in use"
-    )]
     WaitTooShort {
         /// The given time.
         span: Duration,
@@ -60,9 +49,6 @@ pub enum RecoverError {
         known: Duration,
     },
     /// By the wall clock, the new tokens would not be larger than the old ones.
-    #[error(
-        "the wall clock shows {wall_unix_ms} ms since 1970, so new tokens would start above {floor}, but token {last} was already granted; set the clock of this machine; if the clock is right, give a token to start above, which must be larger than every token that a protected resource has seen"
-    )]
     ClockBehind {
         /// The wall clock, in milliseconds since 1970.
         wall_unix_ms: u64,
@@ -72,9 +58,6 @@ pub enum RecoverError {
         last: Token,
     },
     /// The new tokens would not be larger than the old ones.
-    #[error(
-        "new tokens would start above {given}, but token {last} was already granted; give a token that is larger than every token that a protected resource has seen"
-    )]
     TokensBelow {
         /// The given token.
         given: Token,
@@ -82,31 +65,71 @@ pub enum RecoverError {
         last: Token,
     },
     /// The address of the agent is missing or invalid.
-    #[error(
-        "{address:?} is not an address at which others can reach this agent; give an address as host:port, because the directory contains none"
-    )]
     Address {
         /// The given address, or the one in the directory.
         address: String,
     },
     /// The cluster was recovered too often.
-    #[error(
-        "cluster {cluster} can't be recovered again, because it has reached the last generation; create a new cluster in empty directories"
-    )]
     LastGeneration {
         /// The cluster.
         cluster: ClusterId,
     },
     /// The new content could not be written.
-    #[error(
-        "could not write the recovered content to {path:?}: {detail}; check that the disk is healthy and has free space, and try again"
-    )]
     Write {
         /// The directory.
         path: PathBuf,
         /// The error of the operating system.
         detail: String,
     },
+}
+
+impl Diagnose for RecoverError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Storage(error) => error.diagnostic(),
+            Self::Unreadable { path, detail } => text!["can't read the content of {path:?}"]
+                .because(detail)
+                .help("use the directory of another member, or a copy of this one"),
+            Self::NeverBootstrapped { path } => text![
+                "{path:?} contains nothing to recover, because its member never belonged to a working \
+                 cluster"
+            ]
+            .help("use the directory of another member, or create a new cluster"),
+            Self::OtherCluster { path, found, named } => {
+                text!["{path:?} belongs to cluster {found}, not to {named}"]
+                    .help("give the id of this cluster, or the directory of the other one")
+            }
+            Self::WaitTooShort { span, known } => text!["the waiting time of {span:?} is too short"]
+                .because(text![
+                    "the directory contains a lease, a waiter or a lock delay of {known:?} (ttl and lock \
+                     delay)"
+                ])
+                .help("wait for the longest ttl and lock delay in use"),
+            Self::ClockBehind { wall_unix_ms, floor, last } => text![
+                "the wall clock shows {wall_unix_ms} ms since 1970, so new tokens would start above \
+                 {floor}, but token {last} was already granted"
+            ]
+            .help(
+                "set the clock of this machine; if the clock is right, give a token to start above, which \
+                 must be larger than every token that a protected resource has seen",
+            ),
+            Self::TokensBelow { given, last } => {
+                text!["new tokens would start above {given}, but token {last} was already granted"]
+                    .help("give a token that is larger than every token that a protected resource has seen")
+            }
+            Self::Address { address } => {
+                text!["{address:?} is not an address at which others can reach this agent"]
+                    .help("give an address as host:port, because the directory contains none")
+            }
+            Self::LastGeneration { cluster } => text![
+                "cluster {cluster} can't be recovered again, because it has reached the last generation"
+            ]
+            .help("create a new cluster in empty directories"),
+            Self::Write { path, detail } => text!["could not write the recovered content to {path:?}"]
+                .because(detail)
+                .help("check that the disk is healthy and has free space, and try again"),
+        }
+    }
 }
 
 impl RecoverError {

@@ -10,7 +10,7 @@ use crate::{
     },
     storage::StorageError,
     transport::{BindError, error::REJECTED},
-    types::{ClusterId, Diagnostic, NodeId, with_variables},
+    types::{ClusterId, Diagnose, Diagnostic, NodeId, find_words, set_by, text, user},
 };
 
 /// Stands for the addresses of agents that mDNS hasn't found.
@@ -28,6 +28,7 @@ impl super::ReadError {
 /// Why an agent did not start. It leaves no task, no open port and no lock behind.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum StartError {
     /// The settings are wrong. The error lists all faults.
     #[error(transparent)]
@@ -39,9 +40,6 @@ pub enum StartError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The agent can't read its log.
-    #[error(
-        "can't read the log of {dir}: {detail} | a copy would not help: it has forgotten what the agent acknowledged later; move the directory away and start the agent with an empty one, as a new member, while a majority of the voters runs"
-    )]
     UnreadableLog {
         /// The data directory, or "memory".
         dir: String,
@@ -49,17 +47,11 @@ pub enum StartError {
         detail: String,
     },
     /// The data directory was copied or moved to another disk, and no majority of the cluster lives without this agent.
-    #[error(
-        "the data directory {dir} was copied or moved since its agent last used it | an old copy can grant a lease twice | no majority of the other members answers: with one, this agent would come back as a new member; start that majority first; or, if this is the newest state of the agent and no agent uses the original, confirm it with `leasehold disaster-recovery accept-copy --data-dir {dir}`"
-    )]
     CopiedDirectory {
         /// The data directory.
         dir: String,
     },
     /// The data directory is an old copy, and no majority of the cluster lives without this agent.
-    #[error(
-        "the data directory {dir} is an old copy: {detail} | no majority of the other members answers: with one, this agent would come back as a new member; start that majority first; if its data is lost for good, see `leasehold disaster-recovery --help`"
-    )]
     OutdatedDirectory {
         /// The data directory.
         dir: String,
@@ -67,9 +59,6 @@ pub enum StartError {
         detail: String,
     },
     /// Two founders have different lists of founders.
-    #[error(
-        "the founders have different lists | {from} has {} | this agent has {}; give all founders the same list (AgentBuilder::founders); an agent that is new to a running cluster must join it instead (AgentBuilder::join)", theirs.join(", "), ours.join(", ")
-    )]
     FoundersDisagree {
         /// The founder with the other list.
         from: String,
@@ -79,9 +68,6 @@ pub enum StartError {
         theirs: Vec<String>,
     },
     /// Two addresses in the list of founders belong to the same agent.
-    #[error(
-        "the founder {address} is node {node}, which also answers at the address of another founder; each address must belong to a different agent"
-    )]
     SameNode {
         /// The node that answers at both addresses.
         node: NodeId,
@@ -89,9 +75,6 @@ pub enum StartError {
         address: String,
     },
     /// Another founder is a member of a cluster, and this agent is not.
-    #[error(
-        "the founder {by} already belongs to cluster {cluster}, and this agent doesn't | it started with an empty data directory or without one; start it with its old directory; only if that cluster was never formed, delete the data directories of all founders and start them again"
-    )]
     AlreadyBootstrapped {
         /// The other founder.
         by: String,
@@ -99,17 +82,14 @@ pub enum StartError {
         cluster: ClusterId,
     },
     /// The cluster has different timing settings.
-    #[error(
-        "the member at {at} has different timing settings: {detail}; give all agents of a cluster the same timing (AgentBuilder::timing)"
-    )]
     TimingDiffers {
         /// The address of the member.
         at: String,
         /// Both timings.
         detail: String,
     },
-    /// The leader of the cluster refuses this agent as a member.
-    #[error("cluster {cluster} refuses this agent: {detail}")]
+    /// The leader of the cluster refuses this agent as a member. Or the data directory is a disaster recovery that has never led,
+    /// and the cluster from before the recovery still has a leader.
     MembershipRefused {
         /// The cluster.
         cluster: ClusterId,
@@ -117,9 +97,6 @@ pub enum StartError {
         detail: String,
     },
     /// A founder has lost its node id since the founders agreed on the cluster.
-    #[error(
-        "the founder {address} is now node {node}, which was not part of the plan for cluster {cluster}: it was started with an empty data directory or without one before the cluster was formed | that cluster can't be formed any more; stop all founders, delete their data directories and start them again"
-    )]
     FounderChanged {
         /// The address of the founder.
         address: String,
@@ -129,7 +106,6 @@ pub enum StartError {
         cluster: ClusterId,
     },
     /// Other agents did not answer in time.
-    #[error("{}", Diagnostic::new(format!("not ready within {within:?}: {waiting_for}")).or_remedy("start the other agents, or allow more time"))]
     NotReady {
         /// The time that was allowed.
         within: Duration,
@@ -137,14 +113,110 @@ pub enum StartError {
         waiting_for: String,
     },
     /// The agent stopped itself, during the start or later, usually because its storage failed.
-    #[error("{}", Diagnostic::new(format!("the agent has stopped: {reason}")).with_cause("no confirmed data is lost").or_remedy("fix the cause and start it again"))]
     StoppedItself {
         /// Why it stopped.
         reason: String,
     },
     /// The agent was shut down, during its start or later, or has left its cluster.
-    #[error("the agent was stopped")]
     Stopped,
+}
+
+impl Diagnose for StartError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Config(error) => error.diagnostic(),
+            Self::Bind(error) => error.diagnostic(),
+            Self::Storage(error) => error.diagnostic(),
+            Self::UnreadableLog { dir, detail } => text!["can't read the log of ", user(dir)]
+                .because(detail)
+                .detail("a copy would not help: it has forgotten what the agent acknowledged later")
+                .help(
+                    "move the directory away and start the agent with an empty one, as a new member, while \
+                     a majority of the voters runs",
+                ),
+            Self::CopiedDirectory { dir } => text![
+                "the data directory ",
+                user(dir),
+                " was copied or moved since its agent last used it, or restored from a backup"
+            ]
+            .detail("an old copy can grant a lease twice")
+            .detail("never confirm a backup: see `leasehold disaster-recovery --help`")
+            .detail(
+                "no majority of the other members answers: with one, this agent would come back as \
+                         a new member",
+            )
+            .help(text![
+                "start that majority first; or, if this is the newest state of the agent and no \
+                         agent uses the original, confirm it with `leasehold disaster-recovery accept-copy \
+                         --data-dir ",
+                user(dir),
+                "`"
+            ]),
+            Self::OutdatedDirectory { dir, detail } => {
+                text!["the data directory ", user(dir), " is an old copy"]
+                    .because(detail)
+                    .detail(
+                        "no majority of the other members answers: with one, this agent would come back as \
+                         a new member",
+                    )
+                    .help(
+                        "start that majority first; if its data is lost for good, see `leasehold \
+                         disaster-recovery --help`",
+                    )
+            }
+            Self::FoundersDisagree { from, ours, theirs } => text!["the founders have different lists"]
+                .detail(text![user(from), " has ", user(theirs.join(", "))])
+                .detail(text!["this agent has ", user(ours.join(", "))])
+                .help(text![
+                    "give all founders the same list",
+                    set_by("AgentBuilder::founders"),
+                    "; an agent that is new to a running cluster must join it instead",
+                    set_by("AgentBuilder::join")
+                ]),
+            Self::SameNode { node, address } => text![
+                "the founder ",
+                user(address),
+                " is node {node}, which also answers at the address of another founder"
+            ]
+            .help("each address must belong to a different agent"),
+            Self::AlreadyBootstrapped { by, cluster } => text![
+                "the founder ",
+                user(by),
+                " already belongs to cluster {cluster}, and this agent doesn't"
+            ]
+            .detail("it started with an empty data directory or without one")
+            .help(
+                "start it with its old directory; only if that cluster was never formed, delete the data \
+                 directories of all founders and start them again",
+            ),
+            Self::TimingDiffers { at, detail } => {
+                text!["the member at ", user(at), " has different timing settings"].because(detail).help(
+                    text!["give all agents of a cluster the same timing", set_by("AgentBuilder::timing")],
+                )
+            }
+            Self::MembershipRefused { cluster, detail } => {
+                text!["cluster {cluster} refuses this agent"].because(Diagnostic::new(detail))
+            }
+            Self::FounderChanged { address, node, cluster } => text![
+                "the founder ",
+                user(address),
+                " is now node {node}, which was not part of the plan for cluster {cluster}"
+            ]
+            .because(
+                "it was started with an empty data directory or without one before the cluster was formed",
+            )
+            .detail("that cluster can't be formed any more")
+            .help("stop all founders, delete their data directories and start them again"),
+            Self::NotReady { within, waiting_for } => text!["not ready within {within:?}"]
+                .because(Diagnostic::new(waiting_for))
+                .or_help("start the other agents, or allow more time"),
+            Self::StoppedItself { reason } => text!["the agent has stopped"]
+                .because(Diagnostic::new(reason))
+                .detail("no confirmed data is lost")
+                .or_help("fix the cause and start it again"),
+            Self::Stopped => text!["the agent was stopped"],
+        }
+    }
 }
 
 impl StartError {
@@ -164,12 +236,12 @@ impl StartError {
 /// Why a client did not connect.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum ConnectError {
     /// The settings are wrong. The error lists all faults.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// No agent answered, or one refused because it is full and no other one admitted the client.
-    #[error("{}", describe_unreachable(addresses, detail))]
     Unreachable {
         /// The addresses that were tried.
         addresses: Vec<String>,
@@ -177,7 +249,6 @@ pub enum ConnectError {
         detail: String,
     },
     /// An agent and this client don't accept each other's certificates, and no other agent answered.
-    #[error("can't connect to {address}: {}", with_variables(detail))]
     Refused {
         /// The address of the agent.
         address: String,
@@ -186,27 +257,40 @@ pub enum ConnectError {
     },
 }
 
+impl Diagnose for ConnectError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Config(error) => error.diagnostic(),
+            Self::Unreachable { addresses, detail } => describe_unreachable(addresses, detail),
+            Self::Refused { address, detail } => {
+                text!["can't connect to ", user(address)].because(Diagnostic::new(detail)).with_variables()
+            }
+        }
+    }
+}
+
 fn describe_unreachable(addresses: &[String], detail: &str) -> Diagnostic {
     const LISTED_MAX: usize = 3;
     if let Some(wait) = waiting_for(detail) {
-        return Diagnostic::new(format!("no agent is ready: {wait}"));
+        return text!["no agent is ready"].because(Diagnostic::new(wait));
     }
     let place = match addresses {
         [lan] if lan == THE_LAN => format!("on {THE_LAN}"),
         _ if addresses.len() > LISTED_MAX => {
-            format!("at {} or the {} other addresses", addresses[0], addresses.len() - 1)
+            format!("at {} or the {} other addresses", user(&addresses[0]), addresses.len() - 1)
         }
-        _ => format!("at {}", addresses.join(", ")),
+        _ => format!("at {}", user(addresses.join(", "))),
     };
-    if detail.contains(REJECTED) || matches!(cause_in(detail), Cause::Overloaded | Cause::TooManyConnections)
+    if find_words(detail, REJECTED).is_some()
+        || matches!(cause_in(detail), Cause::Overloaded | Cause::TooManyConnections)
     {
-        return Diagnostic::new(format!("no agent {place} admitted this client")).with_cause(detail);
+        return text!["no agent {place} admitted this client"].with_cause(detail);
     }
-    let silence = Diagnostic::new(format!("no agent answered {place}")).with_cause(detail);
+    let silence = text!["no agent answered {place}"].with_cause(detail);
     if addresses == [THE_LAN] {
         return silence;
     }
-    silence.or_remedy("start an agent there, or check the addresses (ClientBuilder::agents)")
+    silence.or_help(text!["start an agent there, or check the addresses", set_by("ClientBuilder::agents")])
 }
 
 impl ConnectError {

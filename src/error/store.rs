@@ -1,20 +1,19 @@
 //! Errors of write leases from other systems.
 
-use crate::types::Diagnostic;
+use crate::types::{Diagnose, Diagnostic, text};
 use std::time::Duration;
 
 /// Why another system, such as a database, did not grant, renew or release a write lease.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum StoreError {
     /// *No effect*: another writer holds the lease.
-    #[error("another writer holds {lease}; try again later")]
     Held {
         /// The write lease.
         lease: String,
     },
     /// *No effect*: the write lease can't have this ttl.
-    #[error("{lease} can't have a ttl of {ttl:?}; it must be from {min:?} to {max:?}")]
     Ttl {
         /// The write lease.
         lease: String,
@@ -26,7 +25,6 @@ pub enum StoreError {
         max: Duration,
     },
     /// *No effect*: the address or the configuration of the system is invalid.
-    #[error("{lease} has an invalid configuration: {detail}")]
     Configuration {
         /// The write lease.
         lease: String,
@@ -34,7 +32,6 @@ pub enum StoreError {
         detail: String,
     },
     /// *Unknown effect*: the system failed, or didn't answer in time. A lease that was granted expires within its ttl.
-    #[error("{}", Diagnostic::new(format!("could not {action} {lease}: {detail}")).or_remedy("check that the system is running and reachable"))]
     Failed {
         /// The write lease.
         lease: String,
@@ -45,7 +42,6 @@ pub enum StoreError {
     },
     /// The request can't succeed until somebody corrects a setting: a password is wrong, a table or a permission is
     /// missing, or the system isn't set up to keep a lease. *No effect*, unless `has_unknown_effect` is set.
-    #[error("could not {action} {lease}, and trying again won't help: {detail}")]
     #[non_exhaustive]
     Refused {
         /// The write lease.
@@ -57,6 +53,27 @@ pub enum StoreError {
         /// Whether the call may have had an effect, for example because an earlier attempt got no answer.
         has_unknown_effect: bool,
     },
+}
+
+impl Diagnose for StoreError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Held { lease } => text!["another writer holds {lease}"].help("try again later"),
+            Self::Ttl { lease, ttl, min, max } => {
+                text!["{lease} can't have a ttl of {ttl:?}"].help(text!["it must be from {min:?} to {max:?}"])
+            }
+            Self::Configuration { lease, detail } => {
+                text!["{lease} has an invalid configuration"].because(Diagnostic::new(detail))
+            }
+            Self::Failed { lease, action, detail } => text!["could not {action} {lease}"]
+                .because(Diagnostic::new(detail))
+                .or_help("check that the system is running and reachable"),
+            Self::Refused { lease, action, detail, .. } => {
+                text!["could not {action} {lease}, and trying again won't help"]
+                    .because(Diagnostic::new(detail))
+            }
+        }
+    }
 }
 
 impl StoreError {

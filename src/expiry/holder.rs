@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::{
     runtime::injected_bug::injected,
-    types::{AgentName, Diagnostic, Drift, Moment, Name, Token},
+    types::{AgentName, Diagnose, Diagnostic, Drift, Moment, Name, Token, text, user},
 };
 
 /// The holder sends the next renewal `ttl / 3` after it sent the last successful one.
@@ -37,33 +37,20 @@ const LONGEST_PAUSE_DIVISOR: u32 = 6;
 /// Why a lease was lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum LossReason {
     /// No renewal was answered for a whole ttl. The process couldn't reach a majority of the agents (or
     /// another provider of its lease), or it was suspended.
-    #[error(
-        "no renewal was answered within the ttl of {ttl:?}; check that this process was not suspended, and can reach a majority of the agents or the system that granted the lease; then acquire the lease again"
-    )]
     RenewalTimeout {
         /// The ttl of the lease.
         ttl: Duration,
     },
     /// Renewals had stopped, because the program's runtime ran no task for
     /// [`hung_after`](crate::AgentBuilder::hung_after).
-    #[error(
-        "its renewals were stopped, because this program's async runtime had run no task for too long (hung_after, 60 s by default); find the deadlock or the blocking calls in all of its threads, then acquire the lease again"
-    )]
     RuntimeHung,
     /// The cluster (or another provider) rejected a renewal, because the lease had already ended.
-    #[error(
-        "renewal rejected: the lease had already expired, was released elsewhere with its lease id, or the system that granted it has lost its data; acquire the lease again, with a longer ttl if it often expires"
-    )]
     RenewalRejected,
     /// An agent or an operator revoked the lease.
-    #[error(
-        "{} revoked it ({}); ask them before you acquire the lease again",
-        Diagnostic::quote_if_needed(by),
-        Diagnostic::quote_if_needed(reason)
-    )]
     Revoked {
         /// The agent that revoked it.
         by: AgentName,
@@ -71,12 +58,6 @@ pub enum LossReason {
         reason: String,
     },
     /// An agent or an operator revoked the lease in favour of another agent.
-    #[error(
-        "{} transferred it to {} ({}); acquire the lease again to wait for your turn",
-        Diagnostic::quote_if_needed(by),
-        Diagnostic::quote_if_needed(to),
-        Diagnostic::quote_if_needed(reason)
-    )]
     Transferred {
         /// The agent that gets the lease next.
         to: AgentName,
@@ -86,9 +67,6 @@ pub enum LossReason {
         reason: String,
     },
     /// The monotonic clock of this machine went back.
-    #[error(
-        "the monotonic clock of this machine went back from {from:?} to {to:?}, so the deadline of the lease is not reliable; find out what changes the clock, then acquire the lease again"
-    )]
     ClockWentBack {
         /// The latest reading before.
         from: Moment,
@@ -96,24 +74,67 @@ pub enum LossReason {
         to: Moment,
     },
     /// The agent in this process has stopped, so nothing renews its leases.
-    #[error("the agent in this process has stopped; start it again, then acquire the lease again")]
     AgentStopped,
     /// Another cluster has replaced the one that granted the lease. Either the agents have no data directories, and a
     /// majority of them was restarted or lost at once; or their data directories were deleted; or an operator has recovered
     /// the cluster by force.
-    #[error(
-        "the cluster was lost, and another one replaces it: a majority of its agents ended without data directories, its agents started again with empty ones, or it was recovered by force; acquire the lease again"
-    )]
     ClusterLost,
     /// The client in this process was closed, so nothing renews its leases.
-    #[error("the client in this process was closed; connect again, then acquire the lease again")]
     ClientClosed,
     /// The [`Access`](crate::Access) of the lease was closed, which released the lease.
-    #[error("its access was closed; open a new one, then acquire the lease again")]
     AccessClosed,
     /// The holder released the lease.
-    #[error("it was released; acquire the lease again")]
     Released,
+}
+
+impl Diagnose for LossReason {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::RenewalTimeout { ttl } => text!["no renewal was answered within the ttl of {ttl:?}"].help(
+                "check that this process was not suspended, and can reach a majority of the agents or the \
+                 system that granted the lease; then acquire the lease again",
+            ),
+            Self::RuntimeHung => text![
+                "its renewals were stopped, because this program's async runtime had run no task for too \
+                 long (hung_after, 60 s by default)"
+            ]
+            .help(
+                "find the deadlock or the blocking calls in all of its threads, then acquire the lease \
+                 again",
+            ),
+            Self::RenewalRejected => text!["renewal rejected"]
+                .because(
+                    "the lease had already expired, was released elsewhere with its lease id, or the system \
+                     that granted it has lost its data",
+                )
+                .help("acquire the lease again, with a longer ttl if it often expires"),
+            Self::Revoked { by, reason } => text![user(by), " revoked it (", user(reason), ")"]
+                .help("ask them before you acquire the lease again"),
+            Self::Transferred { to, by, reason } => {
+                text![user(by), " transferred it to ", user(to), " (", user(reason), ")"]
+                    .help("acquire the lease again to wait for your turn")
+            }
+            Self::ClockWentBack { from, to } => text![
+                "the monotonic clock of this machine went back from {from:?} to {to:?}, so the deadline of \
+                 the lease is not reliable"
+            ]
+            .help("find out what changes the clock, then acquire the lease again"),
+            Self::AgentStopped => text!["the agent in this process has stopped"]
+                .help("start it again, then acquire the lease again"),
+            Self::ClusterLost => text!["the cluster was lost, and another one replaces it"]
+                .because(
+                    "a majority of its agents ended without data directories, its agents started again with \
+                     empty ones, or it was recovered by force",
+                )
+                .help("acquire the lease again"),
+            Self::ClientClosed => text!["the client in this process was closed"]
+                .help("connect again, then acquire the lease again"),
+            Self::AccessClosed => {
+                text!["its access was closed"].help("open a new one, then acquire the lease again")
+            }
+            Self::Released => text!["it was released"].help("acquire the lease again"),
+        }
+    }
 }
 
 impl LossReason {
@@ -125,7 +146,7 @@ impl LossReason {
 
 /// A lease was lost.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the lease on {name:?} (token {token}) is lost: {reason}")]
+#[error("{}", self.diagnostic())]
 #[non_exhaustive]
 pub struct LeaseLost {
     /// The name of the lease.
@@ -134,6 +155,13 @@ pub struct LeaseLost {
     pub token: Token,
     /// Why it was lost.
     pub reason: LossReason,
+}
+
+impl Diagnose for LeaseLost {
+    fn diagnostic(&self) -> Diagnostic {
+        let Self { name, token, reason } = self;
+        text!["the lease on {name:?} (token {token}) is lost"].because(reason)
+    }
 }
 
 /// The deadline of one lease, by the clock of its holder, and the time of its next renewal.

@@ -65,7 +65,7 @@ pub(super) struct HttpCaller {
 impl HttpCaller {
     /// Checks that the caller may send this request.
     pub(super) fn check(&self, request: &rpc::Request) -> Result<(), Problem> {
-        request.check_permission(&self.rights, self.agent.as_ref()).map_err(Problem::forbidden)
+        request.check_permission(&self.rights, self.agent.as_ref()).map_err(Problem::denied)
     }
 }
 
@@ -141,7 +141,7 @@ impl AccessRules {
                 (rights.ok_or_else(|| Problem::unauthorized(wrong))?, None)
             }
             (_, Some(certified)) => {
-                let rights = certified.rights(permissions).map_err(Problem::forbidden)?;
+                let rights = certified.rights(permissions).map_err(Problem::denied)?;
                 (rights, Some(certified.name.clone()))
             }
             (_, None) if self.protects_reads || has_tokens && !is_read => {
@@ -153,7 +153,7 @@ impl AccessRules {
             (_, None) if !is_read => {
                 return Err(Problem::forbidden(
                     "this agent has no token for HTTP, so it answers only queries; start it with one \
-                     (--http-token-file, HttpApi::token)"
+                     (--http-token-file, HttpApi::token, or serve_http(token=...) in Python)"
                         .to_owned(),
                 ));
             }

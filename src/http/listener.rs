@@ -42,8 +42,9 @@ use crate::{
         open_files::{self, Room},
     },
     types::{
-        Rights, Role,
+        Diagnose, Diagnostic, Rights, Role,
         limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_READ_TIMEOUT},
+        set_by, text, user,
     },
 };
 
@@ -60,11 +61,9 @@ pub(super) struct SpareConnection;
 /// Why the HTTP interface can't listen.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum HttpError {
     /// The port can't be opened.
-    #[error(
-        "can't listen for HTTP on {address}: {source}; check the address, and that no other process uses the port"
-    )]
     Bind {
         /// The address.
         address: String,
@@ -72,21 +71,41 @@ pub enum HttpError {
         source: io::Error,
     },
     /// Other machines can reach the address, and there is no TLS.
-    #[error(
-        "other machines can reach {address}, and the agent has no certificates and no secret; give it the secret that `leasehold secret` makes (AgentBuilder::secret) or certificates (AgentBuilder::tls), listen on 127.0.0.1, or permit plaintext in a fully trusted network"
-    )]
     Plaintext {
         /// The address.
         address: SocketAddr,
     },
     /// Other machines can reach the address without TLS, and there is no token.
-    #[error(
-        "other machines can reach {address}, so HTTP needs a token there; set one, or listen on 127.0.0.1"
-    )]
     NoToken {
         /// The address.
         address: SocketAddr,
     },
+}
+
+impl Diagnose for HttpError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Bind { address, source } => text!["can't listen for HTTP on ", user(address)]
+                .because(text!["{source}"])
+                .help("check the address, and that no other process uses the port"),
+            Self::Plaintext { address } => text![
+                "other machines can reach ",
+                user(address),
+                ", and the agent has no certificates and no secret"
+            ]
+            .help(text![
+                "give it the secret that `leasehold secret` makes",
+                set_by("AgentBuilder::secret"),
+                " or certificates",
+                set_by("AgentBuilder::tls"),
+                ", listen on 127.0.0.1, or permit plaintext in a fully trusted network"
+            ]),
+            Self::NoToken { address } => {
+                text!["other machines can reach ", user(address), ", so HTTP needs a token there"]
+                    .help("set one, or listen on 127.0.0.1")
+            }
+        }
+    }
 }
 
 crate::error::readable_debug!(HttpError);

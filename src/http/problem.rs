@@ -8,7 +8,11 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use crate::{error::ReadError, rpc::RequestError, types::SettingNames};
+use crate::{
+    error::ReadError,
+    rpc::RequestError,
+    types::{Diagnose, SettingNames},
+};
 
 /// The module's documentation describes each problem.
 const DOCUMENTATION: &str = "https://docs.rs/leasehold/latest/leasehold/http/index.html";
@@ -17,6 +21,7 @@ const DOCUMENTATION: &str = "https://docs.rs/leasehold/latest/leasehold/http/ind
 #[derive(Debug)]
 pub(super) struct Problem {
     kind: ProblemKind,
+    /// The caller reads it as it is.
     detail: String,
     /// The present holder, if the name is held.
     holder: Option<Value>,
@@ -85,6 +90,11 @@ impl Problem {
         Self::new(ProblemKind::Forbidden, detail)
     }
 
+    /// The permissions refuse the caller, with the line that a client would get over the wire.
+    pub(super) fn denied(denial: impl AsRef<str>) -> Self {
+        Self::forbidden(SettingNames::Flags.translate(denial.as_ref()))
+    }
+
     pub(super) fn not_found(detail: &str) -> Self {
         Self::new(ProblemKind::NotFound, detail)
     }
@@ -142,21 +152,23 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
+        let detail = SettingNames::Flags.translate(&error.to_string());
         match error {
-            RequestError::NotLeader { .. } | RequestError::Unavailable(_) => Self::unavailable(error),
-            RequestError::Refused(detail) => Self::refused(detail),
-            RequestError::Unknown(detail) => Self::unknown(detail),
-            RequestError::Stopped(detail) => Self::unknown(format!("this agent has stopped: {detail}")),
+            RequestError::NotLeader { .. } | RequestError::Unavailable(_) => Self::unavailable(detail),
+            RequestError::Refused(_) => Self::refused(detail),
+            RequestError::Unknown(_) => Self::unknown(detail),
+            RequestError::Stopped(_) => Self::unknown(format!("this agent has stopped: {detail}")),
         }
     }
 }
 
 impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
+        let detail = error.diagnostic().with_names(SettingNames::Flags);
         match error {
-            ReadError::Name(error) => Self::invalid(error),
-            ReadError::Refused { detail } => Self::refused(detail),
-            ReadError::Unavailable { .. } | ReadError::Stopped { .. } => Self::unavailable(error),
+            ReadError::Name(_) => Self::invalid(detail),
+            ReadError::Refused { .. } => Self::refused(detail),
+            ReadError::Unavailable { .. } | ReadError::Stopped { .. } => Self::unavailable(detail),
         }
     }
 }
@@ -168,7 +180,7 @@ impl IntoResponse for Problem {
             "type": format!("{DOCUMENTATION}#{name}"),
             "title": title,
             "status": status.as_u16(),
-            "detail": SettingNames::Flags.translate(&self.detail),
+            "detail": self.detail,
             "effect": if self.kind == ProblemKind::Unknown { "unknown" } else { "none" },
         });
         if let Some(holder) = self.holder {

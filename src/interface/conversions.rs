@@ -1,6 +1,12 @@
 //! Lets `?` convert the errors to [`Error`] that `src/lease/error.rs` must not import.
 
-use crate::{error::StartError, lease::Error, storage::StorageError, transport::BindError};
+use crate::{
+    error::StartError,
+    lease::Error,
+    storage::StorageError,
+    transport::BindError,
+    types::{Diagnose, Diagnostic},
+};
 
 /// An agent that can't listen doesn't start.
 impl From<BindError> for Error {
@@ -27,6 +33,24 @@ macro_rules! convert_to_other {
 }
 
 convert_to_other!(crate::error::InitError);
+
+/// An error of this library keeps its parts in a box. The text of any other error is a single part.
+impl Diagnose for dyn std::error::Error + Send + Sync {
+    fn diagnostic(&self) -> Diagnostic {
+        let known = [
+            self.downcast_ref().map(Error::diagnostic),
+            self.downcast_ref().map(crate::error::InitError::diagnostic),
+            self.downcast_ref().map(crate::test_cluster::TestClusterError::diagnostic),
+            #[cfg(feature = "http")]
+            self.downcast_ref().map(crate::http::HttpError::diagnostic),
+            #[cfg(feature = "tls")]
+            self.downcast_ref().map(crate::local::LocalError::diagnostic),
+            #[cfg(feature = "tls")]
+            self.downcast_ref().map(crate::local::PerHostError::diagnostic),
+        ];
+        known.into_iter().flatten().next().unwrap_or_else(|| self.to_string().diagnostic())
+    }
+}
 
 #[cfg(feature = "http")]
 mod http {
@@ -59,10 +83,18 @@ mod chaos {
         chaos::{ClientTaskEnded, Failure, SimError, SimErrorKind},
         error::never_retryable,
         lease::Error,
+        types::{Diagnose, Diagnostic},
     };
 
     never_retryable!("the same seed gives the same result": ClientTaskEnded, Failure, SimError, SimErrorKind);
     convert_to_other!(ClientTaskEnded, Failure, SimError, SimErrorKind);
+
+    /// Its text is a report with several lines.
+    impl Diagnose for SimError {
+        fn diagnostic(&self) -> Diagnostic {
+            self.to_string().diagnostic()
+        }
+    }
 
     /// A checked run returns its failure in a box.
     impl From<Box<Failure>> for Error {

@@ -20,7 +20,7 @@ use crate::{
     rpc::{Cause, Detail, Request, RequestError, Response, words::CHECK_THE_MAJORITY},
     runtime::{self, BoxFuture, Either},
     state_machine::Acquire,
-    types::{Deadline, Diagnostic, Moment, backoff, floor_ms, round_to_ms},
+    types::{Deadline, Diagnostic, Moment, backoff, floor_ms, round_to_ms, text, user},
 };
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
@@ -175,8 +175,10 @@ impl<'a> Attempts<'a> {
     fn timeout_error(&self, asked: &str, addresses: &[String]) -> RequestError {
         let last_failure = self.last_failure.clone().unwrap_or_else(|| "there was no agent to ask".into());
         let verb = if self.has_heard_of_no_majority { "reached a majority" } else { "answered" };
-        let mut text = Diagnostic::new(format!("{asked} {verb} within {:?}", round_to_ms(self.timeout)));
-        text.details.extend((!addresses.is_empty()).then(|| format!("asked: {}", addresses.join(", "))));
+        let mut text = Diagnostic::of(format!("{asked} {verb} within {:?}", round_to_ms(self.timeout)));
+        if !addresses.is_empty() {
+            text = text.detail(text!["asked: ", user(addresses.join(", "))]);
+        }
         let text = text.with_cause(&last_failure);
         let detail = match last_failure.cause {
             // A failure that has a remedy is no sign of a missing majority.

@@ -12,7 +12,7 @@ use crate::{
     },
     expiry::holder::{LeaseLost, LossReason},
     state_machine::TransferTo,
-    types::{Diagnostic, DriftError, IdError, Name, NameError, RoleError, SetError},
+    types::{Diagnose, Diagnostic, DriftError, IdError, Name, NameError, RoleError, SetError, text, user},
 };
 
 /// A result with this library's [`Error`].
@@ -21,6 +21,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Any error of this library. Each kind of call has its own error type, and `?` converts it to this one.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum Error {
     /// An agent did not start.
     #[error(transparent)]
@@ -68,7 +69,6 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The lease id of a write guard belongs to another provider. *No effect.*
-    #[error("this provider can't use the lease id of the guard: {detail}")]
     ForeignGuard {
         /// The error in the lease id.
         detail: String,
@@ -78,7 +78,6 @@ pub enum Error {
     #[error(transparent)]
     Provider(Box<dyn std::error::Error + Send + Sync>),
     /// This build doesn't contain this kind of write lease. *No effect.*
-    #[error("{what} is not available in this build of leasehold; {remedy}")]
     Unavailable {
         /// The missing feature.
         what: String,
@@ -121,6 +120,45 @@ pub enum Error {
     /// A worker did not join its group of shards, or has left it.
     #[error(transparent)]
     Shard(#[from] ShardError),
+}
+
+impl Diagnose for Error {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Start(error) => error.diagnostic(),
+            Self::Acquire(error) => error.diagnostic(),
+            Self::Renew(error) => error.diagnostic(),
+            Self::Release(error) => error.diagnostic(),
+            Self::Transfer(error) => error.diagnostic(),
+            Self::Revoke(error) => error.diagnostic(),
+            Self::Member(error) => error.diagnostic(),
+            Self::Recover(error) => error.diagnostic(),
+            Self::Read(error) => error.diagnostic(),
+            Self::Connect(error) => error.diagnostic(),
+            Self::Name(error) => error.diagnostic(),
+            Self::Lost(error) => error.diagnostic(),
+            Self::Fence(error) => error.diagnostic(),
+            Self::Access(error) => error.diagnostic(),
+            Self::Store(error) => error.diagnostic(),
+            Self::ForeignGuard { detail } => {
+                text!["this provider can't use the lease id of the guard"].because(detail)
+            }
+            Self::Provider(error) => error.diagnostic(),
+            Self::Unavailable { what, remedy } => {
+                text!["{what} is not available in this build of leasehold"].help(text!["{remedy}"])
+            }
+            Self::Config(error) => error.diagnostic(),
+            Self::Tls(error) => error.diagnostic(),
+            Self::Ttl(error) => error.diagnostic(),
+            Self::Drift(error) => error.diagnostic(),
+            Self::Id(error) => error.diagnostic(),
+            Self::Role(error) => error.diagnostic(),
+            Self::Codec(error) => error.diagnostic(),
+            Self::LossReason(error) => error.diagnostic(),
+            Self::Other { error, .. } => error.diagnostic(),
+            Self::Shard(error) => error.diagnostic(),
+        }
+    }
 }
 
 crate::error::readable_debug!(Error);
@@ -261,12 +299,10 @@ impl From<Box<dyn std::error::Error + Send + Sync>> for Error {
 /// Why a lease was not transferred. Each variant says who holds the name.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum TransferError {
     /// *No effect*: the chosen agent doesn't wait for the name. The error contains the lease, which is still
     /// valid.
-    #[error(
-        "can't transfer the lease on {name:?} to {to}, which doesn't wait for it | the lease is still valid; keep it, release it, or let the other agent acquire the name first"
-    )]
     NoSuchWaiter {
         /// The name.
         name: Name,
@@ -280,7 +316,6 @@ pub enum TransferError {
     Lost(#[from] LeaseLost),
     /// *Unknown effect*: the lease may have been transferred. The caller doesn't hold it any more. If it was
     /// not transferred, it expires within its ttl.
-    #[error("{}", Diagnostic::new(format!("it is unknown whether the lease on {name:?} was transferred: {detail}")).with_cause(format!("if not, the name is free within {ttl:?} at the latest")))]
     Unknown {
         /// The name.
         name: Name,
@@ -291,9 +326,6 @@ pub enum TransferError {
     },
     /// The agent has stopped, and the caller doesn't hold the lease any more. If it stopped during this call,
     /// the lease may have been transferred.
-    #[error(
-        "the lease on {name:?} was not transferred, because the agent has stopped ({detail}); start it again"
-    )]
     Stopped {
         /// The name.
         name: Name,
@@ -301,13 +333,39 @@ pub enum TransferError {
         detail: String,
     },
     /// *No effect*: a lease on several names or a subtree can't be transferred. It is still valid.
-    #[error("can't transfer the lease on {name:?}: {}", SetError::TRANSFER)]
     Set {
         /// Its first name.
         name: Name,
         /// The lease. Dropping it releases it. `None` after [`Lease::transfer_shared`], whose caller still has it.
         lease: Option<Box<Lease>>,
     },
+}
+
+impl Diagnose for TransferError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::NoSuchWaiter { name, to, .. } => {
+                text!["can't transfer the lease on {name:?} to ", user(to), ", which doesn't wait for it"]
+                    .detail("the lease is still valid")
+                    .help("keep it, release it, or let the other agent acquire the name first")
+            }
+            Self::Lost(error) => error.diagnostic(),
+            Self::Unknown { name, ttl, detail } => {
+                text!["it is unknown whether the lease on {name:?} was transferred"]
+                    .because(Diagnostic::new(detail))
+                    .detail(text!["if not, the name is free within {ttl:?} at the latest"])
+            }
+            Self::Stopped { name, detail } => text![
+                "the lease on {name:?} was not transferred, because the agent has stopped (",
+                Diagnostic::unsplit(detail),
+                ")"
+            ]
+            .help("start it again"),
+            Self::Set { name, .. } => {
+                text!["can't transfer the lease on {name:?}"].because(SetError::TRANSFER)
+            }
+        }
+    }
 }
 
 crate::error::readable_debug!(TransferError);

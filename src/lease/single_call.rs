@@ -14,7 +14,7 @@ use crate::{
     rpc::{Call, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime::{self, clock::Clock},
     transport::{CallError, ConnectionClass, Payload, Peer, Transport},
-    types::ClusterId,
+    types::{ClusterId, user},
 };
 
 /// This fraction of an attempt's time is reserved for the way of the response.
@@ -90,20 +90,21 @@ pub(crate) async fn try_ask_once(
         Ok(payload) => match codec::decode(&payload) {
             // The asked agent has stopped, not this one. It may have forwarded the request before.
             Ok(Response::Failed(RequestError::Stopped(detail))) => {
-                RequestError::Unknown(format!("the agent at {address} has stopped: {detail}").into())
+                RequestError::Unknown(format!("the agent at {} has stopped: {detail}", user(address)).into())
             }
             Ok(response) => return Ok(response),
-            Err(error) => {
-                RequestError::Unknown(format!("the response from {address} can't be decoded: {error}").into())
-            }
+            Err(error) => RequestError::Unknown(
+                format!("the response from {} can't be decoded: {error}", user(address)).into(),
+            ),
         },
         Err(CallError::Refused { .. }) if is_too_old.load(Ordering::Relaxed) => {
             RequestError::Refused(format!(
-                "this request needs format version {needed}, and the agent at {address} has an older release; upgrade every agent, and check with `leasehold status`"
+                "this request needs format version {needed}, and the agent at {} has an older release; upgrade every agent, and check with `leasehold status`",
+                user(address)
             ))
         }
         Err(CallError::Refused { refusal, .. }) if refusal.code != code::NOT_SERVING => {
-            RequestError::Refused(format!("the agent at {address} {refusal}"))
+            RequestError::Refused(format!("the agent at {} {refusal}", user(address)))
         }
         Err(error) => return Err(error),
     };

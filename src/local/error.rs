@@ -2,14 +2,18 @@
 
 use std::path::PathBuf;
 
-use crate::{error::ConnectError, lease::Error, types::Diagnostic};
+use crate::{
+    error::ConnectError,
+    lease::Error,
+    types::{Diagnose, Diagnostic, text, user},
+};
 
 /// Why a client did not connect to the local cluster. *No effect* on leases.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum LocalError {
     /// The directory can't be used, or another user could use it.
-    #[error("can't use {} for the local cluster: {detail}", Diagnostic::quote_if_needed(path.display()))]
     #[non_exhaustive]
     Directory {
         /// The directory.
@@ -18,17 +22,12 @@ pub enum LocalError {
         detail: String,
     },
     /// The data was deleted, and programs that may hold its leases still run.
-    #[error(
-        "the local cluster in {} was deleted while programs use it, and they may hold leases; try again when they have ended",
-        Diagnostic::quote_if_needed(path.display())
-    )]
     #[non_exhaustive]
     Deleted {
         /// The directory.
         path: PathBuf,
     },
     /// The agent did not start, or has failed.
-    #[error("the agent of the local cluster in {} doesn't run: {detail}", Diagnostic::quote_if_needed(path.display()))]
     #[non_exhaustive]
     Agent {
         /// The directory.
@@ -37,20 +36,12 @@ pub enum LocalError {
         detail: String,
     },
     /// A process runs the agent, and doesn't answer.
-    #[error(
-        "the agent of the local cluster in {} doesn't answer; if the process that has the file `server.lock` there open is suspended, resume or end it; in a sandbox, check that the loopback interface is up",
-        Diagnostic::quote_if_needed(path.display())
-    )]
     #[non_exhaustive]
     NoAnswer {
         /// The directory.
         path: PathBuf,
     },
     /// The agent runs in another network, such as that of a sandbox, and is in use there.
-    #[error(
-        "the agent of the local cluster in {} runs in another network, such as that of a sandbox, and can't be reached from here; try again when the programs there have ended, or let all of them share one network",
-        Diagnostic::quote_if_needed(path.display())
-    )]
     #[non_exhaustive]
     OtherNetwork {
         /// The directory.
@@ -60,8 +51,43 @@ pub enum LocalError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// This operating system has no local cluster.
-    #[error("the local cluster needs Linux or macOS; start an agent, and connect to its address")]
     Unsupported,
+}
+
+impl Diagnose for LocalError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Directory { path, detail } => {
+                text!["can't use ", user(path.display()), " for the local cluster"]
+                    .because(Diagnostic::new(detail))
+            }
+            Self::Deleted { path } => text![
+                "the local cluster in ",
+                user(path.display()),
+                " was deleted while programs use it, and they may hold leases"
+            ]
+            .help("try again when they have ended"),
+            Self::Agent { path, detail } => {
+                text!["the agent of the local cluster in ", user(path.display()), " doesn't run"]
+                    .because(Diagnostic::new(detail))
+            }
+            Self::NoAnswer { path } => {
+                text!["the agent of the local cluster in ", user(path.display()), " doesn't answer"].help(
+                    "if the process that has the file `server.lock` there open is suspended, resume or end \
+                     it; in a sandbox, check that the loopback interface is up",
+                )
+            }
+            Self::OtherNetwork { path } => text![
+                "the agent of the local cluster in ",
+                user(path.display()),
+                " runs in another network, such as that of a sandbox, and can't be reached from here"
+            ]
+            .help("try again when the programs there have ended, or let all of them share one network"),
+            Self::Connect(error) => error.diagnostic(),
+            Self::Unsupported => text!["the local cluster needs Linux or macOS"]
+                .help("start an agent, and connect to its address"),
+        }
+    }
 }
 
 crate::error::readable_debug!(LocalError);

@@ -10,6 +10,7 @@ use crate::{
     error::ConnectError,
     lease::Error,
     runtime::{self, BoxFuture},
+    types::{Diagnose, Diagnostic, text, user},
 };
 
 /// Connects to this host's agent of a [fleet](crate::operations::cluster), and starts it if it doesn't run. For servers with several
@@ -124,35 +125,47 @@ impl fmt::Debug for PerHost {
 /// Why a client did not connect to the agent of its host. *No effect* on leases.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum PerHostError {
     /// The agent did not start.
-    #[error("the agent of this host doesn't run: {detail}")]
     #[non_exhaustive]
     Agent {
         /// The reason.
         detail: String,
     },
     /// The agent runs with other settings, and has clients.
-    #[error(
-        "the agent of this host has other clients, and runs with another {}; give all processes the same settings, or end those first",
-        variables.join(", ")
-    )]
     #[non_exhaustive]
     OtherSettings {
         /// The variables that differ.
         variables: Vec<String>,
     },
     /// A process runs the agent, and doesn't answer.
-    #[error(
-        "the agent of this host doesn't answer; if the process `leasehold host-agent` is suspended, resume or end it"
-    )]
     NoAnswer,
     /// The client's settings are wrong, or the agent refuses them.
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// This operating system has no such agent.
-    #[error("an agent for each host needs Linux or macOS; start an agent, and connect to its address")]
     Unsupported,
+}
+
+impl Diagnose for PerHostError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Agent { detail } => {
+                text!["the agent of this host doesn't run"].because(Diagnostic::new(detail))
+            }
+            Self::OtherSettings { variables } => text![
+                "the agent of this host has other clients, and runs with another ",
+                user(variables.join(", "))
+            ]
+            .help("give all processes the same settings, or end those first"),
+            Self::NoAnswer => text!["the agent of this host doesn't answer"]
+                .help("if the process `leasehold host-agent` is suspended, resume or end it"),
+            Self::Connect(error) => error.diagnostic(),
+            Self::Unsupported => text!["an agent for each host needs Linux or macOS"]
+                .help("start an agent, and connect to its address"),
+        }
+    }
 }
 
 crate::error::readable_debug!(PerHostError);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use crate::{
     config::Quotas,
     state_machine::{Acquire, LeaseIdState, LeaseTable},
-    types::{AgentName, limits::METADATA_BYTES_MAX},
+    types::{AgentName, limits::METADATA_BYTES_MAX, user},
 };
 
 /// The number of names in the acquires without a response, for each agent. The lease table counts the others.
@@ -58,7 +58,8 @@ impl PendingAcquires {
         let of_agent = in_table + self.by_agent.get(agent).unwrap_or(&0);
         if of_agent + names > quotas.leases_per_agent {
             return Err(format!(
-                "{agent} has {of_agent} leases and waiters, and the quota `leases_per_agent` is {}; {}",
+                "{} has {of_agent} leases and waiters, and the quota `leases_per_agent` is {}; {}",
+                user(agent),
                 quotas.leases_per_agent,
                 advice()
             ));

@@ -2,8 +2,8 @@
 //! and those over HTTP.
 
 use super::{BatchedRequest, Filter, Request};
-use crate::state_machine::Acquire;
 use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights, Role};
+use crate::{state_machine::Acquire, types::user};
 
 impl Request {
     /// Checks that the caller's rights allow this request, and the agent name in it. `agent` is the caller's own name, or
@@ -14,7 +14,7 @@ impl Request {
     pub(crate) fn check_permission(&self, rights: &Rights, agent: Option<&AgentName>) -> Result<(), String> {
         let required = self.required_role();
         let caller = || match agent {
-            Some(agent) => format!("the {} {agent}", rights.role),
+            Some(agent) => format!("the {} {}", rights.role, user(agent)),
             None => "this token".to_owned(),
         };
         if !rights.role.covers(required) {
@@ -32,7 +32,7 @@ impl Request {
         if let (Some(agent), Some(claimed)) = (agent, self.claimed_name())
             && agent != claimed
         {
-            return Err(format!("{agent} may not send requests in the name of {claimed}"));
+            return Err(format!("{} may not send requests in the name of {}", user(agent), user(claimed)));
         }
         let allowed = match (self, self.lease_use()) {
             (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
@@ -54,7 +54,7 @@ impl Request {
             requests.retain(|request| {
                 count += 1;
                 let Err(denial) = request.check_permission(rights, agent) else { return true };
-                denied.push((count - 1, format!("the {} {agent} {denial}", rights.role)));
+                denied.push((count - 1, format!("the {} {} {denial}", rights.role, user(agent))));
                 false
             });
         }
@@ -112,7 +112,7 @@ impl BatchedRequest {
     fn check_permission(&self, rights: &Rights, agent: &AgentName) -> Result<(), String> {
         let Self::Acquire(acquire) = self else { return Ok(()) };
         if *agent != acquire.owner.agent {
-            return Err(format!("may not send requests in the name of {}", acquire.owner.agent));
+            return Err(format!("may not send requests in the name of {}", user(&acquire.owner.agent)));
         }
         if !Self::fits(acquire.set.as_ref(), &acquire.metadata) {
             return Err("may not send a set or large metadata in a batch".to_owned());
@@ -125,7 +125,10 @@ impl Rights {
     /// The error follows the words for the caller.
     fn check_scope(&self, lease_use: LeaseUse, scope: LeaseScope<'_>) -> Result<(), String> {
         self.check_leases(lease_use, scope).map_err(|permitted| {
-            format!("may not {lease_use} {scope}; its permissions for that (AgentBuilder::permissions): {permitted}")
+            format!(
+                "may not {lease_use} {scope}; its permissions for that (AgentBuilder::permissions): {}",
+                user(permitted)
+            )
         })
     }
 

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::round_to_ms;
+use crate::types::{round_to_ms, user};
 
 /// A disk, a link or a name lookup that is slow. The cluster goes on with it, as far as a majority works. Its text names the part,
 /// the delay, and what to do.
@@ -108,25 +108,42 @@ impl fmt::Display for Slowdown {
         let delay = round_to_ms(self.delay().unwrap_or_default());
         match self {
             Self::Disk { agent, hangs: true, .. } => {
-                write!(f, "the disk of {agent} hangs: no write has ended for {delay:?}; check or replace it")
+                write!(
+                    f,
+                    "the disk of {} hangs: no write has ended for {delay:?}; check or replace it",
+                    user(agent)
+                )
             }
             Self::Disk { agent, .. } => {
-                write!(f, "the disk of {agent} is slow: a write takes {delay:?}; check what else uses it")
+                write!(
+                    f,
+                    "the disk of {} is slow: a write takes {delay:?}; check what else uses it",
+                    user(agent)
+                )
             }
             Self::Link { agent, peer, .. } => {
                 write!(
                     f,
-                    "the link between {agent} and {peer} is slow: a round trip takes {delay:?}; check the network, and the load of both"
+                    "the link between {} and {} is slow: a round trip takes {delay:?}; check the network, and the load of both",
+                    user(agent),
+                    user(peer)
                 )
             }
             Self::CutLink { agent, peer, relay } => {
                 write!(
                     f,
-                    "the link between {agent} and {peer} is cut or much too slow, so {relay} relays; check routes and firewalls"
+                    "the link between {} and {} is cut or much too slow, so {} relays; check routes and firewalls",
+                    user(agent),
+                    user(peer),
+                    user(relay)
                 )
             }
             Self::Lookup { agent, name, .. } => {
-                write!(f, "the DNS lookup of {name} takes {delay:?} at {agent}; check its name servers")
+                write!(
+                    f,
+                    "the DNS lookup of {name} takes {delay:?} at {}; check its name servers",
+                    user(agent)
+                )
             }
         }
     }

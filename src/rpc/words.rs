@@ -1,10 +1,13 @@
-//! The one place that searches the text of an error. It serves the types that older releases have fixed, which have only a text:
+//! The words by which the text of an error shows its cause. They serve the types that older releases have fixed, which have only a text:
 //!
 //! - Their answers on the wire have no [`Cause`]. And they search the answers of this release, so these words must stay.
 //! - Programs match variants such as `Stopped { detail }`, and a released variant can't get another field.
 
 use super::Cause;
-use crate::transport::error::{BUSY, TOO_MANY_CONNECTIONS};
+use crate::{
+    transport::error::{BUSY, TOO_MANY_CONNECTIONS},
+    types::find_words,
+};
 
 /// The words of [`Cause::NoMajority`].
 pub(crate) const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
@@ -26,12 +29,15 @@ pub(crate) fn cause_in(text: &str) -> Cause {
         (Cause::NoMajority, CHECK_THE_MAJORITY),
         (Cause::Certificate, "no TLS connection: "),
     ];
-    words.into_iter().find(|(_, words)| text.contains(words)).map_or(Cause::Other, |(cause, _)| cause)
+    words
+        .into_iter()
+        .find(|(_, words)| find_words(text, words).is_some())
+        .map_or(Cause::Other, |(cause, _)| cause)
 }
 
 /// What an agent waits for, if this text has its refusal.
 pub(crate) fn waiting_for(text: &str) -> Option<&str> {
-    text.split_once(STILL_STARTING).map(|(_, wait)| wait)
+    find_words(text, STILL_STARTING).map(|at| &text[at + STILL_STARTING.len()..])
 }
 
 /// The detail of an error, if nothing was sent because the agent or client had stopped for this reason.
@@ -41,5 +47,5 @@ pub(crate) fn stopped_before(reason: &str) -> String {
 
 /// Whether [`stopped_before`] has made this detail. Otherwise the stop has interrupted the call.
 pub(crate) fn was_stopped_before(detail: &str) -> bool {
-    detail.contains(NO_EFFECT)
+    find_words(detail, NO_EFFECT).is_some()
 }

@@ -208,7 +208,8 @@ pub struct RunInfo {
 
 impl fmt::Display for RunInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (agent, started) = (&self.agent, self.started.format("%Y-%m-%dT%H:%M:%SZ"));
+        let agent = Diagnostic::quote_if_needed(&self.agent);
+        let started = self.started.format("%Y-%m-%dT%H:%M:%SZ");
         match (self.duration, self.exit_code) {
             (None, _) => write!(f, "has been running on {agent} since {started}"),
             (Some(duration), Some(0)) => write!(f, "ran on {agent} at {started} for {duration:?}"),

@@ -10,16 +10,17 @@ use std::{
 };
 
 use super::{data_dir::IDENTITY, format_3::FORMAT_3};
-use crate::{codec::newest_version, types::NodeId};
+use crate::{
+    codec::newest_version,
+    types::{Diagnose, Diagnostic, NodeId, text},
+};
 
 /// A data directory that can't be used.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum StorageError {
     /// The directory has files, but no file `identity`: no agent created it.
-    #[error(
-        "{path:?} is not an agent's data directory: it contains {found} and no file \"identity\"; check the path: the data directory may be one inside of it; a new member needs an empty directory, also if this one was an agent's and has lost that file"
-    )]
     NotADataDir {
         /// The directory.
         path: PathBuf,
@@ -28,17 +29,11 @@ pub enum StorageError {
     },
     /// Another agent uses the directory. Or it has stopped, and its process still runs with a lease that was left to expire, or with a
     /// write that hangs.
-    #[error(
-        "another agent is running on {path:?}: it has locked the file \"lock\" there; stop that agent, or give this one its own directory"
-    )]
     Locked {
         /// The directory.
         path: PathBuf,
     },
     /// A file in the directory is damaged.
-    #[error(
-        "{path:?} is damaged: {detail} | an agent can't keep its member id after losing data; move the data directory away and start the agent with an empty one, as a new member, while a majority of the voters runs"
-    )]
     Corrupted {
         /// The file or directory.
         path: PathBuf,
@@ -46,9 +41,6 @@ pub enum StorageError {
         detail: String,
     },
     /// A file or directory that must exist is missing.
-    #[error(
-        "{path:?} is missing: {detail}; put it back, or move the data directory away and start the agent with an empty one, as a new member, while a majority of the voters runs"
-    )]
     Missing {
         /// The file or directory.
         path: PathBuf,
@@ -56,7 +48,6 @@ pub enum StorageError {
         detail: String,
     },
     /// A file has a format that this program can't read. [`migrate`](crate::migrate) converts a directory of format 3.
-    #[error("{path:?} has format version {found}, {}", format_remedy(path, *found, *supported))]
     FormatVersion {
         /// The file.
         path: PathBuf,
@@ -66,9 +57,6 @@ pub enum StorageError {
         supported: u8,
     },
     /// The directory belongs to another member than the one whose identity is to be saved.
-    #[error(
-        "{path:?} belongs to member {stored}, not to member {given}; a directory keeps its member id, so give this agent another directory"
-    )]
     OtherMember {
         /// The identity file.
         path: PathBuf,
@@ -78,9 +66,6 @@ pub enum StorageError {
         given: NodeId,
     },
     /// The operating system reported an error.
-    #[error(
-        "cannot {operation} {path:?}: {source}; check that the path is right, that this user may write there, and that the disk is healthy and not full"
-    )]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -91,18 +76,58 @@ pub enum StorageError {
     },
 }
 
-fn format_remedy(path: &Path, found: u8, supported: u8) -> String {
+impl Diagnose for StorageError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::NotADataDir { path, found } => text!["{path:?} is not an agent's data directory"]
+                .because(text!["it contains {found} and no file \"identity\""])
+                .help(
+                    "check the path: the data directory may be one inside of it; a new member needs an \
+                     empty directory, also if this one was an agent's and has lost that file",
+                ),
+            Self::Locked { path } => text!["another agent is running on {path:?}"]
+                .because("it has locked the file \"lock\" there")
+                .help("stop that agent, or give this one its own directory"),
+            Self::Corrupted { path, detail } => text!["{path:?} is damaged"]
+                .because(detail)
+                .detail("an agent can't keep its member id after losing data")
+                .help(
+                    "move the data directory away and start the agent with an empty one, as a new member, \
+                     while a majority of the voters runs",
+                ),
+            Self::Missing { path, detail } => text!["{path:?} is missing"].because(detail).help(
+                "put it back, or move the data directory away and start the agent with an empty one, as a \
+                 new member, while a majority of the voters runs",
+            ),
+            Self::FormatVersion { path, found, supported } => {
+                text!["{path:?} has format version {found}, ", format_remedy(path, *found, *supported)]
+            }
+            Self::OtherMember { path, stored, given } => {
+                text!["{path:?} belongs to member {stored}, not to member {given}"]
+                    .help("a directory keeps its member id, so give this agent another directory")
+            }
+            Self::Io { path, operation, source } => {
+                text!["cannot {operation} {path:?}"].because(text!["{source}"]).help(
+                    "check that the path is right, that this user may write there, and that the disk is \
+                     healthy and not full",
+                )
+            }
+        }
+    }
+}
+
+fn format_remedy(path: &Path, found: u8, supported: u8) -> Diagnostic {
     match path.parent().filter(|_| found == FORMAT_3 && path.ends_with(IDENTITY)) {
-        Some(dir) => format!(
-            "which this program must convert first; stop all agents of the cluster, and run `leasehold migrate --data-dir {dir:?}` for each of them (in a program, call `leasehold::migrate`)"
-        ),
-        None if crate::codec::is_retired(found) => format!(
-            "which is older than release 0.1.0; this program reads version {supported}, and `leasehold migrate` converts only a \
-             whole data directory of format 3"
-        ),
-        None => format!(
-            "this program reads version {supported}; use the program version that wrote it, or upgrade this one"
-        ),
+        Some(dir) => text!["which this program must convert first"].help(text![
+            "stop all agents of the cluster, and run `leasehold migrate --data-dir {dir:?}` for each of \
+             them (in a program, call `leasehold::migrate`)"
+        ]),
+        None if crate::codec::is_retired(found) => text!["which is older than release 0.1.0"].help(text![
+            "this program reads version {supported}, and `leasehold migrate` converts only a whole data \
+             directory of format 3"
+        ]),
+        None => text!["this program reads version {supported}"]
+            .help("use the program version that wrote it, or upgrade this one"),
     }
 }
 

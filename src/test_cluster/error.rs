@@ -3,22 +3,21 @@
 use crate::{
     error::{ConnectError, StartError},
     lease::Error,
-    types::limits::FOUNDERS_MAX,
+    types::{Diagnose, Diagnostic, limits::FOUNDERS_MAX, text},
 };
 
 /// Why a call of a [`TestCluster`](super::TestCluster) has failed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum TestClusterError {
     /// A cluster can't have this number of agents.
-    #[error("a test cluster can't have {size} agents; choose 1 to {FOUNDERS_MAX}")]
     #[non_exhaustive]
     Size {
         /// The number that was asked for.
         size: usize,
     },
     /// The index is too large.
-    #[error("the test cluster has no agent {index}; its {size} agents are numbered from 0")]
     #[non_exhaustive]
     NoSuchAgent {
         /// The index.
@@ -27,28 +26,24 @@ pub enum TestClusterError {
         size: usize,
     },
     /// Both ends of a link are the same agent.
-    #[error("agent {index} has no link to itself; name two different agents")]
     #[non_exhaustive]
     NoSuchLink {
         /// The index.
         index: usize,
     },
     /// The system has no free port, too few open files, or no temporary directory.
-    #[error("can't prepare a test cluster: {detail}")]
     #[non_exhaustive]
     Setup {
         /// What is missing, and the system's error.
         detail: String,
     },
     /// No agent leads.
-    #[error("the test cluster has no leader: {detail}")]
     #[non_exhaustive]
     NoLeader {
         /// The reason.
         detail: String,
     },
     /// The cluster was shut down.
-    #[error("the test cluster was shut down; start a new one")]
     ShutDown,
     /// An agent did not start.
     #[error(transparent)]
@@ -56,6 +51,28 @@ pub enum TestClusterError {
     /// A client did not connect.
     #[error(transparent)]
     Connect(#[from] ConnectError),
+}
+
+impl Diagnose for TestClusterError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Size { size } => {
+                text!["a test cluster can't have {size} agents"].help(text!["choose 1 to {FOUNDERS_MAX}"])
+            }
+            Self::NoSuchAgent { index, size } => text!["the test cluster has no agent {index}"]
+                .help(text!["its {size} agents are numbered from 0"]),
+            Self::NoSuchLink { index } => {
+                text!["agent {index} has no link to itself"].help("name two different agents")
+            }
+            Self::Setup { detail } => text!["can't prepare a test cluster"].because(Diagnostic::new(detail)),
+            Self::NoLeader { detail } => {
+                text!["the test cluster has no leader"].because(Diagnostic::new(detail))
+            }
+            Self::ShutDown => text!["the test cluster was shut down"].help("start a new one"),
+            Self::Start(error) => error.diagnostic(),
+            Self::Connect(error) => error.diagnostic(),
+        }
+    }
 }
 
 crate::error::readable_debug!(TestClusterError);

@@ -4,8 +4,9 @@ use std::{io, net::IpAddr, time::Duration};
 
 use super::frame_codec::REQUEST_BYTES_MAX;
 use crate::types::{
-    ClusterId, NodeId,
+    ClusterId, Diagnose, Diagnostic, NodeId,
     limits::{REFUSAL_TEXT_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX},
+    set_by, setting, text, user,
 };
 
 /// Older releases search the texts of errors for these words, so they must stay.
@@ -52,21 +53,21 @@ impl RequestRefusal {
 pub(crate) enum CallError {
     /// The request had *no effect*: no byte of it was sent, or the peer says that it didn't run it. It is safe to call
     /// again.
-    #[error("nothing was sent to {address}: {reason}")]
+    #[error("nothing was sent to {}: {reason}", user(address))]
     NotSent {
         /// The peer's address.
         address: String,
         reason: NotSentReason,
     },
     /// It is *unknown* whether the request had an effect. It may still have one.
-    #[error("no response from {address}: {reason}")]
+    #[error("no response from {}: {reason}", user(address))]
     Unknown {
         /// The peer's address.
         address: String,
         reason: NoResponseReason,
     },
     /// The peer's handler refused the request.
-    #[error("{address} {refusal}")]
+    #[error("{} {refusal}", user(address))]
     Refused {
         /// The peer's address.
         address: String,
@@ -233,7 +234,7 @@ pub(super) const CLIENT_BEFORE_CLUSTER: &str =
 pub(super) fn describe_cluster_mismatch(one: (&str, ClusterId), other: (&str, ClusterId)) -> String {
     let outdated = |(agent, old): (&str, ClusterId), new: ClusterId| {
         format!(
-            "{agent} belongs to generation {} of its cluster ({old}), which was recovered by force as generation {} ({new}); an agent of the older generation joins by itself if it finds the recovered cluster at its start; otherwise, move its data directory away and start it with an empty one",
+            "{agent} belongs to generation {} of its cluster ({old}), which was recovered by force as generation {} ({new}); if the recovery was a rehearsal or a mistake, stop its agents; otherwise an agent of the older generation joins by itself if it finds the recovered cluster at its start",
             old.generation(),
             new.generation()
         )
@@ -335,19 +336,14 @@ impl std::fmt::Display for RejectionCode {
 /// Why an agent can't listen on an address.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum BindError {
     /// Another process listens on the address.
-    #[error(
-        "can't listen on {address}: another process does | with discovery, the port must be among the addresses to discover | the worker processes of a server can share one agent: leasehold.per_host(), or local::PerHost in Rust; stop that process, or choose another port (AgentBuilder::listen)"
-    )]
     AddressInUse {
         /// The address.
         address: String,
     },
     /// The address doesn't belong to this machine, is not permitted, or is not an address.
-    #[error(
-        "can't listen on {address}: {detail}; write it as host:port with an address of this machine (AgentBuilder::listen)"
-    )]
     InvalidAddress {
         /// The address.
         address: String,
@@ -355,9 +351,6 @@ pub enum BindError {
         detail: String,
     },
     /// The address is on loopback, and another agent is on another machine.
-    #[error(
-        "{address} is {host} on this machine, so {other} can't connect to it | some systems write the machine's own name into /etc/hosts like this; listen on 0.0.0.0 or on the machine's address in the network, and set the address for others with AgentBuilder::advertise"
-    )]
     OnlyLocal {
         /// The address.
         address: String,
@@ -367,13 +360,43 @@ pub enum BindError {
         other: String,
     },
     /// Another agent listens on the [`StreamNetwork`](crate::peers::StreamNetwork).
-    #[error(
-        "can't listen as {address}: another agent has this stream network; shut it down first, or make a network for each agent"
-    )]
     NetworkInUse {
         /// The address of this agent.
         address: String,
     },
+}
+
+impl Diagnose for BindError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::AddressInUse { address } => text!["can't listen on ", user(address)]
+                .because("another process does")
+                .detail("with discovery, the port must be among the addresses to discover")
+                .detail(
+                    "the worker processes of a server can share one agent: leasehold.per_host(), or \
+                     local::PerHost in Rust",
+                )
+                .help(text!["stop that process, or choose another port", set_by("AgentBuilder::listen")]),
+            Self::InvalidAddress { address, detail } => {
+                text!["can't listen on ", user(address)].because(detail).help(text![
+                    "write it as host:port with an address of this machine",
+                    set_by("AgentBuilder::listen")
+                ])
+            }
+            Self::OnlyLocal { address, host, other } => {
+                text![user(address), " is {host} on this machine, so ", user(other), " can't connect to it"]
+                    .detail("some systems write the machine's own name into /etc/hosts like this")
+                    .help(text![
+                        "listen on 0.0.0.0 or on the machine's address in the network, and set the address \
+                         for others with ",
+                        setting("AgentBuilder::advertise")
+                    ])
+            }
+            Self::NetworkInUse { address } => text!["can't listen as ", user(address)]
+                .because("another agent has this stream network")
+                .help("shut it down first, or make a network for each agent"),
+        }
+    }
 }
 
 impl BindError {

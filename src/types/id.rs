@@ -4,12 +4,21 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::types::{Diagnose, Diagnostic, text};
+
 /// A text that is not an id.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not an id: expected 32 hexadecimal digits, found {found} characters")]
+#[error("{}", self.diagnostic())]
 pub struct IdError {
     /// How many characters the text has.
     pub found: usize,
+}
+
+impl Diagnose for IdError {
+    fn diagnostic(&self) -> Diagnostic {
+        let Self { found } = self;
+        text!["not an id"].because(text!["expected 32 hexadecimal digits, found {found} characters"])
+    }
 }
 
 fn parse_hex(text: &str) -> Result<u128, IdError> {

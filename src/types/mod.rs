@@ -15,7 +15,6 @@ mod name_set;
 mod permissions;
 pub(crate) mod record_queue;
 mod role;
-mod setting_names;
 mod sorting;
 mod time;
 mod token;
@@ -25,21 +24,20 @@ pub(crate) use self::permissions::is_same_secret;
 pub(crate) use self::{
     cluster_name::ClusterName,
     delays::{Deadline, DelayEstimate, backoff},
+    diagnostic::{find_words, set_by, setting, text, user},
     name_set::{NameSet, SetMember, is_below, roots_above},
     permissions::{LeaseScope, LeaseUse, Rights},
-    setting_names::with_variables,
     sorting::{map_of, sort_by_key},
     time::{ceil_ms, floor_ms, round_to_ms},
 };
 pub use self::{
-    diagnostic::Diagnostic,
+    diagnostic::{Diagnose, Diagnostic, SettingNames},
     id::{ClusterId, IdError, LeaseId, NodeId},
     mode::Mode,
     name::{AgentName, Name, NameError},
     name_set::{SetError, SetInfo},
     permissions::{LeasePermissions, NamePattern, Permissions},
     role::{Role, RoleError},
-    setting_names::SettingNames,
     time::{Drift, DriftError, Moment},
     token::Token,
 };

@@ -7,14 +7,18 @@ use serde::{
     de::{self, Unexpected, Visitor},
 };
 
-use crate::types::limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX};
+use crate::types::{
+    Diagnose, Diagnostic,
+    limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX},
+    text,
+};
 
 /// Why a text can't be a name.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum NameError {
     /// The text is empty.
-    #[error("{what} is empty; it must have 1 to {max} bytes of UTF-8")]
     Empty {
         /// The purpose of the name.
         what: &'static str,
@@ -22,7 +26,6 @@ pub enum NameError {
         max: usize,
     },
     /// The text is too long.
-    #[error("{what} has {bytes} bytes, the limit is {max}; use a shorter one, such as a hash of a long key")]
     TooLong {
         /// The purpose of the name.
         what: &'static str,
@@ -32,9 +35,6 @@ pub enum NameError {
         max: usize,
     },
     /// The text has a control character.
-    #[error(
-        "{what} {text:?} has a control character at byte {at}; remove it, because names are printed in tables and logs"
-    )]
     Control {
         /// The purpose of the name.
         what: &'static str,
@@ -43,6 +43,20 @@ pub enum NameError {
         /// The position of the character in bytes.
         at: usize,
     },
+}
+
+impl Diagnose for NameError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Empty { what, max } => {
+                text!["{what} is empty"].help(text!["it must have 1 to {max} bytes of UTF-8"])
+            }
+            Self::TooLong { what, bytes, max } => text!["{what} has {bytes} bytes, the limit is {max}"]
+                .help("use a shorter one, such as a hash of a long key"),
+            Self::Control { what, text, at } => text!["{what} {text:?} has a control character at byte {at}"]
+                .help("remove it, because names are printed in tables and logs"),
+        }
+    }
 }
 
 pub(super) fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {

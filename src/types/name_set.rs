@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::types::{
-    Mode, Name, NameError,
+    Diagnose, Diagnostic, Mode, Name, NameError,
     limits::{SET_BYTES_MAX, SET_NAMES_MAX},
+    text,
 };
 
 /// A name, or the subtree with this root: the name itself, and all names that begin with it and a slash.
@@ -53,45 +54,58 @@ pub struct SetInfo {
 /// Why names and subtrees can't be requested together.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum SetError {
     /// A name or the root of a subtree is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// There is no name and no subtree.
-    #[error("the request has no name and no subtree; give at least one")]
     Empty,
     /// There are too many names and subtrees.
-    #[error(
-        "the request has {count} names and subtrees, the limit is {SET_NAMES_MAX}; ask for a subtree that covers several of them"
-    )]
     TooManyNames {
         /// Their number.
         count: usize,
     },
     /// The names are too long together.
-    #[error(
-        "the names of the request have {bytes} bytes together, the limit is {SET_BYTES_MAX}; use shorter ones, or a subtree that covers several of them"
-    )]
     TooLarge {
         /// Their length in bytes.
         bytes: usize,
     },
     /// The root of a subtree ends like a pattern.
-    #[error(
-        "the subtree {root:?} looks like a pattern, but would cover only names with these very characters; give its root alone, such as \"src\" for \"src/**\""
-    )]
     Pattern {
         /// The root.
         root: String,
     },
     /// An option makes no sense for this request.
-    #[error("{option} is not possible {reason}")]
     Option {
         /// The option.
         option: &'static str,
         /// For which requests it is not possible, why, and what to do.
         reason: &'static str,
     },
+}
+
+impl Diagnose for SetError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Name(error) => error.diagnostic(),
+            Self::Empty => text!["the request has no name and no subtree"].help("give at least one"),
+            Self::TooManyNames { count } => {
+                text!["the request has {count} names and subtrees, the limit is {SET_NAMES_MAX}"]
+                    .help("ask for a subtree that covers several of them")
+            }
+            Self::TooLarge { bytes } => {
+                text!["the names of the request have {bytes} bytes together, the limit is {SET_BYTES_MAX}"]
+                    .help("use shorter ones, or a subtree that covers several of them")
+            }
+            Self::Pattern { root } => text![
+                "the subtree {root:?} looks like a pattern, but would cover only names with these very \
+                 characters"
+            ]
+            .help("give its root alone, such as \"src\" for \"src/**\""),
+            Self::Option { option, reason } => text!["{option} is not possible ", Diagnostic::new(reason)],
+        }
+    }
 }
 
 /// The roots of all subtrees that cover this name, the name itself last.

@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use crate::types::{Diagnose, Diagnostic, text};
+
 /// The rights of a process in the cluster. With TLS, its certificate contains the role.
 ///
 /// This is not about voting: a learner is a member without a vote.
@@ -49,10 +51,17 @@ impl fmt::Display for Role {
 
 /// A text that is not a role.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a role; use member, client or reader")]
+#[error("{}", self.diagnostic())]
 pub struct RoleError {
     /// The text.
     pub text: String,
+}
+
+impl Diagnose for RoleError {
+    fn diagnostic(&self) -> Diagnostic {
+        let Self { text } = self;
+        text!["{text:?} is not a role"].help("use member, client or reader")
+    }
 }
 
 impl FromStr for Role {

@@ -8,6 +8,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::{Diagnose, Diagnostic, text};
+
 /// A reading of an agent's monotonic [`Clock`](crate::Clock), in nanoseconds.
 ///
 /// Each clock has its own zero, so the moments of two agents can't be compared, and no message contains one.
@@ -122,10 +124,17 @@ impl Drift {
 
 /// A number that is too large for a [`Drift`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the clock drift is {ppm} parts per million; it must be below a million")]
+#[error("{}", self.diagnostic())]
 pub struct DriftError {
     /// The number, in parts per million.
     pub ppm: u32,
+}
+
+impl Diagnose for DriftError {
+    fn diagnostic(&self) -> Diagnostic {
+        let Self { ppm } = self;
+        text!["the clock drift is {ppm} parts per million"].help("it must be below a million")
+    }
 }
 
 impl TryFrom<u32> for Drift {

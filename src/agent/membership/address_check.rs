@@ -8,7 +8,7 @@ use crate::{
     rpc::RequestError,
     runtime::injected_bug::injected,
     transport::{CallError, NotSentReason, Transport},
-    types::{AgentName, NodeId},
+    types::{AgentName, NodeId, user},
 };
 
 /// The remedy for an agent that the others can't call.
@@ -38,7 +38,8 @@ pub(crate) async fn check_new_address(
     let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
         return Err(RequestError::Unavailable(format!(
-            "the member at {remote} is on another machine, and can't reach this agent at {address}; advertise an address that it can use (AgentBuilder::advertise)"
+            "the member at {remote} is on another machine, and can't reach this agent at {}; advertise an address that it can use (AgentBuilder::advertise)",
+            user(address)
         ).into()));
     }
     let contact = |address, node| {
@@ -50,13 +51,19 @@ pub(crate) async fn check_new_address(
         Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
             let found = found.and_then(|found| members.get(&found));
             let found = found.map_or("another agent", |(member, _)| member.agent.as_str());
-            return Err(RequestError::Unavailable(format!(
-                "{found} runs at the address {address} of this agent; stop one of them, or advertise another address"
-            ).into()));
+            return Err(RequestError::Unavailable(
+                format!(
+                    "{} runs at the address {} of this agent; stop one of them, or advertise another address",
+                    user(found),
+                    user(address)
+                )
+                .into(),
+            ));
         }
         Err(error) => {
             return Err(RequestError::Unavailable(format!(
-                "no connection to this agent at its address {address} ({}); advertise one that others can use (AgentBuilder::advertise); {BEHIND_NAT}",
+                "no connection to this agent at its address {} ({}); advertise one that others can use (AgentBuilder::advertise); {BEHIND_NAT}",
+                user(address),
                 error.reason()
             ).into()));
         }
@@ -67,10 +74,14 @@ pub(crate) async fn check_new_address(
         .filter(|(other, (member, _))| listed.is_none() && **other != node && member.agent == agent.as_str());
     for (other, (member, _)) in namesakes {
         if contact(&member.addr, *other).await.is_ok() {
-            return Err(RequestError::Unavailable(format!(
-                "another agent with the name {agent} runs at {}; stop one of them, or give it another name",
-                member.addr
-            ).into()));
+            return Err(RequestError::Unavailable(
+                format!(
+                    "another agent with the name {} runs at {}; stop one of them, or give it another name",
+                    user(agent),
+                    member.addr
+                )
+                .into(),
+            ));
         }
     }
     Ok(())

@@ -39,6 +39,7 @@ use crate::{
     types::{
         ClusterId, NodeId,
         limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
+        user,
     },
 };
 
@@ -183,7 +184,7 @@ impl AgentServer {
             Request::Leave { node: member } if *member != node.id() => {
                 let text = format!(
                     "{} has this address now; try again when the members show the new address of {member}",
-                    router.agent_name()
+                    user(router.agent_name())
                 );
                 return respond(caller, &Response::Failed(RequestError::Unavailable(text.into())));
             }

@@ -19,6 +19,7 @@ use crate::{
     local::{LocalError, SERVER_COMMAND},
     runtime::{self, Spawner},
     state_machine::LeaseRecord,
+    types::user,
 };
 
 /// The pause between two looks at a lock or a process.
@@ -91,7 +92,7 @@ impl Launcher {
                 }
                 if let Some(program) = &self.program {
                     let child = spawn(program, &directory).map_err(|error| {
-                        directory.agent_error(format!("can't start {}: {error}", program.display()))
+                        directory.agent_error(format!("can't start {}: {error}", user(program.display())))
                     })?;
                     self.exit = Some(reap(child));
                 } else if let Some(server) = Server::start(&directory).await? {

@@ -227,8 +227,9 @@ impl ConnectionLimiter {
         let of_peer = state.peers.get(&peer_key(caller)).map_or(0, |peer| peer.connections);
         if of_peer >= connections_per_peer {
             return Err(format!(
-                "the name \"{}\" has {of_peer} connections to this agent, which is the quota `connections_per_peer`; give \
-                 each client its own name, share one client between several tasks, or raise the quota",
+                "the name {:?} has {of_peer} connections to this agent, which is the quota \
+                 `connections_per_peer`; give each client its own name, share one client between several \
+                 tasks, or raise the quota",
                 caller.agent
             ));
         }

@@ -159,7 +159,7 @@ fn both_sides_reject_an_older_generation_and_name_it() {
             "{read}; {own}"
         );
         for text in [read.to_string(), own.to_string()] {
-            for part in ["generation 0", "generation 1", "move its data directory away", "00010000"] {
+            for part in ["generation 0", "generation 1", "rehearsal", "00010000"] {
                 assert!(text.contains(part), "{part}: {text}");
             }
         }

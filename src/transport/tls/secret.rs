@@ -23,7 +23,7 @@ use super::{
 use crate::{
     config::{TlsError, TlsFault},
     runtime::{self, lock},
-    types::Role,
+    types::{Role, user},
 };
 
 /// The maximum number of secrets in one text. Each handshake names all of them.
@@ -185,7 +185,7 @@ fn read(path: &Path) -> Result<Arc<[SecretBits]>, TlsError> {
         Ok(content) => {
             // Without these bytes, a byte order mark is gone, and UTF-16 is ASCII.
             let ascii = content.into_iter().filter(|&byte| byte != 0 && byte.is_ascii());
-            parse(&ascii.map(char::from).collect::<String>(), &format!("the content of {file}"))
+            parse(&ascii.map(char::from).collect::<String>(), &format!("the content of {}", user(&file)))
         }
         Err(_) if TextForm::occurs_in(&file) => {
             Err(invalid("the setting needs the path of a file, and not its content".to_owned()))

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     config::{self, ConfigFault, TlsError, TlsFault},
     runtime::clock,
-    types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING},
+    types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING, user},
 };
 
 /// Stands for mDNS among the addresses in the text of a ticket. No address looks like it.
@@ -102,19 +102,23 @@ impl Ticket {
         }
         Err(invalid(format!(
             "it belongs to the {} {}, but this is the {} {}; make a ticket for that one, or start this client again",
-            self.role, self.name, old.role, old.name
+            self.role,
+            user(&self.name),
+            old.role,
+            user(&old.name)
         )))
     }
 
     /// Says that it has expired, and what to do.
     pub(super) fn describe_expiry(&self) -> String {
         let remedy = match &self.file {
-            Some(file) => format!("write it to {}, which is read again", file.display()),
+            Some(file) => format!("write it to {}, which is read again", user(file.display())),
             None => "start this client with it; only a ticket in a file can be renewed".to_owned(),
         };
         let Self { name, expires, .. } = self;
         format!(
-            "the ticket of {name} has expired at {expires}; make a new one with `leasehold ticket`, and {remedy}"
+            "the ticket of {} has expired at {expires}; make a new one with `leasehold ticket`, and {remedy}",
+            user(name)
         )
     }
 
@@ -245,8 +249,10 @@ impl Ticket {
     /// The fault of a process that has another name or role than this ticket.
     pub(super) fn wrong_identity(&self, name: &AgentName) -> TlsError {
         invalid(format!(
-            "it belongs to the {} {}, but this is {name}; use the name in the ticket, or make another one with `leasehold ticket`",
-            self.role, self.name
+            "it belongs to the {} {}, but this is {}; use the name in the ticket, or make another one with `leasehold ticket`",
+            self.role,
+            user(&self.name),
+            user(name)
         ))
     }
 

@@ -1,12 +1,13 @@
 //! Converts the errors of the library to the exceptions in `leasehold/_errors.py`.
 
 use leasehold::{
-    AcquireError, Error, FenceError, HolderInfo, LossReason, MemberError, Name, RenewError, Token,
-    TransferError,
-    diagnostics::{Diagnostic, SettingNames},
+    AcquireError, ClusterHandle, Error, FenceError, HolderInfo, LossReason, MemberError, Mode, Name,
+    RenewError, Token, TransferError,
+    diagnostics::{Diagnose, Diagnostic, SettingNames, other_total},
     errors::InitError,
 };
 use pyo3::prelude::*;
+use tokio::time::Sleep;
 
 use crate::{process::ProcessId, reports::HolderFields};
 
@@ -35,14 +36,14 @@ pub(crate) fn import_exceptions(py: Python<'_>) {
     py.get_type::<exceptions::UnknownEffect>();
 }
 
-/// The message of an exception: a line for each part, and settings as Python's arguments.
+/// Parses a text of the library into the message of an exception: a line for each part, and settings as Python's arguments.
 #[pyfunction]
 pub(crate) fn error_message(text: &str) -> String {
-    message(text, SettingNames::Python)
+    message(Diagnostic::new(text), SettingNames::Python)
 }
 
-fn message(error: impl ToString, names: SettingNames) -> String {
-    Diagnostic::new(names.translate(&error.to_string())).to_lines()
+fn message(error: impl Diagnose, names: SettingNames) -> String {
+    error.diagnostic().with_names(names).to_lines()
 }
 
 /// How the caller of a constructor has given its settings.
@@ -80,24 +81,47 @@ impl Failure {
             MemberError::Refused { detail }
             | MemberError::Unavailable { detail }
             | MemberError::Unknown { detail } => {
-                let text = Diagnostic::new(format!("leaving the cluster has failed halfway: {detail}"))
-                    .with_cause("the agent has given up its leases, and goes on without them");
+                let text = Diagnostic::of("leaving the cluster has failed halfway")
+                    .because(Diagnostic::new(detail))
+                    .detail("the agent has given up its leases, and goes on without them");
                 Self::Python(exceptions::UnknownEffect::new_err(message(text, SettingNames::Python)))
             }
             error => error.into(),
         }
     }
 
-    pub(crate) fn not_acquired(text: String, holder: HolderInfo) -> Self {
+    pub(crate) fn not_acquired(text: impl Diagnose, holder: HolderInfo) -> Self {
         Self::Python(not_acquired(text, holder))
     }
 
-    pub(crate) fn rejected(text: String) -> Self {
-        Self::Python(exceptions::Rejected::new_err(error_message(&text)))
+    /// Names the cause, if a permit was not granted because its holders have another total.
+    pub(crate) async fn with_other_total(self, cluster: &ClusterHandle, mode: Mode, too_late: Sleep) -> Self {
+        let (Self::Library(error, _), Mode::Permits { .. }) = (&self, mode) else { return self };
+        let (failure, holder) = match &**error {
+            Error::Acquire(AcquireError::Held { name, holder }) => {
+                (Diagnostic::of(format!("{name:?} is {holder}")), (**holder).clone())
+            }
+            Error::Acquire(error @ AcquireError::TimedOut { name, .. }) => {
+                #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
+                let found = tokio::time::timeout_at(too_late.deadline(), cluster.holder(name.as_str())).await;
+                let Ok(Ok(Some(holder))) = found else { return self };
+                (error.diagnostic().without_remedy(), holder)
+            }
+            _ => return self,
+        };
+
+        match other_total(mode, &holder) {
+            Some(cause) => Self::not_acquired(failure.detail(cause), holder),
+            None => self,
+        }
     }
 
-    pub(crate) fn unavailable(text: String) -> Self {
-        Self::Python(exceptions::Unavailable::new_err(error_message(&text)))
+    pub(crate) fn rejected(text: impl Diagnose) -> Self {
+        Self::Python(exceptions::Rejected::new_err(message(text, SettingNames::Python)))
+    }
+
+    pub(crate) fn unavailable(text: impl Diagnose) -> Self {
+        Self::Python(exceptions::Unavailable::new_err(message(text, SettingNames::Python)))
     }
 
     pub(crate) fn of_init(error: InitError) -> Self {
@@ -118,8 +142,7 @@ impl Failure {
             Self::Library(error, names) => to_exception(py, *error, names),
             Self::Python(error) => error,
             Self::Stopped { name, token, reason } => {
-                let text = format!("the lease on {name:?} (token {token}) is lost: {reason}");
-                lease_lost(py, text, name.as_str(), token.get(), reason_name(&reason))
+                lease_lost(py, &*reason, name.as_str(), token.get(), reason_name(&reason))
             }
         }
     }
@@ -135,11 +158,12 @@ fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
         Error::Lost(loss)
         | Error::Renew(RenewError::Lost(loss))
         | Error::Transfer(TransferError::Lost(loss)) => {
-            lease_lost(py, text, loss.name.as_str(), loss.token.get(), reason_name(&loss.reason))
+            lease_lost(py, &loss.reason, loss.name.as_str(), loss.token.get(), reason_name(&loss.reason))
         }
-        Error::Acquire(AcquireError::Held { name, holder }) => {
-            not_acquired(format!("{name:?} is {holder}; wait longer, or try again later"), *holder)
-        }
+        Error::Acquire(AcquireError::Held { name, holder }) => not_acquired(
+            Diagnostic::of(format!("{name:?} is {holder}")).help("wait longer, or try again later"),
+            *holder,
+        ),
         Error::Acquire(AcquireError::AlreadyRan { .. }) => exceptions::AlreadyRan::new_err(text),
         Error::Acquire(AcquireError::TimedOut { .. } | AcquireError::InLockDelay { .. }) => {
             exceptions::NotAcquired::new_err(text)
@@ -152,17 +176,17 @@ fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
 }
 
 /// A setting is wrong.
-pub(crate) fn rejected(error: impl ToString) -> PyErr {
+pub(crate) fn rejected(error: impl Diagnose) -> PyErr {
     exceptions::Rejected::new_err(message(error, SettingNames::Python))
 }
 
 /// A variable is wrong.
-pub(crate) fn rejected_variable(error: impl ToString) -> PyErr {
+pub(crate) fn rejected_variable(error: impl Diagnose) -> PyErr {
     exceptions::Rejected::new_err(message(error, SettingNames::Variables))
 }
 
-fn not_acquired(text: String, holder: HolderInfo) -> PyErr {
-    exceptions::NotAcquired::new_err((error_message(&text), HolderFields::from(holder)))
+fn not_acquired(text: impl Diagnose, holder: HolderInfo) -> PyErr {
+    exceptions::NotAcquired::new_err((message(text, SettingNames::Python), HolderFields::from(holder)))
 }
 
 pub(crate) fn cancelled() -> PyErr {
@@ -184,33 +208,37 @@ fn reason_name(reason: &LossReason) -> &'static str {
     }
 }
 
-fn lease_lost(py: Python<'_>, text: String, name: &str, token: u64, reason: &str) -> PyErr {
+fn lease_lost(py: Python<'_>, cause: impl Diagnose, name: &str, token: u64, reason: &str) -> PyErr {
     // The reason stays in the first line, also after a long name.
-    let text = error_message(&text).replacen(") is lost\n  ", ") is lost: ", 1);
+    let text =
+        format!("the lease on {name:?} (token {token}) is lost: {}", message(cause, SettingNames::Python));
     // `PyErr::value` would attach to the interpreter anew, which panics while Python finalizes.
     let make = || -> PyResult<PyErr> {
         let error = py.get_type::<exceptions::LeaseLost>().call1((text.as_str(),))?;
         error.setattr("name", name)?;
         error.setattr("token", token)?;
         error.setattr("reason", reason)?;
-        Ok(PyErr::from_value(error))
+        // Unlike `from_value`, this raises it as `raise` does: the exception that is being handled becomes its context.
+        Ok(PyErr::from_type(error.get_type(), error.unbind()))
     };
     make().unwrap_or_else(|failure| failure)
 }
 
 /// A forked child has used a lease of its parent.
 pub(crate) fn lost_by_fork(py: Python<'_>, name: &str, token: u64, parent: ProcessId) -> PyErr {
-    let text = format!(
-        "the lease on {name:?} (token {token}) is lost: this process was forked from process {}, which keeps the lease; connect here, then acquire the lease again",
-        parent.pid
-    );
+    let text =
+        Diagnostic::of(format!("this process was forked from process {}, which keeps the lease", parent.pid))
+            .help("connect here, then acquire the lease again");
     lease_lost(py, text, name, token, "forked")
 }
 
 /// A forked child has used something else of its parent.
 pub(crate) fn inherited(what: &str, parent: ProcessId) -> PyErr {
-    rejected(format!(
-        "{what} belongs to process {}, from which this process was forked; connect or open it again in this process",
-        parent.pid
-    ))
+    rejected(
+        Diagnostic::of(format!(
+            "{what} belongs to process {}, from which this process was forked",
+            parent.pid
+        ))
+        .help("connect or open it again in this process"),
+    )
 }

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Agent, HolderInfo, MemberReport, Mode, Name, Token, WaiterInfo, diagnostics::SettingNames};
+use leasehold::{
+    Agent, HolderInfo, MemberReport, Mode, Name, Token, WaiterInfo,
+    diagnostics::{Diagnostic, SettingNames},
+};
 use pyo3::{exceptions::PyValueError, prelude::*};
 
 use crate::{
@@ -15,7 +18,7 @@ use crate::{
     errors::{Failure, inherited},
     lease::{InUse, Lease},
     names::Names,
-    own_leases::OwnLeases,
+    own_leases::{OwnLeases, end_of_lookup},
     process::{Process, ProcessBound},
     reports::{HolderFields, MemberFields, NameFields, WaiterFields},
     shards::{JoinOptions, ShardWorker},
@@ -108,12 +111,16 @@ impl Handle {
             request = request.without_renewal();
         }
         Call::start(py, async move {
+            let too_late = end_of_lookup(timeout);
             let lease = match own_leases {
                 Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
                 None if wait => request.acquire().await.map_err(Failure::from),
                 None => request.try_acquire().await.map_err(Failure::from),
             };
-            lease.map(|lease| Lease::new(lease, connection))
+            match lease {
+                Ok(lease) => Ok(Lease::new(lease, connection)),
+                Err(failure) => Err(failure.with_other_total(&connection, mode, too_late).await),
+            }
         })
     }
 
@@ -324,15 +331,15 @@ fn find_member<'a>(members: &'a [MemberReport], wanted: &str) -> Result<&'a Memb
         (Some(member), None) => Ok(member),
         (None, _) => {
             let names: Vec<&str> = members.iter().map(|member| member.agent.as_str()).collect();
-            Err(Failure::rejected(format!(
-                "there is no member {wanted:?}; the members are {}",
-                names.join(", ")
-            )))
+            Err(Failure::rejected(
+                Diagnostic::of(format!("there is no member {wanted:?}"))
+                    .help(format!("the members are {}", names.join(", "))),
+            ))
         }
-        (Some(one), Some(other)) => Err(Failure::rejected(format!(
-            "several members are called {wanted:?}; give a node id, such as {} or {}",
-            one.node, other.node
-        ))),
+        (Some(one), Some(other)) => Err(Failure::rejected(
+            Diagnostic::of(format!("several members are called {wanted:?}"))
+                .help(format!("give a node id, such as {} or {}", one.node, other.node)),
+        )),
     }
 }
 

@@ -122,7 +122,7 @@ impl Subscriber for Logger {
         let mut text = Text::default();
         event.record(&mut text);
         let line = (text.message + &text.fields).replace('\n', " ");
-        messages.add((level, SettingNames::Python.translate_record(&line)));
+        messages.add((level, line));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -146,11 +146,21 @@ struct Text {
 }
 
 impl Visit for Text {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field, format_args!("{:?}", SettingNames::Python.translate_field(field.name(), value)));
+    }
+
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.add(field, SettingNames::Python.translate_field(field.name(), &format!("{value:?}")));
+    }
+}
+
+impl Text {
+    fn add(&mut self, field: &Field, value: impl fmt::Display) {
         // Writing to a string can't fail.
         let _ = match field.name() {
-            "message" => write!(self.message, "{value:?}"),
-            name => write!(self.fields, " {name}={value:?}"),
+            "message" => write!(self.message, "{value}"),
+            name => write!(self.fields, " {name}={value}"),
         };
     }
 }

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, ClusterHandle, HolderInfo, Lease, LeaseRequest, diagnostics::Diagnostic};
+use leasehold::{
+    AcquireError, ClusterHandle, HolderInfo, Lease, LeaseRequest,
+    diagnostics::{Diagnose as _, Diagnostic},
+};
 use pyo3::prelude::*;
 use tokio::sync::{Notify, OnceCell};
 
@@ -22,6 +25,12 @@ const ADVICE: &str =
 
 /// How long after its time limit an acquire may still look for the holder. It must end within a second of that limit.
 const LOOKUP_TIME: Duration = Duration::from_millis(900);
+
+/// Ends when an acquire that begins now may no longer look for the holder.
+#[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
+pub(crate) fn end_of_lookup(timeout: Option<Duration>) -> tokio::time::Sleep {
+    tokio::time::sleep(timeout.unwrap_or_default().saturating_add(LOOKUP_TIME))
+}
 
 /// The leases of the caller that can keep its request waiting.
 #[derive(FromPyObject)]
@@ -43,8 +52,7 @@ impl OwnLeases {
         wait: bool,
         timeout: Option<Duration>,
     ) -> Result<Lease, Failure> {
-        #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
-        let mut too_late = pin!(tokio::time::sleep(timeout.unwrap_or_default().saturating_add(LOOKUP_TIME)));
+        let mut too_late = pin!(end_of_lookup(timeout));
         let own_holder = OnceCell::new();
         let find_own_holder = || own_holder.get_or_init(|| self.find_and_warn(cluster));
         let result = if wait {
@@ -64,27 +72,25 @@ impl OwnLeases {
         } else {
             request.try_acquire().await
         };
-        let (failure, holder) = match &result {
-            Err(error @ AcquireError::TimedOut { .. }) => {
+        let (name, failure, holder) = match &result {
+            Err(error @ AcquireError::TimedOut { name, .. }) => {
                 let mut lookup = pin!(find_own_holder());
                 let holder = poll_fn(|context| match lookup.as_mut().poll(context) {
                     Poll::Ready(holder) => Poll::Ready(holder.clone()),
                     Poll::Pending => too_late.as_mut().poll(context).map(|()| None),
                 });
-                (error.to_string(), holder.await)
+                (name, error.diagnostic(), holder.await)
             }
             Err(AcquireError::Held { name, holder }) if self.contains(holder) => {
-                (format!("{name:?} is {holder}"), Some((**holder).clone()))
+                (name, Diagnostic::of(format!("{name:?} is {holder}")), Some((**holder).clone()))
             }
             _ => return Ok(result?),
         };
         let Some(holder) = holder else { return Ok(result?) };
         // The error of a set has its first name, which may be free.
-        let name = format!("{:?}", self.2);
-        let held = if failure.starts_with(&name) { "it" } else { &name };
+        let held = if name.as_str() == self.2 { "it".to_owned() } else { format!("{:?}", self.2) };
         let cause = format!("but {} already holds {held} itself", self.0);
-        let text = Diagnostic::new(&failure).with_cause(cause).with_remedy(ADVICE).to_string();
-        Err(Failure::not_acquired(text, holder))
+        Err(Failure::not_acquired(failure.detail(cause).help(ADVICE), holder))
     }
 
     fn contains(&self, holder: &HolderInfo) -> bool {

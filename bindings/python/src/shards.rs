@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use leasehold::shards::{self, ShardRequest};
+use leasehold::{
+    diagnostics::Diagnostic,
+    shards::{self, ShardRequest},
+};
 use pyo3::prelude::*;
 
 use crate::{
@@ -72,9 +75,11 @@ impl ShardWorker {
     ) -> PyResult<Call> {
         let request = options.apply(connection.shards(group, count))?;
         let within = options.join_within.map_or(Ok(Duration::MAX), duration)?;
-        let too_late = format!(
-            "could not join the shard group {group:?} within {within:?}; check that a majority of the agents runs and can be reached, and that nobody holds or waits for a subtree above the group"
-        );
+        let too_late = Diagnostic::of(format!("could not join the shard group {group:?} within {within:?}"))
+            .help(
+                "check that a majority of the agents runs and can be reached, and that nobody holds or \
+                 waits for a subtree above the group",
+            );
         Call::start(py, async move {
             #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
             let joined = tokio::time::timeout(within, request.join()).await;

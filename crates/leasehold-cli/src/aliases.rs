@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use leasehold::diagnostics::Diagnostic;
 use serde_json::Value;
 use toml::{
     Spanned,
@@ -42,11 +43,14 @@ pub(crate) fn add_to(definition: clap::Command) -> clap::Command {
 ///
 /// # Errors
 /// The place and a message, if a table has a flag under both of its names.
-pub(crate) fn rename_keys(table: &mut DeTable<'_>) -> Result<(), (Range<usize>, String)> {
+pub(crate) fn rename_keys(table: &mut DeTable<'_>) -> Result<(), (Range<usize>, Diagnostic)> {
     for &(old, new) in FLAGS {
         let Some((key, value)) = table.remove_entry(old) else { continue };
         if table.insert(Spanned::new(key.span(), new.into()), value).is_some() {
-            return Err((key.span(), format!("{old} is another name for {new}; remove one of them")));
+            return Err((
+                key.span(),
+                Diagnostic::of(format!("{old} is another name for {new}")).help("remove one of them"),
+            ));
         }
     }
     table.iter_mut().try_for_each(|(_, value)| match value.get_mut() {
@@ -68,5 +72,5 @@ pub(crate) fn with_old_keys(mut object: Value) -> Value {
 /// The hidden command `demo`.
 pub(crate) async fn demo() -> Result<(), CliError> {
     let print_line = |line: &str| output::print_line(line).map_err(|error| error.message().into());
-    commands::demo::demo(print_line).await.map_err(CliError::new)
+    commands::demo::demo(print_line).await.map_err(|error| CliError::new(error.to_string()))
 }

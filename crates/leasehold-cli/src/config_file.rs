@@ -11,7 +11,6 @@ use std::{
     any::TypeId,
     collections::BTreeMap,
     ffi::OsString,
-    fmt,
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -25,7 +24,10 @@ use clap::{
     parser::ValueSource,
     value_parser,
 };
-use leasehold::environment::values::contains_secret;
+use leasehold::{
+    diagnostics::{Diagnose, Diagnostic},
+    environment::values::contains_secret,
+};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -105,13 +107,14 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
         let matches = definition.clone().try_get_matches_from(&args);
         return Ok(into_cli(&matches.map_err(|error| explain(&error).unwrap_or_else(|| error.exit()))?));
     };
-    let text = file::read_text(&path, file::CONFIG_BYTES_MAX)
-        .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
+    let text = file::read_text(&path, file::CONFIG_BYTES_MAX).map_err(|cause| {
+        CliError::usage(format!("can't read {path:?}, given by {given_by}")).because(cause)
+    })?;
     let file = ConfigFile { path: &path, text: &text };
     if let Some(index) = text.lines().position(contains_secret) {
         let advice = credentials::WHERE_SECRETS_BELONG;
         return Err(
-            file.error(index + 1, format_args!("this file must contain no secret and no ticket; {advice}"))
+            file.error(index + 1, format!("this file must contain no secret and no ticket; {advice}"))
         );
     }
     let mut settings = file.settings_of(&command, &definition)?;
@@ -137,7 +140,7 @@ fn explain_variable(error: &clap::Error, definition: &clap::Command, args: &[OsS
     let (name, value, why) = rejected_value(error)?;
     // The definition has only the variables that this command line uses.
     let variable = find_flag(definition.find_subcommand(args.get(1)?)?, name)?.get_env()?;
-    Some(CliError::usage(format!("{} can't be {value:?}: {why}", variable.display())))
+    Some(CliError::usage(format!("{} can't be {value:?}", variable.display())).because(Diagnostic::new(why)))
 }
 
 /// Without `--`, clap takes a command for further names, and then misses it. `None` for any other error.
@@ -146,9 +149,8 @@ fn explain_missing_separator(error: &clap::Error, args: &[OsString]) -> Option<C
     let lacks_command = error.kind() == ErrorKind::MissingRequiredArgument && missing == &["<COMMAND>..."];
     let lacks_separator = args.iter().all(|arg| arg != "--");
     (lacks_command && lacks_separator && args.get(1)? == "run").then(|| {
-        CliError::usage(
-            "there is no command to run; write `--` before it, as in `leasehold run NAME -- COMMAND`",
-        )
+        CliError::usage("there is no command to run")
+            .help("write `--` before it, as in `leasehold run NAME -- COMMAND`")
     })
 }
 
@@ -253,8 +255,8 @@ struct ConfigFile<'a> {
 }
 
 impl ConfigFile<'_> {
-    fn error(&self, line: usize, message: impl fmt::Display) -> CliError {
-        CliError::usage(format!("{}, line {line}: {message}", self.path.display()))
+    fn error(&self, line: usize, message: impl Diagnose) -> CliError {
+        CliError::usage(format!("{}, line {line}", self.path.display())).because(message)
     }
 
     fn line_of(&self, span: Range<usize>) -> usize {
@@ -372,7 +374,7 @@ impl ConfigFile<'_> {
         let nearest = known.into_iter().min_by_key(typos).filter(|word| typos(word) <= SUGGESTION_TYPOS_MAX);
         let advice =
             nearest.map_or_else(|| "see --help".to_owned(), |word| format!("did you mean {word:?}?"));
-        self.error(line, format_args!("there is no {what} {key:?}; {advice}"))
+        self.error(line, format!("there is no {what} {key:?}")).help(advice)
     }
 
     fn setting(
@@ -411,8 +413,7 @@ impl ConfigFile<'_> {
             one => (text(one).map(|text| vec![text]), "a text in quotes, or a whole number"),
         };
         let found = value.get_ref().type_str();
-        let error =
-            || self.error(line, format_args!("{key} must be {expected}, not a value of type {found}"));
+        let error = || self.error(line, format!("{key} must be {expected}, not a value of type {found}"));
         Ok(Setting { values: values.ok_or_else(error)?, line })
     }
 
@@ -436,7 +437,7 @@ impl ConfigFile<'_> {
         if let Some(error) = parsed.err().and_then(|error| self.explain(&error, &only)) {
             return Err(error);
         }
-        only.into_values().next().ok_or_else(|| self.error(1, format_args!("{key} has no value")))
+        only.into_values().next().ok_or_else(|| self.error(1, format!("{key} has no value")))
     }
 
     fn check_conflicts(
@@ -450,7 +451,8 @@ impl ConfigFile<'_> {
             for (other, _) in given.iter().filter(|(other, _)| other > one) {
                 let flags = find_flag(command, one).zip(find_flag(command, other));
                 if flags.is_some_and(|(one, other)| conflict(command, one, other)) {
-                    let message = format!("{one} and {other} can't be used together; remove one of them");
+                    let message = Diagnostic::of(format!("{one} and {other} can't be used together"))
+                        .help("remove one of them");
                     return Err(self.error(setting.line, message));
                 }
             }
@@ -462,6 +464,6 @@ impl ConfigFile<'_> {
     fn explain(&self, error: &clap::Error, settings: &BTreeMap<String, Setting>) -> Option<CliError> {
         let (name, value, why) = rejected_value(error)?;
         let setting = settings.get(name).filter(|setting| setting.values.iter().any(|one| one == value))?;
-        Some(self.error(setting.line, format_args!("{name} can't be {value:?}: {why}")))
+        Some(self.error(setting.line, format!("{name} can't be {value:?}")).because(Diagnostic::new(why)))
     }
 }

@@ -61,11 +61,7 @@ pub(crate) struct NotConnected {
 impl NotConnected {
     /// The error for a command that has an exit code for a cluster that doesn't answer.
     pub(crate) fn into_unavailable(self) -> CliError {
-        if self.is_retryable {
-            CliError::with_exit_code(UNAVAILABLE, self.error.message())
-        } else {
-            self.error
-        }
+        if self.is_retryable { CliError::with_exit_code(UNAVAILABLE, self.error) } else { self.error }
     }
 }
 
@@ -85,8 +81,9 @@ impl Connector {
         let ticket = cluster.as_ref().and_then(|cluster| cluster.ticket.as_ref());
         if let Some(own) = ticket.map(|ticket| ticket.name().as_str()).filter(|own| *own != name) {
             return Err(CliError::usage(format!(
-                "the ticket is for {own:?}, so this client can't be {name:?}; leave out --as, or make a ticket for that name"
-            )));
+                "the ticket is for {own:?}, so this client can't be {name:?}"
+            ))
+            .help("leave out --as, or make a ticket for that name"));
         }
         Ok(Self { name, cluster, local: Local::new().share_runtime(true) })
     }
@@ -174,8 +171,9 @@ impl Cluster {
             _ => args.lan,
         };
         if addresses.is_empty() && !lan {
-            return Err(CliError::usage(
-                "no cluster is given; give --local for this machine alone, --connect or LEASEHOLD_CONNECT with the addresses of agents, --lan for agents with --lan, or a ticket with their addresses",
+            return Err(CliError::usage("no cluster is given").help(
+                "give --local for this machine alone, --connect or LEASEHOLD_CONNECT with the addresses of \
+                 agents, --lan for agents with --lan, or a ticket with their addresses",
             ));
         }
         Ok(Self {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::parser::ValueSource;
-use leasehold::{Secret, Ticket, Tls, environment::values::contains_secret};
+use leasehold::{Secret, Ticket, Tls, diagnostics::Diagnose, environment::values::contains_secret};
 
 use crate::{
     args::{ConnectArgs, SecretFileArgs, TlsArgs},
@@ -26,8 +26,10 @@ pub(crate) fn check_arguments(args: &[OsString]) -> Result<(), CliError> {
     let mut own_args = args.iter().take_while(|arg| !(is_run && *arg == "--"));
     if let Some(index) = own_args.position(|arg| contains_secret(&arg.to_string_lossy())) {
         return Err(CliError::usage(format!(
-            "argument {index} contains a secret or a ticket, and other users of this machine can read arguments; {WHERE_SECRETS_BELONG}"
-        )));
+            "argument {index} contains a secret or a ticket, and other users of this machine can read \
+             arguments"
+        ))
+        .help(WHERE_SECRETS_BELONG));
     }
     Ok(())
 }
@@ -37,10 +39,8 @@ pub(crate) fn check_variables(command: &clap::Command) -> Result<(), CliError> {
     let mut names =
         command.get_arguments().filter_map(clap::Arg::get_env).chain([crate::connect::DISCOVER.as_ref()]);
     match names.find(|name| variables::value(name).is_some_and(|value| contains_secret(&value))) {
-        Some(name) => Err(CliError::usage(format!(
-            "{} contains a secret or a ticket; {WHERE_SECRETS_BELONG}",
-            name.display()
-        ))),
+        Some(name) => Err(CliError::usage(format!("{} contains a secret or a ticket", name.display()))
+            .help(WHERE_SECRETS_BELONG)),
         None => Ok(()),
     }
 }
@@ -103,8 +103,8 @@ pub(crate) fn ticket(args: &ConnectArgs) -> Result<Option<Ticket>, CliError> {
     place(TICKET, args.ticket_file.as_ref(), args.origins.of("ticket_file"))?.map(read).transpose()
 }
 
-fn unusable(what: &str, error: impl std::fmt::Display) -> CliError {
-    CliError::usage(format!("{what} can't be used: {error}"))
+fn unusable(what: &str, error: impl Diagnose) -> CliError {
+    CliError::usage(format!("{what} can't be used")).because(error)
 }
 
 /// The certificates of this process, if it has any.
@@ -117,8 +117,6 @@ pub(crate) fn certificates(args: &TlsArgs) -> Result<Option<Tls>, CliError> {
     if missing.len() == flags.len() {
         return Ok(None);
     }
-    Err(CliError::usage(format!(
-        "TLS needs all of --tls-ca, --tls-cert and --tls-key; add {}",
-        missing.join(" and ")
-    )))
+    Err(CliError::usage("TLS needs all of --tls-ca, --tls-cert and --tls-key")
+        .help(format!("add {}", missing.join(" and "))))
 }

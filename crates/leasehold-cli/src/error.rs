@@ -1,11 +1,11 @@
 //! Exit codes, and the error that every command returns.
 
-use std::{fmt, io, net::ToSocketAddrs as _, process::ExitCode};
+use std::{io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
     AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
     StartError, StorageError,
-    diagnostics::{Diagnostic, SettingNames, lacks_majority},
+    diagnostics::{Diagnose, Diagnostic, SettingNames, lacks_majority},
     errors::InitError,
     http::HttpError,
 };
@@ -49,27 +49,50 @@ pub(crate) fn signal_exit_code(signal: i32) -> u8 {
 #[derive(Debug)]
 pub(crate) struct CliError {
     exit_code: u8,
-    /// With the library's names for settings.
-    text: String,
+    diagnostic: Diagnostic,
     is_for_log: bool,
-    /// The same with flags.
+    /// The diagnostic on one line, with flags.
     message: String,
 }
 
+impl Diagnose for CliError {
+    fn diagnostic(&self) -> Diagnostic {
+        self.diagnostic.clone()
+    }
+}
+
 impl CliError {
-    /// An error with exit code [`FAILURE`].
-    pub(crate) fn new(message: impl fmt::Display) -> Self {
-        Self::with_exit_code(FAILURE, message)
+    /// An error with exit code [`FAILURE`]. A string is shown as it is, so pass an error of the library itself, and not its text.
+    pub(crate) fn new(what: impl Diagnose) -> Self {
+        Self::with_exit_code(FAILURE, what)
     }
 
     /// An error with exit code [`USAGE`].
-    pub(crate) fn usage(message: impl fmt::Display) -> Self {
-        Self::with_exit_code(USAGE, message)
+    pub(crate) fn usage(what: impl Diagnose) -> Self {
+        Self::with_exit_code(USAGE, what)
     }
 
-    pub(crate) fn with_exit_code(exit_code: u8, message: impl fmt::Display) -> Self {
-        let text = message.to_string();
-        Self { exit_code, message: SettingNames::Flags.translate(&text), text, is_for_log: false }
+    pub(crate) fn with_exit_code(exit_code: u8, what: impl Diagnose) -> Self {
+        Self { exit_code, diagnostic: what.diagnostic(), is_for_log: false, message: describe_error(what) }
+    }
+
+    /// See [`Diagnostic::because`].
+    pub(crate) fn because(self, cause: impl Diagnose) -> Self {
+        self.map(|diagnostic| diagnostic.because(cause))
+    }
+
+    /// See [`Diagnostic::detail`].
+    pub(crate) fn detail(self, detail: impl Diagnose) -> Self {
+        self.map(|diagnostic| diagnostic.detail(detail))
+    }
+
+    /// See [`Diagnostic::help`].
+    pub(crate) fn help(self, remedy: impl Diagnose) -> Self {
+        self.map(|diagnostic| diagnostic.help(remedy))
+    }
+
+    fn map(self, change: impl FnOnce(Diagnostic) -> Diagnostic) -> Self {
+        Self { is_for_log: self.is_for_log, ..Self::with_exit_code(self.exit_code, change(self.diagnostic)) }
     }
 
     /// Keeps the message on one line, because a program reads standard error.
@@ -86,28 +109,32 @@ impl CliError {
         &self.message
     }
 
-    /// The message for a user who sets variables, and no flags.
-    pub(crate) fn message_with_variables(&self) -> String {
-        SettingNames::Variables.translate(&self.text)
-    }
-
     /// Prints the message, and returns the exit code.
     pub(crate) fn print(self) -> ExitCode {
-        print_error(&if self.is_for_log { self.message } else { Diagnostic::new(self.message).to_lines() });
+        print_error(&if self.is_for_log { self.message } else { error_lines(self.diagnostic) });
         ExitCode::from(self.exit_code)
     }
 }
 
+/// An error on one line, with flags as the names of settings.
+pub(crate) fn describe_error(error: impl Diagnose) -> String {
+    error.diagnostic().with_names(SettingNames::Flags).to_string()
+}
+
+/// The same with a line for each part.
+pub(crate) fn error_lines(error: impl Diagnose) -> String {
+    error.diagnostic().with_names(SettingNames::Flags).to_lines()
+}
+
 /// Prints a message on standard error. Waits a moment for that, so that it comes before later lines on standard output.
 pub(crate) fn print_error(message: &str) {
-    standard_error::write(Kind::Message, format!("leasehold: {}\n", SettingNames::Flags.translate(message)));
+    standard_error::write(Kind::Message, format!("leasehold: {message}\n"));
     standard_error::flush();
 }
 
-/// The text of a request's failure. If the agents lack a majority, this program can say how to find the missing ones.
-fn with_status_remedy(error: impl fmt::Display) -> Diagnostic {
-    let text = error.to_string();
-    if lacks_majority(&text) { Diagnostic::new(text).with_remedy(SEE_STATUS) } else { Diagnostic::new(text) }
+/// A request's failure. If its `detail` says that the agents lack a majority, this program can say how to find the missing ones.
+fn with_status_remedy(error: impl Diagnose, detail: &str) -> Diagnostic {
+    if lacks_majority(detail) { error.diagnostic().help(SEE_STATUS) } else { error.diagnostic() }
 }
 
 impl From<ConnectError> for CliError {
@@ -139,7 +166,7 @@ fn unresolved_address(error: &ConfigError) -> Option<CliError> {
     // Brackets contain an IP address.
     remote.flatten().filter(|address| !address.starts_with('[')).find_map(|address| {
         let error = address.to_socket_addrs().err()?;
-        Some(CliError::new(format!("can't resolve {address}: {error}; check the name")))
+        Some(CliError::new(format!("can't resolve {address}")).because(error).help("check the name"))
     })
 }
 
@@ -165,9 +192,11 @@ fn has_disk_failed(error: &io::Error) -> bool {
 impl From<HttpError> for CliError {
     fn from(error: HttpError) -> Self {
         match error {
-            HttpError::Plaintext { .. } => Self::usage(format!("{error} (--danger-plaintext)")),
+            HttpError::Plaintext { .. } => {
+                Self::usage(error.diagnostic().ending_with(" (--danger-plaintext)"))
+            }
             HttpError::NoToken { .. } => Self::usage(
-                Diagnostic::new(error).with_remedy("give one with --http-token-file, or listen on 127.0.0.1"),
+                error.diagnostic().help("give one with --http-token-file, or listen on 127.0.0.1"),
             ),
             error => Self::new(error),
         }
@@ -178,10 +207,10 @@ impl From<ReadError> for CliError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Name(_) => Self::usage(error),
-            ReadError::Unavailable { detail } => Self::new(
-                with_status_remedy(format!("no up-to-date answer: {detail}"))
-                    .or_remedy("see `leasehold status`"),
-            ),
+            ReadError::Unavailable { detail } => {
+                let failure = Diagnostic::of("no up-to-date answer").because(Diagnostic::new(&detail));
+                Self::new(with_status_remedy(failure, &detail).or_help("see `leasehold status`"))
+            }
             error => Self::new(error),
         }
     }
@@ -190,7 +219,7 @@ impl From<ReadError> for CliError {
 impl From<MemberError> for CliError {
     fn from(error: MemberError) -> Self {
         match error {
-            MemberError::Unavailable { .. } => Self::new(with_status_remedy(error)),
+            MemberError::Unavailable { ref detail } => Self::new(with_status_remedy(&error, detail)),
             error => Self::new(error),
         }
     }
@@ -201,27 +230,29 @@ impl From<AcquireError> for CliError {
         const ADVICE: &str = "to wait for it, leave out --no-wait or --wait 0";
         match &error {
             AcquireError::Held { name, holder } => {
-                Self::with_exit_code(NOT_ACQUIRED, format!("{name:?} is {holder}; {ADVICE}"))
+                Self::with_exit_code(NOT_ACQUIRED, format!("{name:?} is {holder}")).help(ADVICE)
             }
             AcquireError::InLockDelay { name, agent, delay } => Self::with_exit_code(
                 NOT_ACQUIRED,
                 format!(
-                    "the lease of {} on {name:?} expired, and its lock delay of {delay:?} keeps others out; {ADVICE}",
+                    "the lease of {} on {name:?} expired, and its lock delay of {delay:?} keeps others out",
                     Diagnostic::quote_if_needed(agent)
                 ),
-            ),
+            )
+            .help(ADVICE),
             AcquireError::TimedOut { .. } => Self::with_exit_code(
                 NOT_ACQUIRED,
-                Diagnostic::new(error)
-                    .with_remedy("wait longer (--wait), or check who holds it with `leasehold holder`"),
+                error
+                    .diagnostic()
+                    .help("wait longer (--wait), or check who holds it with `leasehold holder`"),
             ),
-            AcquireError::Ttl(_) => Self::usage(format!("{error} (--ttl)")),
+            AcquireError::Ttl(_) => Self::usage(error.diagnostic().ending_with(" (--ttl)")),
             _ if error.is_wait_for_older_leases() => Self::with_exit_code(
                 UNAVAILABLE,
-                Diagnostic::new(error).with_remedy("wait for that: `leasehold status` shows the time left"),
+                error.diagnostic().help("wait for that: `leasehold status` shows the time left"),
             ),
-            AcquireError::Unavailable { .. } | AcquireError::Unknown { .. } => {
-                Self::with_exit_code(UNAVAILABLE, with_status_remedy(error))
+            AcquireError::Unavailable { detail, .. } | AcquireError::Unknown { detail, .. } => {
+                Self::with_exit_code(UNAVAILABLE, with_status_remedy(&error, detail))
             }
             AcquireError::Name(_)
             | AcquireError::InvalidSet(_)
@@ -239,7 +270,7 @@ impl From<RevokeError> for CliError {
         match error {
             RevokeError::Read(error) => error.into(),
             RevokeError::Reason { .. } => Self::usage(error),
-            RevokeError::Unavailable { .. } => Self::new(with_status_remedy(error)),
+            RevokeError::Unavailable { ref detail, .. } => Self::new(with_status_remedy(&error, detail)),
             error => Self::new(error),
         }
     }
@@ -248,7 +279,9 @@ impl From<RevokeError> for CliError {
 impl From<RecoverError> for CliError {
     fn from(error: RecoverError) -> Self {
         match error {
-            RecoverError::ClockBehind { .. } => Self::new(format!("{error} (--tokens-above)")),
+            RecoverError::ClockBehind { .. } => {
+                Self::new(error.diagnostic().ending_with(" (--tokens-above)"))
+            }
             RecoverError::OtherCluster { .. }
             | RecoverError::WaitTooShort { .. }
             | RecoverError::TokensBelow { .. }

@@ -1,5 +1,7 @@
 //! The log of `agent`, on standard error.
 
+mod fields;
+
 use std::{io, str::FromStr as _};
 
 use chrono::SecondsFormat;
@@ -7,6 +9,7 @@ use leasehold::diagnostics::SettingNames;
 use serde_json::json;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
+use self::fields::{TranslatedFields, translate_json};
 use crate::{
     args::LogFormat,
     output, runtime,
@@ -40,16 +43,22 @@ pub(crate) fn init(format: LogFormat) {
         LogFormat::Json => drop_notice_as_json,
     });
     // The subscriber would write its own errors directly, and could block.
-    let to_standard_error = || {
-        LineWriter(|record: &[u8]| {
-            standard_error::write(Kind::Message, one_line(record, SettingNames::Flags))
-        })
+    let to_standard_error = |line: fn(&[u8]) -> String| {
+        move || LineWriter(move |record: &[u8]| standard_error::write(Kind::Message, line(record)))
     };
-    let lines = fmt::layer().with_writer(to_standard_error).log_internal_errors(false);
+    let lines = fmt::layer().log_internal_errors(false);
     let log = tracing_subscriber::registry().with(filter);
     match format {
-        LogFormat::Text => log.with(lines.with_ansi(output::use_colour(&io::stderr()))).init(),
-        LogFormat::Json => log.with(lines.json()).init(),
+        LogFormat::Text => {
+            let lines = lines
+                .with_ansi(output::use_colour(&io::stderr()))
+                .fmt_fields(TranslatedFields(SettingNames::Flags));
+            log.with(lines.with_writer(to_standard_error(one_line))).init();
+        }
+        LogFormat::Json => {
+            let line = |record: &[u8]| translate_json(one_line(record), SettingNames::Flags);
+            log.with(lines.json().with_writer(to_standard_error(line))).init();
+        }
     }
     warn_of(mistake);
 }
@@ -57,18 +66,24 @@ pub(crate) fn init(format: LogFormat) {
 /// Turns the log on, and gives each line to this function instead. A line begins with its level, and names variables.
 pub(crate) fn init_with(write: impl Fn(&str) + Clone + Send + Sync + 'static) {
     let (filter, mistake) = filter();
-    let write = move |record: &[u8]| write(&one_line(record, SettingNames::Variables));
+    let write = move |record: &[u8]| write(&one_line(record));
     let lines = fmt::layer().with_writer(move || LineWriter(write.clone())).log_internal_errors(false);
     tracing_subscriber::registry()
         .with(filter)
-        .with(lines.without_time().with_target(false).with_ansi(false))
+        .with(
+            lines
+                .without_time()
+                .with_target(false)
+                .with_ansi(false)
+                .fmt_fields(TranslatedFields(SettingNames::Variables)),
+        )
         .init();
     warn_of(mistake);
 }
 
 /// A record may quote a text with several lines, such as the error of a parser.
-fn one_line(record: &[u8], names: SettingNames) -> String {
-    names.translate_record(&String::from_utf8_lossy(record).trim_end().replace('\n', " ")) + "\n"
+fn one_line(record: &[u8]) -> String {
+    String::from_utf8_lossy(record).trim_end().replace('\n', " ") + "\n"
 }
 
 fn warn_of(mistake: Option<String>) {

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use leasehold::{Client, ReadError};
+use leasehold::{Client, ReadError, diagnostics::Diagnostic};
 
 use crate::{
     error::{NO_MAJORITY, SEE_STATUS},
@@ -14,10 +14,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Any name will do, held or not.
 const PROBED_NAME: &str = "leasehold";
-const SLOW: &str = "it has a majority, but answers slowly; `leasehold status` names the parts that are slow";
 
 /// Reports once that the cluster can't serve, and once that it can again.
-pub(crate) async fn report_outages(client: &Client, report: impl Fn(&str)) -> Infallible {
+pub(crate) async fn report_outages(client: &Client, report: impl Fn(Diagnostic)) -> Infallible {
     let mut is_reported = false;
     loop {
         // Only a majority can answer the read, and it tries for longer than an election takes. This client may have no
@@ -25,18 +24,25 @@ pub(crate) async fn report_outages(client: &Client, report: impl Fn(&str)) -> In
         let is_down = matches!(client.holder(PROBED_NAME).await, Err(ReadError::Unavailable { .. }));
         if is_down != is_reported {
             is_reported = is_down;
-            if !is_down {
-                report("the cluster answers again");
-            } else if let Some(expiry) = client.expired_credentials() {
-                report(&format!("waiting for the cluster: {expiry}"));
-            } else if let Some(Ok(status)) = runtime::timeout(STATUS_TIMEOUT, client.status()).await {
-                let cause =
-                    if status.has_quorum { SLOW.to_owned() } else { format!("{NO_MAJORITY}; {SEE_STATUS}") };
-                report(&format!("waiting for the cluster: {cause}"));
+            let waiting = Diagnostic::of("waiting for the cluster");
+            report(if is_down {
+                waiting.because(find_cause(client).await)
             } else {
-                report("waiting for the cluster: no agent answers");
-            }
+                Diagnostic::of("the cluster answers again")
+            });
         }
         runtime::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn find_cause(client: &Client) -> Diagnostic {
+    if let Some(expiry) = client.expired_credentials() {
+        return Diagnostic::new(expiry);
+    }
+    match runtime::timeout(STATUS_TIMEOUT, client.status()).await {
+        Some(Ok(status)) if status.has_quorum => Diagnostic::of("it has a majority, but answers slowly")
+            .help("`leasehold status` names the parts that are slow"),
+        Some(Ok(_)) => Diagnostic::of(NO_MAJORITY).help(SEE_STATUS),
+        _ => Diagnostic::of("no agent answers"),
     }
 }

@@ -33,9 +33,11 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
 /// Any other failure is an error: half of an answer must not look like a whole one.
 fn ignore_closed_pipe(written: io::Result<()>) -> Result<(), CliError> {
     match written {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::new(format!(
-            "can't write to standard output: {error}; fix that, then run the command again"
-        ))),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(CliError::new("can't write to standard output")
+                .because(error)
+                .help("fix that, then run the command again"))
+        }
         _ => Ok(()),
     }
 }

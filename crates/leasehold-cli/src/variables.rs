@@ -96,5 +96,5 @@ pub(crate) fn select(
 
 /// The error for two settings that exclude each other, if neither takes precedence.
 pub(crate) fn contradiction(one: &str, other: &str) -> CliError {
-    CliError::usage(format!("{one} and {other} can't be used together; remove one of them"))
+    CliError::usage(format!("{one} and {other} can't be used together")).help("remove one of them")
 }

@@ -14,7 +14,9 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AgentName, Certificate, Role, Tls, TlsFault, http, limits::TLS_FILE_BYTES_MAX};
+use leasehold::{
+    AgentName, Certificate, Role, Tls, TlsFault, diagnostics::Diagnose as _, http, limits::TLS_FILE_BYTES_MAX,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
@@ -136,7 +138,9 @@ fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
         }
         let file = file_name(&name);
         if file.eq_ignore_ascii_case("ca") {
-            return Err(CliError::usage("the authority uses the file names of \"ca\"; choose another name"));
+            return Err(
+                CliError::usage("the authority uses the file names of \"ca\"").help("choose another name")
+            );
         }
         let paths = ["crt", "key"].map(|extension| args.dir.join(format!("{file}.{extension}")));
         if let Some(path) = paths.iter().find(|path| !args.replace && path.exists()) {
@@ -153,13 +157,13 @@ fn issue(args: &CertsIssueArgs) -> Result<(), CliError> {
         let tls = Tls::from_pem(authority.content(), cert.as_bytes(), key.as_bytes());
         let certificate = tls.certificate().map_err(|error| {
             let cause = match error.faults.first() {
-                Some(TlsFault::Unusable { detail, .. }) => detail.clone(),
-                _ => error.to_string(),
+                Some(TlsFault::Unusable { detail, .. }) => detail.diagnostic(),
+                _ => error.diagnostic(),
             };
             let ca = args.dir.join(CA_CERT);
-            CliError::new(format!(
-                "a certificate of the authority {ca:?} would not be valid: {cause}; use another authority"
-            ))
+            CliError::new(format!("a certificate of the authority {ca:?} would not be valid"))
+                .because(cause)
+                .help("use another authority")
         })?;
         write_pair((&key_path, &key), (&cert_path, &cert), args.replace)?;
         output::print_line(&format!(
@@ -223,10 +227,10 @@ fn file_name(name: &AgentName) -> String {
 fn write_pair(key: (&Path, &str), cert: (&Path, &str), replace: bool) -> Result<(), CliError> {
     write_file(key.0, key.1, KEY_MODE, replace)?;
     write_file(cert.0, cert.1, CERT_MODE, replace).map_err(|error| {
-        let (failure, key) = (error.message(), key.0.display());
-        CliError::new(format!(
-            "{failure}; the new key {key} was written, and has no certificate: remove it, and run this command again"
-        ))
+        let key = key.0.display();
+        CliError::new(error)
+            .detail(format!("the new key {key} was written, and has no certificate"))
+            .help("remove it, and run this command again")
     })
 }
 
@@ -255,10 +259,8 @@ fn write_new_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 fn file_exists(path: &Path) -> CliError {
-    CliError::new(format!(
-        "{} already exists and was not changed; choose another --dir, or use `certs issue` with --replace",
-        path.display()
-    ))
+    CliError::new(format!("{} already exists and was not changed", path.display()))
+        .help("choose another --dir, or use `certs issue` with --replace")
 }
 
 fn io_error(what: &str, path: &Path, error: &io::Error) -> CliError {
@@ -277,16 +279,14 @@ fn show(args: &CertsShowArgs) -> Result<(), CliError> {
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "crt"));
         paths.sort();
         if paths.is_empty() {
-            return Err(CliError::new(format!(
-                "there is no .crt file in {}; give the path of a certificate",
-                args.path.display()
-            )));
+            return Err(CliError::new(format!("there is no .crt file in {}", args.path.display()))
+                .help("give the path of a certificate"));
         }
     }
     let mut table = Table::new(&["FILE", "ROLE", "NAME", "UNTIL", "DAYS LEFT", "SHA-256"]);
     for path in &paths {
         let pem = input::file::read(path, TLS_FILE_BYTES_MAX)
-            .map_err(|cause| CliError::new(format!("can't read {}: {cause}", path.display())))?;
+            .map_err(|cause| CliError::new(format!("can't read {}", path.display())).because(cause))?;
         let file = path.display().to_string();
         for certificate in Certificate::read_pem(&file, &pem).map_err(CliError::new)? {
             if args.json {

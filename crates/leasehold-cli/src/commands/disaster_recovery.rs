@@ -68,7 +68,8 @@ contains. Changes that only the lost members had are lost. Start the agent as
 before, then the others. Within about 10 s, each keeps its old data aside, and
 joins it. So does a running agent whose cluster has had no leader for some
 seconds. A cluster that has a quorum never gives way to a recovery; while both
-run, new agents join neither.
+run, new agents join neither. Until the recovered agent has led once, it refuses
+to start while the old cluster answers with a leader.
 
 Dangers:
   - If the lost majority comes back, there are two clusters, and each may grant
@@ -180,9 +181,9 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
         (true, _) => Holders::Gone,
         (false, Some(duration)) => Holders::WaitOut(duration),
         (false, None) => {
-            return Err(CliError::usage(
-                "nothing has changed: old leases may still be held; add --holders-gone or --wait-out (see --help)",
-            ));
+            return Err(CliError::usage("nothing has changed")
+                .because("old leases may still be held")
+                .help("add --holders-gone or --wait-out (see --help)"));
         }
     };
     if !args.yes && !is_confirmed(&survey)? {
@@ -226,9 +227,9 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
 fn is_confirmed(survey: &Survey) -> Result<bool, CliError> {
     let cluster = survey.cluster.to_string();
     if !io::stdin().is_terminal() {
-        return Err(CliError::usage(format!(
-            "nothing has changed: there is no terminal to ask for confirmation; to confirm, add --yes --cluster {cluster}"
-        )));
+        return Err(CliError::usage("nothing has changed")
+            .because("there is no terminal to ask for confirmation")
+            .help(format!("to confirm, add --yes --cluster {cluster}")));
     }
     output::print_line(&format!(
         "If a majority of these members can be started again, start them instead. If they come back\n\

@@ -33,7 +33,7 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn init(args: QueryArgs) -> Result<(), CliError> {
     let Some(builder) = Connector::new(&args.connect, None)?.builder() else {
-        return Err(CliError::usage("the cluster of --local forms by itself; use it without `init`"));
+        return Err(CliError::usage("the cluster of --local forms by itself").help("use it without `init`"));
     };
     let cluster = builder.connect_within(INIT_TIMEOUT).init().await?.to_string();
     print_error(

@@ -46,9 +46,7 @@ pub(crate) async fn is_current(args: IsCurrentArgs) -> Result<ExitCode, CliError
     let answer = client.is_current(name.as_str(), token).await;
     client.close().await;
     let is_current = answer.map_err(|error| match error {
-        ReadError::Unavailable { .. } => {
-            CliError::with_exit_code(UNAVAILABLE, CliError::from(error).message())
-        }
+        ReadError::Unavailable { .. } => CliError::with_exit_code(UNAVAILABLE, CliError::from(error)),
         error => error.into(),
     })?;
     output::print_line(&if args.query.json {

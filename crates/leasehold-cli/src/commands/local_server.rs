@@ -25,7 +25,7 @@ pub(crate) fn detach() {
 /// Runs until the agent is idle. `args` are those after the subcommand.
 pub(crate) async fn local_server(args: &[OsString]) -> Result<(), CliError> {
     let [directory] = args else {
-        return Err(CliError::usage("`local-server` is started by `--local`; use that flag instead"));
+        return Err(CliError::usage("`local-server` is started by `--local`").help("use that flag instead"));
     };
     open_files::raise_limit();
     leasehold::local::serve(PathBuf::from(directory)).await.map_err(CliError::new)

@@ -33,10 +33,8 @@ pub(crate) fn man(args: &ManArgs) -> Result<(), CliError> {
         Some(name) => {
             let Some(command) = definition.find_subcommand(name) else {
                 let known: Vec<_> = definition.get_subcommands().map(clap::Command::get_name).collect();
-                return Err(CliError::usage(format!(
-                    "there is no command {name:?}; the commands are {}",
-                    known.join(", ")
-                )));
+                return Err(CliError::usage(format!("there is no command {name:?}"))
+                    .help(format!("the commands are {}", known.join(", "))));
             };
             let title = format!("leasehold-{name}");
             command.clone().name(title).version(env!("CARGO_PKG_VERSION"))

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use leasehold::{
-    Client, MemberError, MemberReport, MemberRole, MemberStatus, ReadError, diagnostics::SettingNames, http,
+    Client, MemberError, MemberReport, MemberRole, MemberStatus, ReadError,
+    diagnostics::{Diagnostic, SettingNames},
+    http,
 };
 use serde_json::json;
 
@@ -95,7 +97,7 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
         let status = client.status().await?;
         client.close().await;
         print_last_known(&status.members, args.json)?;
-        return Err(CliError::new(format!("these are the last known members: {NO_MAJORITY}")));
+        return Err(CliError::new("these are the last known members").because(NO_MAJORITY));
     };
     let members = members?;
     client.close().await;
@@ -127,7 +129,7 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
     }
     table.print()?;
     let mut problems = members.iter().filter_map(|member| describe_problem(member, &members));
-    problems.try_for_each(|problem| output::print_line(&SettingNames::Flags.translate(&problem)))
+    problems.try_for_each(|problem| output::print_line(&problem))
 }
 
 /// The problem of a member, and its remedy.
@@ -144,7 +146,9 @@ fn describe_problem(member: &MemberReport, members: &[MemberReport]) -> Option<S
         ));
     }
     match (problem, stalled_for) {
-        (Some(problem), _) => Some(format!("! the leader can't reach {agent}: {problem}")),
+        (Some(problem), _) => {
+            Some(format!("! the leader can't reach {agent}: {}", SettingNames::Flags.translate(problem)))
+        }
         (None, Some(span)) => Some(format!(
             "! {agent} lacks {behind} log entries, and has got none for {}; check its disk and its network",
             output::format_span(*span)
@@ -198,10 +202,11 @@ pub(crate) async fn promote(VoterArgs { member: args, yes }: VoterArgs) -> Resul
     if !yes && voters % 2 == 1 {
         client.close().await;
         return Err(CliError::new(format!(
-            "with {}, the cluster has {} voters, which survive no more failures than {voters}; add another agent, so that the leader promotes two, or give --yes",
+            "with {}, the cluster has {} voters, which survive no more failures than {voters}",
             member.agent,
-            voters + 1,
-        )));
+            voters + 1
+        ))
+        .help("add another agent, so that the leader promotes two, or give --yes"));
     }
     let result = client.promote(member.node).await;
     finish(&args, client, &member, "promoted", result).await
@@ -228,9 +233,10 @@ pub(crate) async fn leave(VoterArgs { member: args, yes }: VoterArgs) -> Result<
     if !yes && is_voter(&member) && !has_successor && survived_then < survived_now {
         client.close().await;
         return Err(CliError::new(format!(
-            "without {}, the cluster survives {survived_then} failures instead of {survived_now}; add another agent first, or give --yes",
-            member.agent,
-        )));
+            "without {}, the cluster survives {survived_then} failures instead of {survived_now}",
+            member.agent
+        ))
+        .help("add another agent first, or give --yes"));
     }
     let result = client.leave(member.node).await;
     finish(&args, client, &member, "left", result).await
@@ -256,12 +262,11 @@ async fn find_member(args: &MemberArgs) -> Result<(Client, MemberReport, Vec<Mem
         (Some(member), None) => return Ok((client, member.clone(), members)),
         (None, _) => {
             let names: Vec<&str> = members.iter().map(|member| member.agent.as_str()).collect();
-            format!("there is no member {:?}; the members are {}", args.member, names.join(", "))
+            Diagnostic::of(format!("there is no member {:?}", args.member))
+                .help(format!("the members are {}", names.join(", ")))
         }
-        (Some(one), Some(other)) => format!(
-            "several members are called {:?}; give a node id, such as {} or {}",
-            args.member, one.node, other.node
-        ),
+        (Some(one), Some(other)) => Diagnostic::of(format!("several members are called {:?}", args.member))
+            .help(format!("give a node id, such as {} or {}", one.node, other.node)),
     };
     client.close().await;
     Err(CliError::new(error))

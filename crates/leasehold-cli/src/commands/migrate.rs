@@ -64,13 +64,13 @@ pub(crate) fn migrate(MigrateArgs { data_dir }: &MigrateArgs) -> Result<(), CliE
              Next: migrate the directories of the other agents, then start all agents"
         )),
         // Probably a wrong path or a volume that isn't mounted. A script must not go on to start a new member there.
-        Ok(Migration::Empty) => Err(CliError::new(format!(
-            "can't migrate {data_dir:?}: it is empty or doesn't exist; give the directory that the agent had as --data-dir"
-        ))),
+        Ok(Migration::Empty) => Err(CliError::new(format!("can't migrate {data_dir:?}"))
+            .because("it is empty or doesn't exist")
+            .help("give the directory that the agent had as --data-dir")),
         Ok(_) => output::print_line(&format!("nothing to do: {data_dir:?} has a current format")),
-        Err(StorageError::Locked { .. }) => Err(CliError::new(format!(
-            "can't migrate {data_dir:?}: it is in use by a running agent or another command; stop all agents of the cluster first"
-        ))),
+        Err(StorageError::Locked { .. }) => Err(CliError::new(format!("can't migrate {data_dir:?}"))
+            .because("it is in use by a running agent or another command")
+            .help("stop all agents of the cluster first")),
         Err(error) => Err(CliError::new(error)),
     }
 }

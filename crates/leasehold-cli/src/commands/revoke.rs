@@ -52,7 +52,7 @@ pub(crate) async fn revoke(args: RevokeArgs) -> Result<(), CliError> {
 /// Revokes the lease on a name in favour of a waiter.
 pub(crate) async fn transfer(args: TransferArgs) -> Result<(), CliError> {
     let to = AgentName::new(&args.to)
-        .map_err(|error| CliError::usage(format!("can't transfer to {:?}: {error}", args.to)))?;
+        .map_err(|error| CliError::usage(format!("can't transfer to {:?}", args.to)).because(error))?;
     revoke_for(Some(&to), &args.name, &args.reason, &args.revocation).await
 }
 
@@ -100,9 +100,8 @@ async fn revoke_and_report(
     }
     let revoked = result?;
     if revoked.is_empty() {
-        return Err(CliError::new(format!(
-            "{name:?} has no holder, so nothing was revoked; `leasehold leases` lists all leases"
-        )));
+        return Err(CliError::new(format!("{name:?} has no holder, so nothing was revoked"))
+            .help("`leasehold leases` lists all leases"));
     }
     if !json {
         print_revoked(name, &revoked, to)?;
@@ -168,11 +167,12 @@ async fn next_holders(
     if runtime::timeout(wait, all_ended).await.is_none() {
         let ttl = revoked.iter().map(|holder| holder.ttl).max().unwrap_or_default();
         return Err(CliError::new(format!(
-            "{name:?} is revoked, but its holder has not released it within {wait:?}; the lease expires at most {ttl:?} after its last renewal"
-        )));
+            "{name:?} is revoked, but its holder has not released it within {wait:?}"
+        ))
+        .help(format!("the lease expires at most {ttl:?} after its last renewal")));
     }
     // The log entry that ends the last revoked lease also grants the next one.
     let unknown =
-        |error| CliError::new(format!("{name:?} is revoked, but its next holder is unknown: {error}"));
+        |error| CliError::new(format!("{name:?} is revoked, but its next holder is unknown")).because(error);
     Ok(client.inspect(name.as_str()).await.map_err(unknown)?.holders)
 }

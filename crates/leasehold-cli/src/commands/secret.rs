@@ -105,9 +105,8 @@ pub(crate) fn secret(args: &SecretArgs) -> Result<(), CliError> {
         return output::print_line(existing(&args.secret)?.authority().map_err(CliError::new)?.trim_end());
     }
     if args.secret.origins.of("secret_file") == Some(ValueSource::CommandLine) {
-        return Err(CliError::usage(
-            "--secret-file is only read, with --authority; to write a new secret to a file, run `(umask 077; leasehold secret > FILE)`",
-        ));
+        return Err(CliError::usage("--secret-file is only read, with --authority")
+            .help("to write a new secret to a file, run `(umask 077; leasehold secret > FILE)`"));
     }
     output::print_line(&Secret::generate().reveal())
 }
@@ -132,6 +131,6 @@ pub(crate) fn ticket(args: &TicketArgs) -> Result<(), CliError> {
 
 fn existing(args: &SecretFileArgs) -> Result<Secret, CliError> {
     credentials::secret(args)?.ok_or_else(|| {
-        CliError::usage("this needs the cluster's secret; set LEASEHOLD_SECRET, or give --secret-file")
+        CliError::usage("this needs the cluster's secret").help("set LEASEHOLD_SECRET, or give --secret-file")
     })
 }

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::{
     args::WatchArgs,
     connect::{Connector, QUERY_CONNECT_TIMEOUT},
-    error::{CliError, print_error},
+    error::{CliError, describe_error, print_error},
     outages::report_outages,
     output,
     runtime::{self, Either, select2},
@@ -65,7 +65,7 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
     }
     let stop = select2(signals.next(), runtime::reader_closed(io::stdout()));
     // The watch itself retries silently.
-    let outages = report_outages(&client, print_error);
+    let outages = report_outages(&client, |message| print_error(&describe_error(message)));
     let print = select2(print_changes(&mut watch, args.query.json), outages);
     let result = match select2(print, stop).await {
         Either::First(Either::First(result)) => result,
@@ -92,10 +92,9 @@ async fn print_changes(watch: &mut Watch, json: bool) -> Result<(), CliError> {
                 None => return Ok(()),
                 Some(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 Some(Err(error)) => {
-                    return Err(CliError::new(format!(
-                        "can't write to standard output: {error}; fix that, then continue with --since {}",
-                        change.index.saturating_sub(1)
-                    )));
+                    return Err(CliError::new("can't write to standard output").because(error).help(
+                        format!("fix that, then continue with --since {}", change.index.saturating_sub(1)),
+                    ));
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Explains syntax errors in TOML. The parser says what it expected; people need to know what they wrote instead.
 
+use leasehold::diagnostics::Diagnostic;
 use toml::de::{DeTable, Error};
 
 /// The number of the line with this byte.
@@ -11,11 +12,11 @@ pub(crate) fn line_number(text: &str, offset: usize) -> usize {
 ///
 /// # Errors
 /// The line of the first mistake, and its description.
-pub(crate) fn parse(text: &str) -> Result<toml::Spanned<DeTable<'_>>, (usize, String)> {
+pub(crate) fn parse(text: &str) -> Result<toml::Spanned<DeTable<'_>>, (usize, Diagnostic)> {
     DeTable::parse(text).map_err(|error| {
         let number = error.span().map_or(1, |span| line_number(text, span.start));
         let line = text.lines().nth(number - 1).unwrap_or_default().trim_matches([' ', '\t']);
-        (number, format!("this is not valid TOML: {}; {}", error.message(), advice(line, &error)))
+        (number, Diagnostic::of("this is not valid TOML").because(error.message()).help(advice(line, &error)))
     })
 }
 

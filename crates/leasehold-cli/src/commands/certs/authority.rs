@@ -2,7 +2,10 @@
 
 use std::{fmt, path::Path};
 
-use leasehold::limits::TLS_FILE_BYTES_MAX;
+use leasehold::{
+    diagnostics::{Diagnose as _, Diagnostic},
+    limits::TLS_FILE_BYTES_MAX,
+};
 use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::{
     SignatureScheme,
@@ -38,21 +41,26 @@ pub(super) struct Authority {
 impl Authority {
     pub(super) fn load(dir: &Path) -> Result<Self, CliError> {
         let (cert_path, key_path) = (dir.join(CA_CERT), dir.join(CA_KEY));
-        let unusable =
-            |path: &Path, cause: &str| CliError::new(format!("can't use {}: {cause}", path.display()));
+        let unusable = |path: &Path, cause: Diagnostic| {
+            CliError::new(format!("can't use {}", path.display())).because(cause)
+        };
         let read = |path: &Path| {
             file::read(path, TLS_FILE_BYTES_MAX).map_err(|cause| {
                 let advice =
                     format!(", or create an authority with `leasehold certs init --dir {}`", dir.display());
-                unusable(path, &if path.exists() { cause } else { cause + &advice })
+                unusable(path, if path.exists() { cause } else { cause.ending_with(advice) })
             })
         };
         let (content, key) = (read(&cert_path)?, read(&key_path)?);
         let key = AuthorityKey::parse(&key).map_err(|cause| unusable(&key_path, cause))?;
         let certificates = parse_certificates(&content);
         if certificates.is_empty() {
-            let cause = leasehold::Certificate::read_pem("it", &content).err().map(|error| error.to_string());
-            return Err(unusable(&cert_path, cause.as_deref().unwrap_or("its certificate is malformed")));
+            let cause =
+                leasehold::Certificate::read_pem("it", &content).err().map(|error| error.diagnostic());
+            return Err(unusable(
+                &cert_path,
+                cause.unwrap_or_else(|| Diagnostic::of("its certificate is malformed")),
+            ));
         }
         let has_key = |certificate: &Certificate| {
             certificate.tbs_certificate.subject_public_key_info.subject_public_key
@@ -60,15 +68,17 @@ impl Authority {
         };
         let Some(certificate) = certificates.into_iter().find(has_key) else {
             return Err(CliError::new(format!(
-                "{CA_CERT} and {CA_KEY} in {} don't belong together: no certificate is for this key; use the two files that were created together",
+                "{CA_CERT} and {CA_KEY} in {} don't belong together",
                 dir.display()
-            )));
+            ))
+            .because("no certificate is for this key")
+            .help("use the two files that were created together"));
         };
         if matches!(certificate.tbs_certificate.get::<BasicConstraints>(), Ok(Some((_, found))) if !found.ca)
         {
             return Err(unusable(
                 &cert_path,
-                "it is not the certificate of an authority; use one with CA:TRUE",
+                Diagnostic::of("it is not the certificate of an authority").help("use one with CA:TRUE"),
             ));
         }
         Ok(Self { content, certificate, key })
@@ -124,17 +134,20 @@ struct AuthorityKey {
 }
 
 impl AuthorityKey {
-    fn parse(content: &[u8]) -> Result<Self, &'static str> {
+    fn parse(content: &[u8]) -> Result<Self, Diagnostic> {
         let text = pem_text(content);
         let der = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
         let der =
             der.or_else(|| PrivateKeyDer::try_from(content).ok()).ok_or(if text.contains("ENCRYPTED") {
-                "it is encrypted with a passphrase; decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
+                Diagnostic::of("it is encrypted with a passphrase")
+                    .help("decrypt it with `openssl pkey -in FILE -out NEW_FILE`")
             } else {
-                "it has no complete private key in PEM or DER format; use the authority's key"
+                Diagnostic::of("it has no complete private key in PEM or DER format")
+                    .help("use the authority's key")
             })?;
         Self::from_der(&der).ok_or(
-            "it is damaged, or its type is not supported; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits",
+            Diagnostic::of("it is damaged, or its type is not supported")
+                .help("use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits"),
         )
     }
 

@@ -20,6 +20,7 @@ use std::{
     process::{Child, Command, ExitCode, Stdio},
 };
 
+use leasehold::diagnostics::Diagnostic;
 use nix::sched::{CloneFlags, unshare};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -89,7 +90,9 @@ pub(crate) async fn run(args: &[OsString]) -> Result<ExitCode, CliError> {
 
 /// The error for a system that can't have hosts.
 pub(super) fn unavailable(error: io::Error) -> CliError {
-    CliError::with_exit_code(UNAVAILABLE, format!("`chaos exec` can't create its hosts: {error}"))
+    // An `io::Error` carries its remedy in its text.
+    CliError::with_exit_code(UNAVAILABLE, "`chaos exec` can't create its hosts")
+        .because(Diagnostic::new(error))
 }
 
 fn start_init(command: &[OsString]) -> io::Result<Child> {

@@ -78,6 +78,7 @@ pub(crate) async fn chaos(args: ChaosArgs) -> Result<(), CliError> {
 async fn exec(_: ExecArgs) -> Result<(), CliError> {
     Err(CliError::with_exit_code(
         crate::error::UNAVAILABLE,
-        "`chaos exec` needs Linux, because its hosts are network namespaces; run it in a virtual machine with Linux",
-    ))
+        "`chaos exec` needs Linux, because its hosts are network namespaces",
+    )
+    .help("run it in a virtual machine with Linux"))
 }

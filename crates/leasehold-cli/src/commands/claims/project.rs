@@ -42,9 +42,9 @@ impl Project {
         let open = |path: &Path| {
             let real = path.canonicalize().and_then(|real| fs::read_dir(&real).map(|_| real));
             real.map_err(|error| {
-                CliError::usage(format!(
-                    "can't open the folder {path:?}: {error}; give the project's with --root"
-                ))
+                CliError::usage(format!("can't open the folder {path:?}"))
+                    .because(error)
+                    .help("give the project's with --root")
             })
         };
         let (root, directory) = match root {

@@ -20,6 +20,7 @@ use crate::{
         target::{Target, extents_of},
         text::{describe_claims, describe_missing, describe_party, quote, quote_all, quote_extent, shorten},
     },
+    error::describe_error,
     runtime::{self, Either, select2},
 };
 
@@ -219,10 +220,10 @@ impl Session {
             }
             let obstacles = match Overlaps::read(client, &extents_of(&request.targets)).await {
                 Ok(overlaps) => self.describe_obstacles(client, &request, &overlaps),
-                Err(_) => Some(format!("{error}.")),
+                Err(_) => Some(format!("{}.", describe_error(&error))),
             };
             if obstacles.is_some() || retries == RETRIES_MAX {
-                let obstacles = obstacles.unwrap_or_else(|| format!("{error}."));
+                let obstacles = obstacles.unwrap_or_else(|| format!("{}.", describe_error(&error)));
                 let nothing = if request.targets.len() > 1 { " Nothing was claimed." } else { "" };
                 return Err(format!("{obstacles}{nothing} Work on something else, or call `wait`."));
             }
@@ -292,12 +293,17 @@ impl Session {
 pub(super) fn describe_failure(error: &AcquireError, request: &Request) -> String {
     let names = quote_all(&request.targets);
     match error {
-        error if error.is_retryable() => format!("{error}. You don't have {names}. {TRY_AGAIN}"),
+        error if error.is_retryable() => {
+            format!("{}. You don't have {names}. {TRY_AGAIN}", describe_error(error))
+        }
         AcquireError::Refused { .. }
             if request.targets.len() > 1 || request.targets.iter().any(Target::is_folder) =>
         {
-            format!("{error}. You don't have {names}. Claim one file at a time, and tell the user.")
+            format!(
+                "{}. You don't have {names}. Claim one file at a time, and tell the user.",
+                describe_error(error)
+            )
         }
-        error => error.to_string(),
+        error => describe_error(error),
     }
 }

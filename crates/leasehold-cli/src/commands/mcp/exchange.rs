@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     commands::claims::{overlaps::Overlaps, target::extents_of, text::quote_all},
+    error::describe_error,
     runtime::{Either, select2, timeout},
 };
 
@@ -42,7 +43,7 @@ impl Session {
                 return acquired.map(Some).map_err(ExchangeError::Failed);
             }
             let overlaps = Overlaps::read(client, &extents_of(&request.targets)).await;
-            let overlaps = overlaps.map_err(|error| unchanged(&error.to_string()))?;
+            let overlaps = overlaps.map_err(|error| unchanged(&describe_error(error)))?;
             self.describe_obstacles(client, request, &overlaps)
                 .map_or(Ok(None), |text| Err(ExchangeError::Taken(text)))
         };

@@ -17,6 +17,7 @@ use crate::{
             quote_extent, shorten,
         },
     },
+    error::describe_error,
     runtime::timeout,
 };
 
@@ -42,7 +43,7 @@ impl Session {
             }
             (overlaps, _) => overlaps,
         };
-        let overlaps = overlaps.map_err(|error| error.to_string())?;
+        let overlaps = overlaps.map_err(describe_error)?;
         let mut sentences = describe_claims(&self.project, &targets, &overlaps.holders, Some(&own));
         sentences.extend(self.describe_lock_delays(&overlaps));
         sentences.extend(self.describe_unusable(&own, &overlaps.holders));
@@ -131,7 +132,7 @@ impl Session {
         let client = self.client().await?;
         let mut holders = Vec::new();
         for prefix in &prefixes {
-            holders.extend(read_holders(client, prefix).await.map_err(|error| error.to_string())?);
+            holders.extend(read_holders(client, prefix).await.map_err(describe_error)?);
         }
         // In a subfolder, a relative path is claimed under two names. The shorter one means both here.
         let all: BTreeSet<(Party, String)> =
@@ -150,8 +151,7 @@ impl Session {
         let claims = distinct(&holders, self.project.prefix());
         let mut listed = Vec::new();
         for holder in claims.iter().take(LIST_MAX) {
-            let name = Name::new(self.project.strip_prefix(&holder.extent.name))
-                .map_err(|error| error.to_string())?;
+            let name = Name::new(self.project.strip_prefix(&holder.extent.name)).map_err(describe_error)?;
             let mut claim = json::lease(&name, &with_purpose(holder));
             claim["caller"] = holder.party.caller.clone().into();
             listed.push(claim);
@@ -162,12 +162,12 @@ impl Session {
     /// The state of a file or folder, in the form of `leasehold holder --json`.
     pub(super) async fn holder_json(&self, target: &Target) -> Result<Value, String> {
         let client = self.client().await?;
-        let mut report = client.inspect(&target.key.name).await.map_err(|error| error.to_string())?;
-        let overlaps = Overlaps::read(client, &target.extents).await.map_err(|error| error.to_string())?;
+        let mut report = client.inspect(&target.key.name).await.map_err(describe_error)?;
+        let overlaps = Overlaps::read(client, &target.extents).await.map_err(describe_error)?;
         let holders = distinct(&overlaps.holders, self.project.prefix());
         let mut waiters = distinct(&overlaps.waiters, self.project.prefix());
         waiters.sort_by_key(|waiter| (waiter.info.queued_at, waiter.info.position));
-        report.name = Name::new(target.path.trim_end_matches('/')).map_err(|error| error.to_string())?;
+        report.name = Name::new(target.path.trim_end_matches('/')).map_err(describe_error)?;
         report.holders = holders.iter().map(|holder| with_purpose(holder)).collect();
         report.waiters = waiters.iter().map(|waiter| waiter.info.clone()).collect();
         report.holder_count = report.holder_count.max(holders.len() as u64);

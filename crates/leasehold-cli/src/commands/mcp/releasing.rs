@@ -9,11 +9,14 @@ use super::{
     session::{Answer, Session},
     state::Claim,
 };
-use crate::commands::claims::{
-    overlaps::{Overlaps, Waiter},
-    party::{Caller, Party},
-    target::Target,
-    text::{describe_loss, describe_party, quote, quote_all},
+use crate::{
+    commands::claims::{
+        overlaps::{Overlaps, Waiter},
+        party::{Caller, Party},
+        target::Target,
+        text::{describe_loss, describe_party, quote, quote_all},
+    },
+    error::describe_error,
 };
 
 /// Whether a release of `named` means this target. The disk may have changed since the claim.
@@ -65,7 +68,11 @@ impl Session {
             if let Err(error) = lease.release_lost().await {
                 // This releases the others in the background.
                 claim.leases.retain(|lease| lease.check().is_err());
-                let ended = format!("{error}. Your claim on {} has ended anyway.", quote_all(&claim.targets));
+                let ended = format!(
+                    "{}. Your claim on {} has ended anyway.",
+                    describe_error(error),
+                    quote_all(&claim.targets)
+                );
                 self.state().add_ended(claim);
                 return held.and(Err(ended));
             }
@@ -87,7 +94,9 @@ impl Session {
                 "You still have {all}. They are one claim, and releasing a part would cost you {others}: {obstacles} \
                  When you have finished, release all of them in one call, with `names`."
             )),
-            Err(ExchangeError::Failed(error)) => Err(format!("{error}. You still have {all}.")),
+            Err(ExchangeError::Failed(error)) => {
+                Err(format!("{}. You still have {all}.", describe_error(error)))
+            }
             Err(ExchangeError::Other(text)) => Err(text),
         }
     }
@@ -126,8 +135,7 @@ impl Session {
         let target = target.ok_or_else(no_claim)?;
         let client = self.client().await?;
         let own = Party::new(client.node(), caller);
-        let mut waiters =
-            Overlaps::read(client, &target.extents).await.map_err(|error| error.to_string())?.waiters;
+        let mut waiters = Overlaps::read(client, &target.extents).await.map_err(describe_error)?.waiters;
         waiters.retain(|waiter| waiter.party != own);
         let label = |waiter: &Waiter| describe_party(&waiter.info.agent, &waiter.party, None);
         let is_chosen = |waiter: &&Waiter| {
@@ -189,7 +197,7 @@ impl Session {
             Err(TransferError::Lost(lost)) => {
                 Err(describe_loss(&claim.targets, &claim.purpose, &lost.reason))
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(describe_error(error)),
         }
     }
 

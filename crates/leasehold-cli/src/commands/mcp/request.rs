@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, Client, Lease, LeaseRequest, Mode};
+use leasehold::{AcquireError, Client, Lease, LeaseRequest, Mode, diagnostics::SettingNames};
 use tokio::sync::Notify;
 
 use super::state::Claim;
@@ -64,6 +64,7 @@ impl Request {
         target.key.is_subtree = false;
         target.other_key = None;
         target.extents = vec![Extent::plain(name)];
+        let detail = SettingNames::Flags.translate(detail);
         let warning = format!(
             "Warning: this claim covers only that exact name: no other spelling of it, and no file in a folder. Claim \
              each file that you change. The cluster refused more: {detail}."

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{diagnostics::SettingNames, look_alike};
+use leasehold::look_alike;
 use percent_encoding::percent_decode_str;
 use rmcp::{
     ErrorData, RoleServer, ServerHandler,
@@ -292,9 +292,7 @@ impl ServerHandler for Server {
                 None => Vec::new(),
             };
             let notices = self.session.tell(&caller, |state| state.take_notices(&caller)).await;
-            if result.is_error == Some(true) {
-                text.text = SettingNames::Flags.translate(&text.text);
-            }
+
             text.text = [earlier, notices, vec![text.text.clone()], remarks].concat().join("\n\n");
         }
         Ok(result.into())

@@ -2,7 +2,10 @@
 
 use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, Client, Lease, LeaseRequest, RunInfo, diagnostics::Diagnostic};
+use leasehold::{
+    AcquireError, Client, Lease, LeaseRequest, Mode, RunInfo,
+    diagnostics::{Diagnose as _, Diagnostic, other_total},
+};
 use tokio::sync::Notify;
 
 use super::{
@@ -51,7 +54,7 @@ pub(super) async fn connect(
             }
             Err(NotConnected { error, .. }) => {
                 if !std::mem::replace(&mut is_reported, true) {
-                    reporter.outage(&format!("waiting for the cluster: {}", error.message()));
+                    reporter.outage(Diagnostic::of("waiting for the cluster").because(error));
                 }
                 runtime::sleep(RETRY_PAUSE).await;
             }
@@ -61,12 +64,8 @@ pub(super) async fn connect(
 
 fn no_answer(limit: TimeLimit) -> CliError {
     let wait = limit.wait.unwrap_or_default();
-    CliError::with_exit_code(
-        UNAVAILABLE,
-        format!(
-            "no agent has answered within {wait:?}; check that it runs and is not suspended, or give a longer --wait"
-        ),
-    )
+    CliError::with_exit_code(UNAVAILABLE, format!("no agent has answered within {wait:?}"))
+        .help("check that it runs and is not suspended, or give a longer --wait")
 }
 
 /// Why there is no lease.
@@ -105,21 +104,42 @@ pub(super) async fn acquire(
             return Err(NotAcquired::AlreadyRan { run, skipped });
         }
         Either::First(Err(AcquireError::TimedOut { name, within })) => {
-            explain(AcquireError::TimedOut { name, within: limit.wait.unwrap_or(within) }, requested)
+            AcquireError::TimedOut { name, within: limit.wait.unwrap_or(within) }
         }
-        Either::First(Err(error)) => explain(error, requested),
+        Either::First(Err(error)) => error,
         Either::Second(deadlock) => return Err(NotAcquired::Failed(deadlock)),
     };
-    if args.no_wait
-        && error.exit_code() == NOT_ACQUIRED
-        && let Some(cause) = nesting.cause(client, requested, mode(args)).await
-    {
-        return Err(NotAcquired::Failed(CliError::with_exit_code(
-            NOT_ACQUIRED,
-            Diagnostic::new(error.message()).without_remedy().with_cause(cause),
-        )));
+
+    let mut cause = find_other_total(client, &error, mode(args), limit).await;
+    let error = explain(error, requested);
+    if cause.is_none() && args.no_wait && error.exit_code() == NOT_ACQUIRED {
+        cause = nesting.cause(client, requested, mode(args)).await;
     }
-    Err(NotAcquired::Failed(error))
+
+    Err(NotAcquired::Failed(match cause {
+        // The usual remedy is to wait, which doesn't remove such a cause.
+        Some(cause) => {
+            CliError::with_exit_code(NOT_ACQUIRED, error.diagnostic().without_remedy()).detail(cause)
+        }
+        None => error,
+    }))
+}
+
+/// The cause of the error, if the holders have another total of permits.
+async fn find_other_total(
+    client: &Client,
+    error: &AcquireError,
+    mode: Mode,
+    limit: TimeLimit,
+) -> Option<Diagnostic> {
+    match (error, mode) {
+        (AcquireError::Held { holder, .. }, _) => other_total(mode, holder),
+        (AcquireError::TimedOut { name, .. }, Mode::Permits { .. }) => {
+            let Some(Ok(Some(holder))) = limit.run(client.holder(name.as_str())).await else { return None };
+            other_total(mode, &holder)
+        }
+        _ => None,
+    }
 }
 
 /// Sends the request, and reports its wait.
@@ -159,7 +179,7 @@ fn explain(error: AcquireError, requested: &RequestedNames) -> CliError {
     if requested.is_plain() || error.exit_code() != NOT_ACQUIRED {
         return error;
     }
-    CliError::with_exit_code(NOT_ACQUIRED, format!("can't acquire {requested}: {}", error.message()))
+    CliError::with_exit_code(NOT_ACQUIRED, format!("can't acquire {requested}")).because(error)
 }
 
 struct ClearQueueLine<'a>(&'a Reporter);

@@ -248,13 +248,9 @@ fn guard_error(error: &io::Error) -> CliError {
 }
 
 fn too_late(lease: &Lease) -> CliError {
-    CliError::with_exit_code(
-        LEASE_LOST,
-        format!(
-            "the command was not started, because the lease was about to expire: its ttl of {:?} is too short for this machine; ask for a longer one with --ttl",
-            lease.ttl()
-        ),
-    )
+    CliError::with_exit_code(LEASE_LOST, "the command was not started, because the lease was about to expire")
+        .because(format!("its ttl of {:?} is too short for this machine", lease.ttl()))
+        .help("ask for a longer one with --ttl")
 }
 
 fn start_error(args: &RunArgs, errno: i32) -> CliError {
@@ -264,5 +260,15 @@ fn start_error(args: &RunArgs, errno: i32) -> CliError {
         _ => NOT_EXECUTABLE,
     };
     let program = args.command.first().map(|program| program.to_string_lossy()).unwrap_or_default();
-    CliError::with_exit_code(exit_code, format!("can't run {program:?}: {error}; check the command after --"))
+    let failure = CliError::with_exit_code(exit_code, format!("can't run {program:?}")).because(error);
+
+    // A shell line that ends in a path can fail with another error than "not found".
+    let is_shell_line = program.contains(|char: char| char.is_whitespace() || "|&;<>$`".contains(char));
+    if is_shell_line && args.command.len() == 1 && !std::path::Path::new(&*program).exists() {
+        let quoted = program.replace('\'', r"'\''");
+        return failure
+            .detail("`run` starts no shell, so it takes the whole text for the name of a program")
+            .help(format!("check the command after --; for a shell line, write: -- sh -c '{quoted}'"));
+    }
+    failure.help("check the command after --")
 }

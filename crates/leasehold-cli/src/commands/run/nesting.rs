@@ -6,7 +6,9 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use leasehold::{AgentName, Client, HolderInfo, Mode, Name, NameReport, ReadError, WaiterInfo};
+use leasehold::{
+    AgentName, Client, HolderInfo, Mode, Name, NameReport, ReadError, WaiterInfo, diagnostics::Diagnostic,
+};
 use tokio::sync::Notify;
 
 use super::{reporter::Reporter, request::RequestedNames};
@@ -38,9 +40,9 @@ pub(super) struct Nesting {
 pub(super) fn outer_program() -> Result<Option<String>, CliError> {
     let program = variables::value(PROGRAM_VARIABLE);
     match program.as_deref().map(AgentName::new) {
-        Some(Err(error)) => Err(CliError::usage(format!(
-            "{PROGRAM_VARIABLE} is not a valid name: {error}; unset it, because `run` sets it by itself"
-        ))),
+        Some(Err(error)) => Err(CliError::usage(format!("{PROGRAM_VARIABLE} is not a valid name"))
+            .because(error)
+            .help("unset it, because `run` sets it by itself")),
         _ => Ok(program),
     }
 }
@@ -82,7 +84,8 @@ impl Nesting {
             // Nobody joins the queue before this request, and the outer leases stay. So one look is enough.
             let [certain, possible] = [false, true].map(|all| self.search(client, requested, mode, all));
             if let Some(cause) = certain.until_answered().await {
-                return CliError::with_exit_code(NOT_ACQUIRED, format!("can't acquire {requested}: {cause}"));
+                return CliError::with_exit_code(NOT_ACQUIRED, format!("can't acquire {requested}"))
+                    .because(cause);
             }
             if self.outer.iter().any(|node| node.ends_with(LEAVES_RUNNING))
                 && possible.until_answered().await.is_some()
@@ -101,7 +104,7 @@ impl Nesting {
         client: &Client,
         requested: &RequestedNames,
         mode: Mode,
-    ) -> Option<String> {
+    ) -> Option<Diagnostic> {
         if self.outer.is_empty() {
             return None;
         }
@@ -134,7 +137,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn until_answered(&self) -> Option<String> {
+    async fn until_answered(&self) -> Option<Diagnostic> {
         loop {
             match self.cause().await {
                 Err(error) if error.is_retryable() => runtime::sleep(RETRY_PAUSE).await,
@@ -144,7 +147,7 @@ impl Search<'_> {
     }
 
     /// A set needs all of its names, and `--any` only one.
-    async fn cause(&self) -> Result<Option<String>, ReadError> {
+    async fn cause(&self) -> Result<Option<Diagnostic>, ReadError> {
         let RequestedNames { names, subtrees, is_any, .. } = self.requested;
         let mut cause = None;
         for name in names.iter().chain(subtrees) {
@@ -165,7 +168,7 @@ impl Search<'_> {
         self.nodes.contains(&holder.node.to_string().as_str())
     }
 
-    fn cause_at(&self, report: &NameReport) -> Option<String> {
+    fn cause_at(&self, report: &NameReport) -> Option<Diagnostic> {
         let outer = Vec::from_iter(report.holders.iter().filter(|holder| self.is_outer(holder)));
         let held = outer.first()?.mode;
         if !fits(self.mode, held, outer.len()) {
@@ -178,12 +181,16 @@ impl Search<'_> {
         let mut earlier = report.waiters.iter().take_while(|waiter| waiter.node != self.client.node());
         let WaiterInfo { agent, .. } =
             earlier.find(|waiter| waiter.set.is_none() && !fits(waiter.mode, held, outer.len()))?;
-        Some(format!(
-            "{agent} is earlier in the queue, and waits for the `run` around this one, which waits for its command; the outer lease covers the name already, so call the command without the inner `run`"
-        ))
+        Some(
+            Diagnostic::of(format!(
+                "{agent} is earlier in the queue, and waits for the `run` around this one, which waits for \
+                 its command"
+            ))
+            .help("the outer lease covers the name already, so call the command without the inner `run`"),
+        )
     }
 
-    async fn cause_below(&self, root: &Name) -> Result<Option<String>, ReadError> {
+    async fn cause_below(&self, root: &Name) -> Result<Option<Diagnostic>, ReadError> {
         // A root of the greatest length has nothing below it.
         let Ok(prefix) = Name::new(format!("{root}/")) else { return Ok(None) };
         let mut last: Option<(Name, HolderInfo)> = None;
@@ -209,8 +216,13 @@ fn fits(mode: Mode, held: Mode, count: usize) -> bool {
     }
 }
 
-fn held_by_outer(name: &Name) -> String {
-    format!(
-        "{name:?} is held by a `run` around this one, which waits for its command, and leases are not re-entrant; ask for the name only in the outer `run`, or, if its command doesn't wait for this one, start this one with `env -u {PROGRAM_VARIABLE}`"
-    )
+fn held_by_outer(name: &Name) -> Diagnostic {
+    Diagnostic::of(format!(
+        "{name:?} is held by a `run` around this one, which waits for its command, and leases are not \
+         re-entrant"
+    ))
+    .help(format!(
+        "ask for the name only in the outer `run`, or, if its command doesn't wait for this one, start this \
+         one with `env -u {PROGRAM_VARIABLE}`"
+    ))
 }

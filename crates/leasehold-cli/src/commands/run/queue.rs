@@ -60,7 +60,8 @@ async fn find_name_in_the_way(
     requested: &RequestedNames,
     last: &Name,
 ) -> Result<Option<QueueReport>, ReadError> {
-    let Some((report, mode)) = query_queue(client, last).await? else { return Ok(None) };
+    let Some(report) = query_queue(client, last).await? else { return Ok(None) };
+    let mode = report.mode;
     let conflicts = |holder: &HolderInfo| mode != Mode::Shared || holder.mode != Mode::Shared;
     let is_held = |report: &QueueReport| report.holder.as_ref().is_some_and(conflicts);
     if requested.is_any || is_held(&report) {
@@ -76,7 +77,7 @@ async fn find_name_in_the_way(
     // A holder says more than an earlier waiter does.
     let mut best = report;
     for name in candidates.iter().filter(|name| *name != last) {
-        let Some((report, _)) = query_queue(client, name).await? else { return Ok(None) };
+        let Some(report) = query_queue(client, name).await? else { return Ok(None) };
         if is_held(&report) {
             return Ok(Some(report));
         }
@@ -87,13 +88,13 @@ async fn find_name_in_the_way(
     Ok(Some(best))
 }
 
-/// The queue of a name, and the mode for which this client waits in it.
-async fn query_queue(client: &Client, name: &Name) -> Result<Option<(QueueReport, Mode)>, ReadError> {
+/// The queue of a name, if this client waits in it.
+async fn query_queue(client: &Client, name: &Name) -> Result<Option<QueueReport>, ReadError> {
     let report = client.inspect(name.as_str()).await?;
     let Some(own) = report.waiters.iter().find(|waiter| waiter.node == client.node()) else {
         return Ok(None);
     };
     let (position, waiters, mode) = (own.position, report.waiter_count, own.mode);
     let holder = report.holders.into_iter().next();
-    Ok(Some((QueueReport { name: name.clone(), position, waiters, holder }, mode)))
+    Ok(Some(QueueReport { name: name.clone(), position, waiters, mode, holder }))
 }

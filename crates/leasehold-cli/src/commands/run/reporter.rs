@@ -9,15 +9,15 @@ use std::{
 };
 
 use leasehold::{
-    Client, HolderInfo, Lease, Name, RunInfo,
-    diagnostics::{Diagnostic, SettingNames},
+    Client, HolderInfo, Lease, Mode, Name, RunInfo,
+    diagnostics::{Diagnose, Diagnostic, other_total},
     http,
 };
 use serde_json::{Value, json};
 
 use super::request::RequestedNames;
 use crate::{
-    error::{CliError, NOT_ACQUIRED, UNAVAILABLE},
+    error::{CliError, NOT_ACQUIRED, UNAVAILABLE, describe_error, error_lines},
     output,
     standard_error::{self, Kind},
 };
@@ -40,8 +40,16 @@ pub(super) struct QueueReport {
     pub(super) name: Name,
     pub(super) position: u64,
     pub(super) waiters: u64,
+    /// The mode for which this client waits.
+    pub(super) mode: Mode,
     /// The current holder, or the first of several.
     pub(super) holder: Option<HolderInfo>,
+}
+
+impl QueueReport {
+    fn mismatch(&self) -> Option<Diagnostic> {
+        other_total(self.mode, self.holder.as_ref()?)
+    }
 }
 
 impl Reporter {
@@ -80,7 +88,6 @@ impl Reporter {
 
     /// Reports an event in both forms.
     fn report(&self, event: &str, field: &str, message: &str) {
-        let message = SettingNames::Flags.translate(message);
         if self.json {
             self.write_event(Kind::Message, event, json!({ field: message }));
         } else {
@@ -88,14 +95,14 @@ impl Reporter {
         }
     }
 
-    /// The same for the text of an error, which people get with a line for each part.
-    fn report_error(&self, event: &str, message: &str) {
-        let lines = (!self.json).then(|| Diagnostic::new(message).to_lines());
-        self.report(event, "detail", lines.as_deref().unwrap_or(message));
+    /// The same for an error, which people get with a line for each part.
+    fn report_error(&self, event: &str, error: impl Diagnose) {
+        let message = if self.json { describe_error(error) } else { error_lines(error) };
+        self.report(event, "detail", &message);
     }
 
     /// Why the cluster can't serve, or that it can again.
-    pub(super) fn outage(&self, message: &str) {
+    pub(super) fn outage(&self, message: impl Diagnose) {
         self.report_error("note", message);
     }
 
@@ -115,7 +122,7 @@ impl Reporter {
             NOT_ACQUIRED | UNAVAILABLE => "not_acquired",
             _ => "failed",
         };
-        self.report_error(event, error.message());
+        self.report_error(event, error);
     }
 
     /// The command runs once per period, and this host has nothing to do. Without a terminal, this is silent, unless no
@@ -159,7 +166,16 @@ impl Reporter {
         report: &QueueReport,
         reported: Option<&QueueReport>,
     ) {
-        let QueueReport { name, position, waiters, holder } = report;
+        let QueueReport { name, position, waiters, holder, .. } = report;
+
+        // Without a time limit, no error would ever name this cause.
+        if let Some(cause) = report.mismatch()
+            && reported.and_then(QueueReport::mismatch).is_none()
+        {
+            self.clear_queue_line();
+            self.report_error("note", cause);
+        }
+
         if self.json {
             if reported
                 .is_none_or(|old| (&old.name, old.position, old.waiters) != (name, *position, *waiters))

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use leasehold::{Client, LeaseRequest, Mode, Name};
+use leasehold::{Client, LeaseRequest, Mode, Name, diagnostics::Diagnostic};
 
 use crate::{args::RunArgs, error::CliError};
 
@@ -24,15 +24,18 @@ impl RequestedNames {
     pub(super) fn new(args: &RunArgs) -> Result<Self, CliError> {
         let names = distinct(args.names.iter().map(String::as_str)).map_err(CliError::usage)?;
         let subtrees = distinct(args.subtrees.iter().map(|root| root.trim_end_matches('/')))
-            .map_err(|error| CliError::usage(format!("--subtree needs a name: {error}")))?;
+            .map_err(|error| CliError::usage("--subtree needs a name").because(error))?;
         let first = if args.any { names.first() } else { names.iter().chain(&subtrees).min() };
         if args.any && !subtrees.is_empty() {
             return Err(CliError::usage(
-                "--any can't be used with --subtree, because it chooses one single name; list the names instead",
-            ));
+                "--any can't be used with --subtree, because it chooses one single name",
+            )
+            .help("list the names instead"));
         }
         let Some(first) = first.cloned() else {
-            return Err(CliError::usage("no lease is given; write at least one NAME or --subtree before --"));
+            return Err(
+                CliError::usage("no lease is given").help("write at least one NAME or --subtree before --")
+            );
         };
         let requested = Self { names, subtrees, is_any: args.any, first };
         match requested.refusal(args) {
@@ -42,22 +45,37 @@ impl RequestedNames {
     }
 
     /// The library refuses the same, but only once a cluster answers.
-    fn refusal(&self, args: &RunArgs) -> Option<&'static str> {
+    fn refusal(&self, args: &RunArgs) -> Option<Diagnostic> {
         if self.is_plain() {
             None
         } else if args.once_per.is_some() {
             Some(
-                "--once-per needs one single name, because the cluster remembers the last run under that name; put this `run` inside one for the job: `leasehold run JOB --once-per 24h -- leasehold run NAME… -- COMMAND`",
+                Diagnostic::of(
+                    "--once-per needs one single name, because the cluster remembers the last run under \
+                     that name",
+                )
+                .help(
+                    "put this `run` inside one for the job: `leasehold run JOB --once-per 24h -- leasehold \
+                     run NAME… -- COMMAND`",
+                ),
             )
         } else if self.is_any {
             None
         } else if args.permits.is_some() {
             Some(
-                "--permits can't be used with several names or a subtree, because permits are counted for one name; use --shared, or take the permit with another `run` around this one",
+                Diagnostic::of(
+                    "--permits can't be used with several names or a subtree, because permits are counted \
+                     for one name",
+                )
+                .help("use --shared, or take the permit with another `run` around this one"),
             )
         } else if args.lock_delay.is_some_and(|delay| !delay.is_zero()) {
             Some(
-                "--lock-delay can't be used with several names or a subtree, because a lock delay reserves one name; use a longer --ttl instead",
+                Diagnostic::of(
+                    "--lock-delay can't be used with several names or a subtree, because a lock delay \
+                     reserves one name",
+                )
+                .help("use a longer --ttl instead"),
             )
         } else {
             None

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold::{
-    Client, Clock as _, NodeId, ReadError, SystemClock, look_alike::escape, members::ClusterHealth,
+    Client, Clock as _, NodeId, ReadError, SystemClock,
+    diagnostics::{Diagnose as _, Diagnostic},
+    look_alike::escape,
+    members::ClusterHealth,
 };
 
 use super::{
@@ -32,25 +35,26 @@ pub(super) async fn until_ready(connector: &Connector, limit: Duration) -> (Surv
         };
         match runtime::timeout(limit.saturating_sub(SystemClock.now().since(start)), again).await {
             Some(next) => last = next,
-            None => return (survey, Err(CliError::new(format!("not ready within {limit:?}: {obstacle}")))),
+            None => {
+                return (survey, Err(CliError::new(format!("not ready within {limit:?}")).because(obstacle)));
+            }
         }
     }
 }
 
 /// The error says what is still missing.
-async fn look(connector: &Connector) -> (Survey, Result<(), String>) {
+async fn look(connector: &Connector) -> (Survey, Result<(), Diagnostic>) {
     let mut readiness = Ok(());
     let survey =
         Survey::take(connector, async |client, survey| readiness = check(connector, client, survey).await)
             .await;
-    let readiness =
-        survey.failure.as_ref().map_or(readiness, |failure| Err(failure.error.message().to_owned()));
+    let readiness = survey.failure.as_ref().map_or(readiness, |failure| Err(failure.error.diagnostic()));
     (survey, readiness)
 }
 
-async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Result<(), String> {
-    check_health(survey).map_err(|error| error.message().to_owned())?;
-    check_voters(survey.health.as_ref().ok_or_else(|| summary::answer(survey))?)?;
+async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Result<(), Diagnostic> {
+    check_health(survey).map_err(|error| error.diagnostic())?;
+    check_voters(survey.health.as_ref().ok_or_else(|| summary::answer(survey).diagnostic())?)?;
     check_rows(survey)?;
     let given = match connector.uses_lan() {
         true => [client.addresses(), &awake_peers(survey)?].concat(),
@@ -60,37 +64,42 @@ async fn check(connector: &Connector, client: &Client, survey: &Survey) -> Resul
 }
 
 /// mDNS also lists peers that have gone to sleep. Fails if a peer is still starting.
-fn awake_peers(survey: &Survey) -> Result<Vec<String>, String> {
+fn awake_peers(survey: &Survey) -> Result<Vec<String>, Diagnostic> {
     let awake = survey.results.iter().filter_map(|(address, result)| match result {
         Ok(answer) => answer.is_direct.then(|| Ok(address.clone())),
-        Err(error) => error.waiting_for().map(|wait| Err(format!("{address} is starting: {wait}"))),
+        Err(error) => error
+            .waiting_for()
+            .map(|wait| Err(Diagnostic::of(format!("{address} is starting")).because(Diagnostic::new(wait)))),
     });
     awake.collect()
 }
 
-fn check_voters(health: &ClusterHealth) -> Result<(), String> {
+fn check_voters(health: &ClusterHealth) -> Result<(), Diagnostic> {
     let ClusterHealth { voters, caught_up_voters, .. } = *health;
     if let Some(left) = health.grants_in {
-        Err(summary::describe_wait(left))
+        Err(summary::describe_wait(left).diagnostic())
     } else if let Some(expected) = health.expected_voters.filter(|expected| voters < *expected) {
-        Err(format!(
-            "the cluster has {voters} of the {expected} voters that --expect or --voters-min implies; start more agents"
+        Err(Diagnostic::of(format!(
+            "the cluster has {voters} of the {expected} voters that --expect or --voters-min implies"
         ))
+        .help("start more agents"))
     } else if caught_up_voters < voters {
-        Err(format!(
-            "only {caught_up_voters} of the {voters} voters answer and have caught up; see `leasehold members`"
+        Err(Diagnostic::of(format!(
+            "only {caught_up_voters} of the {voters} voters answer and have caught up"
         ))
+        .help("see `leasehold members`"))
     } else if health.is_changing {
-        Err(CHANGING.to_owned())
+        Err(CHANGING.diagnostic())
     } else {
         Ok(())
     }
 }
 
 /// The rows are what the command prints, and they are older than the health.
-fn check_rows(survey: &Survey) -> Result<(), String> {
+fn check_rows(survey: &Survey) -> Result<(), Diagnostic> {
     match survey.members().find(|member| member.voter && lacks_quorum(survey, member.node)) {
-        Some(voter) => Err(format!("the voter {} has no quorum yet; see its log", escape(&voter.agent))),
+        Some(voter) => Err(Diagnostic::of(format!("the voter {} has no quorum yet", escape(&voter.agent)))
+            .help("see its log")),
         None => Ok(()),
     }
 }
@@ -99,16 +108,18 @@ fn lacks_quorum(survey: &Survey, node: NodeId) -> bool {
     statuses(&survey.results).any(|(_, row)| row.node == node && !row.has_quorum)
 }
 
-async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result<(), String> {
-    let describe = |error: ReadError| format!("{address} doesn't answer as a ready member: {error}");
+async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result<(), Diagnostic> {
+    let describe = |error: ReadError| {
+        Diagnostic::of(format!("{address} doesn't answer as a ready member")).because(error)
+    };
     let status = client.status_of(address).await.map_err(describe)?;
     let is_member = survey.members().any(|member| member.node == status.node);
     if !status.is_healthy() || !is_member || lacks_quorum(survey, status.node) {
-        return Err(format!("{address} has not joined and caught up yet; see its log"));
+        return Err(Diagnostic::of(format!("{address} has not joined and caught up yet")).help("see its log"));
     }
     // Only the agent itself knows whether it still starts, or stops.
     match client.cluster_health_at(address).await.map_err(describe)?.is_changing {
-        true => Err(format!("{address} is starting or stopping, or {CHANGING}")),
+        true => Err(Diagnostic::of(format!("{address} is starting or stopping, or {CHANGING}"))),
         false => Ok(()),
     }
 }
@@ -165,7 +176,7 @@ mod tests {
 
     #[test]
     fn every_voter_needs_a_row_with_a_quorum_although_its_address_was_not_given() {
-        let obstacle = check_rows(&survey_with_one_row_without_quorum(2)).unwrap_err();
+        let obstacle = check_rows(&survey_with_one_row_without_quorum(2)).unwrap_err().to_string();
         assert!(obstacle.contains("agent-2"), "{obstacle}");
         assert_eq!(check_rows(&survey_with_one_row_without_quorum(3)), Ok(()));
     }

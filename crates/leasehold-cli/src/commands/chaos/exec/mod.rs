@@ -38,18 +38,22 @@ pub(super) async fn exec(args: ExecArgs) -> Result<(), CliError> {
     let seed = args.seed.unwrap_or_else(random_seed);
     let mut trial = Trial::prepare(&args, seed, signals)?;
     let path = args.out.clone().unwrap_or_else(|| format!("chaos-{seed}.html").into());
-    let cant_write =
-        |error| format!("can't write the timeline to {path:?}: {error}; choose another file with --out");
-    let mut file = File::create(&path).map_err(|error| CliError::usage(cant_write(error)))?;
+    let cant_write = |error: std::io::Error| {
+        CliError::usage(format!("can't write the timeline to {path:?}"))
+            .because(error)
+            .help("choose another file with --out")
+    };
+    let mut file = File::create(&path).map_err(cant_write)?;
     let repeat = report::repeat_command(&args, seed, &launch::passed_variables());
     print_error(&format!("running {repeat}"));
 
     let result = trial.run().await;
     let record = trial.finish();
-    let verdict =
-        result.as_ref().map_or_else(|failure| failure.message.as_str(), |()| "the program has passed");
+    let verdict = result
+        .as_ref()
+        .map_or_else(|failure| failure.message.to_string(), |()| "the program has passed".to_owned());
     let mut lines = report::summary(&record, result.as_ref().err());
-    let written = file.write_all(timeline::page(&record, verdict, &lines, &repeat).as_bytes());
+    let written = file.write_all(timeline::page(&record, &verdict, &lines, &repeat).as_bytes());
     match &written {
         Ok(()) => lines.push(format!("timeline: {}", path.display())),
         Err(_) if result.is_err() => lines.push(format!("the timeline could not be written to {path:?}")),
@@ -58,7 +62,7 @@ pub(super) async fn exec(args: ExecArgs) -> Result<(), CliError> {
     lines.push(format!("to repeat the schedule: {repeat}"));
     let printed = output::print_line(&lines.join("\n"));
     result.map_err(|failure| CliError::with_exit_code(failure.exit_code, failure.message))?;
-    written.map_err(|error| CliError::usage(cant_write(error)))?;
+    written.map_err(cant_write)?;
     printed.and_then(|()| output::print_line("the program has passed"))
 }
 
@@ -69,7 +73,9 @@ fn check_script_exists(args: &ExecArgs) -> Result<(), CliError> {
     let path = args.check.as_deref().and_then(|script| script.split_whitespace().next()).filter(is_path);
     path.map_or(Ok(()), |path| {
         rustix::fs::access(Path::new(path), rustix::fs::Access::EXEC_OK).map_err(|error| {
-            CliError::usage(format!("--check can't run {path}: {error}; name a file that is executable"))
+            CliError::usage(format!("--check can't run {path}"))
+                .because(error.to_string())
+                .help("name a file that is executable")
         })
     })
 }

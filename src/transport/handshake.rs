@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
-    types::{AgentName, ClusterId, ClusterName, NodeId, Rights, limits::HANDSHAKE_BYTES_MAX},
+    types::{AgentName, ClusterId, ClusterName, NodeId, Rights, limits::HANDSHAKE_BYTES_MAX, user},
 };
 
 /// The first bytes of every message.
@@ -64,6 +64,10 @@ impl HandshakeHeader {
         let mut rest = &bytes[..];
         let mut magic = [0; MAGIC.len()];
         rest.copy_to_slice(&mut magic);
+        if magic.starts_with(b"HTTP/") {
+            let detail = "the first bytes are not those of a leasehold agent, but of an HTTP port";
+            return Err(MalformedHandshake(detail.to_owned()));
+        }
         if magic != MAGIC {
             let detail = "the first bytes are not those of a leasehold agent";
             return Err(MalformedHandshake(detail.to_owned()));
@@ -342,7 +346,7 @@ pub(super) fn check_hello(
     if let (Some(ours), Some(theirs)) = (ours.cluster, fields.cluster)
         && ours != theirs
     {
-        let caller = format!("the caller ({agent})");
+        let caller = format!("the caller ({})", user(&agent));
         let is_outdated = theirs.is_earlier_generation(ours);
         let code = if is_outdated { RejectionCode::OutdatedGeneration } else { RejectionCode::Cluster };
         return reject(code, describe_cluster_mismatch(("this agent", ours), (&caller, theirs)));

@@ -6,10 +6,12 @@ use super::tls::{Secret, Tls};
 use crate::{
     config::ConfigFault,
     runtime::{self, watch},
-    types::{AgentName, Permissions, Rights, Role},
+    types::{AgentName, Permissions, Rights, Role, user},
 };
 
 pub(super) const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give that agent the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or give this side none";
+/// The answer to a TLS handshake is not that of an agent, with or without TLS.
+pub(super) const OTHER_PROTOCOL: &str = "the other side speaks another protocol, such as HTTP; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port";
 
 /// The certificates and access rules of a transport. Without TLS every peer can claim any name and role.
 #[derive(Debug, Clone, Default)]
@@ -167,8 +169,10 @@ impl PeerIdentity {
     pub(crate) fn check(&self, role: Role, name: &AgentName, security: &Security) -> Result<Rights, String> {
         if self.name != *name || !self.role.covers(role) {
             return Err(format!(
-                "it connects as the {role} {name}, but its certificate belongs to the {} {}; issue a certificate for it with `leasehold certs issue`",
-                self.role, self.name
+                "it connects as the {role} {}, but its certificate belongs to the {} {}; issue a certificate for it with `leasehold certs issue`",
+                user(name),
+                self.role,
+                user(&self.name)
             ));
         }
         self.rights(&security.permissions.get())
@@ -182,7 +186,8 @@ impl PeerIdentity {
         permissions.of_certificate(self.role, &self.name).ok_or_else(|| {
             format!(
                 "the {} {} is not among the names that are allowed; to admit it, add the name (AgentBuilder::allow, or AgentBuilder::permissions)",
-                self.role, self.name
+                self.role,
+                user(&self.name)
             )
         })
     }

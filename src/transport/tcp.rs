@@ -3,6 +3,8 @@
 mod client_connection;
 mod connection_limiter;
 mod connector;
+#[cfg(feature = "tls")]
+mod first_byte;
 mod listener;
 mod network;
 mod packet_size;

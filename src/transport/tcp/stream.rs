@@ -15,7 +15,7 @@ use super::{
         error::{AcceptError, NotSentReason, RejectionCode},
         framed,
         handshake::HandshakeRejection,
-        security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, PeerIdentity, Security},
+        security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, OTHER_PROTOCOL, PeerIdentity, Security},
     },
     TcpSettings,
     network::RawStream,
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     runtime::{Either, select2},
-    types::{Rights, Role},
+    types::{Rights, Role, user},
 };
 
 /// The first byte of a TLS handshake.
@@ -62,7 +62,7 @@ impl PeerCertificate {
             Either::Second(()) => {
                 let PeerIdentity { role, name } = identity;
                 tracing::info!(peer = %name, %role, "closing a connection: the permissions of the peer have changed");
-                format!("the permissions of {name} have changed")
+                format!("the permissions of {} have changed", user(name))
             }
         }
     }
@@ -144,7 +144,8 @@ pub(super) async fn connect(
     };
     match tls_handshake::connect(tls, stream, role).await {
         Err(NotSentReason::Tls { detail })
-            if detail == ONLY_THIS_SIDE_USES_TLS && security.also_speaks_plaintext() =>
+            if matches!(detail.as_str(), ONLY_THIS_SIDE_USES_TLS | OTHER_PROTOCOL)
+                && security.also_speaks_plaintext() =>
         {
             let unreachable =
                 |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };

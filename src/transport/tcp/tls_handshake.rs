@@ -15,14 +15,19 @@ use super::{
     super::{
         Role,
         error::{AcceptError, NotSentReason},
-        security::PeerIdentity,
+        handshake::MAGIC,
+        security::{ONLY_THIS_SIDE_USES_TLS, OTHER_PROTOCOL, PeerIdentity},
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
     },
+    first_byte::FirstByte,
     stream::{ByteStream, PeerCertificate, Reader, Stream, Writer},
 };
 use crate::{
     runtime::{self, clock, sleep},
-    types::limits::{TLS_EXPIRY_REMINDER, TLS_RECHECK_EVERY, TLS_RELOAD_EVERY},
+    types::{
+        limits::{TLS_EXPIRY_REMINDER, TLS_RECHECK_EVERY, TLS_RELOAD_EVERY},
+        user,
+    },
 };
 
 const NOT_READ: &str = "the certificates were not read yet";
@@ -83,7 +88,7 @@ impl VerifiedCertificate {
             if let Err(error) = credentials.verify(&self.chain, self.side) {
                 let PeerIdentity { role, name } = &self.identity;
                 tracing::warn!(peer = %name, %role, error, "closing a connection: the peer's certificate is no longer valid");
-                return format!("the certificate of {name} is no longer valid: {error}");
+                return format!("the certificate of {} is no longer valid: {error}", user(name));
             }
             checked_with = credentials;
         }
@@ -218,6 +223,9 @@ pub(super) async fn connect(
         let _ = runtime::spawn_blocking(move || tls.reload_and_log()).await;
     }
     let credentials = tls.credentials().ok_or_else(|| refused(NOT_READ.to_owned()))?;
+
+    let first_byte = FirstByte::default();
+    let stream = first_byte.observe(stream);
     let handshake = TlsConnector::from(credentials.client_config.clone()).connect(tls::member_host(), stream);
     let result = if role == Role::Member { handshake.await } else { runtime::in_turns(handshake).await };
     match result {
@@ -231,6 +239,10 @@ pub(super) async fn connect(
         Err(error) => {
             reload_after_failure(tls);
             let detail = tls::describe_connect_error(&error);
+            // An agent without TLS answers with a rejection of its own protocol. No secret helps with any other answer.
+            if detail == ONLY_THIS_SIDE_USES_TLS && first_byte.get() != Some(MAGIC[0]) {
+                return Err(refused(OTHER_PROTOCOL.to_owned()));
+            }
             Err(if is_tls_error(&error) { refused(detail) } else { NotSentReason::Handshake { detail } })
         }
     }

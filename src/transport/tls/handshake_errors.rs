@@ -95,7 +95,9 @@ fn describe_alert(alert: AlertDescription) -> String {
             "it requires a certificate; give this side one (ClientBuilder::tls)".to_owned()
         }
         AlertDescription::ProtocolVersion => "it does not support TLS 1.3".to_owned(),
-        AlertDescription::NoApplicationProtocol => "it uses TLS, but is not a leasehold agent".to_owned(),
+        AlertDescription::NoApplicationProtocol => {
+            "it uses TLS, but is not a leasehold agent; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port".to_owned()
+        }
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown => {

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use leasehold::{Agent, Client, leases::Name};
+use leasehold::{Agent, Client, Mode, errors::InitError, leases::Name};
 
 use crate::cluster::fixture::{Cluster, simulate_time};
 
@@ -52,4 +52,26 @@ async fn missing_setting_is_named_by_its_method_and_its_variable() {
          help: give all agents a DNS name or addresses that list them (AgentBuilder::discover), or the same founders \
          (AgentBuilder::founders) (from_env reads LEASEHOLD_DISCOVER, LEASEHOLD_FOUNDER)"
     );
+}
+
+#[tokio::test]
+async fn refusal_of_a_free_permit_names_the_total() {
+    simulate_time();
+    let cluster = Cluster::start_in_process(1).await;
+    let permit = |of| cluster.agents[0].lease("a").mode(Mode::Permits { of }).try_acquire();
+
+    let _first = permit(2).await.unwrap();
+    let other = permit(3).await.unwrap_err().to_string();
+    assert!(other.contains("give all permits the same total"), "{other}");
+
+    let _second = permit(2).await.unwrap();
+    let full = permit(2).await.unwrap_err().to_string();
+    assert!(full.ends_with("try again later, or wait for it"), "{full}");
+}
+
+#[test]
+fn boxed_error_has_parts_only_if_it_is_of_this_library() {
+    let own = leasehold::Error::from(InitError::Refused { detail: "no discovery; add it".to_owned() });
+    assert_eq!(format!("{own:?}"), "no cluster was formed: no discovery\nhelp: add it");
+    assert_eq!(format!("{:?}", leasehold::Error::provider("no file a; b | c")), "no file a; b | c");
 }

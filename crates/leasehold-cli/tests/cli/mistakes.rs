@@ -245,3 +245,52 @@ fn disaster_recovery_is_advised_only_when_the_data_of_a_majority_is_gone() {
     });
     shell.check("majority_has_lost_its_data", "status --connect $A");
 }
+
+#[test]
+fn http_port_as_the_address_of_an_agent() {
+    let mut shell = Shell::new();
+    shell.secret = Some(new_secret());
+    let _agent = shell.start_agent("--http $B");
+    shell.check("http_port", "leases --connect $B");
+    shell.secret = None;
+    shell.check("http_port_without_secret", "leases --connect $B");
+}
+
+#[test]
+fn permits_with_another_total() {
+    let cluster = Cluster::start_one(LONG_TTL);
+    let holder = cluster.run("x", "holder", &["--permits", "1"]);
+    holder.wait_started();
+    let cause = "the holders have a total of 1, and this request of 3";
+
+    for limit in ["--no-wait", "--wait=2s"] {
+        let run = |total| cluster.output(&["run", "x", "--permits", total, limit, "--", "true"]);
+        let other = run("3");
+        other.assert(75, &[cause]);
+        assert!(other.stderr.ends_with("\nhelp: give all of them the same number of permits\n"), "{other:?}");
+
+        let same = run("1");
+        assert!(same.code == 75 && !same.stderr.contains("total"), "{same:?}");
+    }
+
+    let waiter = cluster.run("x", "waiter", &["--permits", "3"]);
+    wait_for(cause, || waiter.process.stderr().find(cause));
+}
+
+#[test]
+fn shell_line_as_the_command() {
+    let cluster = Cluster::start_one(LONG_TTL);
+
+    // The advice must work when it is pasted.
+    let failed = cluster.output(&["run", "x", "--", "echo 'a;  b' | tr a c"]);
+    failed.assert(127, &["write: -- sh -c "]);
+    let (_, advice) = failed.stderr.split_once("write: -- ").unwrap();
+    assert_eq!(cluster.output(&["run", "x", "--", "sh", "-c", advice]).stdout, "c;  b\n");
+
+    let script = cluster.path("not executable");
+    fs::write(&script, "").unwrap();
+    for program in ["no-such-program", script.to_str().unwrap()] {
+        let failed = cluster.output(&["run", "x", "--", program]);
+        assert!(failed.stderr.ends_with("\nhelp: check the command after --\n"), "{failed:?}");
+    }
+}

@@ -182,3 +182,11 @@ fn next_edit_tells_of_claims_that_have_ended_with_the_server() {
     // That edit may have come from another subagent.
     project.server("ada").call("holder", of("session:gemini/as:sub", "x")).succeeds(RESTARTED);
 }
+
+#[test]
+fn failed_call_repeats_a_name_that_looks_like_a_setting() {
+    let project = Project::new();
+    let mut holder = project.lasting_server("Client::join");
+    holder.on("claim", "task:a").succeeds("is yours");
+    project.lasting_server("bob").on("claim", "task:a").fails("Client::join");
+}

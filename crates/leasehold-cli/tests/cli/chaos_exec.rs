@@ -95,26 +95,38 @@ fn follow(run: Process, progress: &[&str]) -> Option<Process> {
         .try_fold(run, |run, text| wait_unless_skipped(run, text, |run| run.stderr().contains(text)))
 }
 
-#[test]
-fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answer() {
+const STORE: &str = "python3 store.py serve";
+/// Closes idle connections sooner than a lease can move.
+const IMPATIENT_STORE: &str = "IDLE=2 python3 store.py serve";
+const WRITER: &str = r#"exec "$0" run job -- python3 store.py write"#;
+
+/// Runs with `--service-faults` until the first request is held back. `None` if the test is skipped.
+fn start_with_store(dir: &Path, length: &str, service: &str, script: &str) -> Option<Process> {
     if command("python3").arg("--version").output().is_err() {
-        return report_skipped("chaos exec --service-faults", "python3 is missing");
+        report_skipped("chaos exec --service-faults", "python3 is missing");
+        return None;
     }
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("store.py"), include_str!("chaos_exec_store.py")).unwrap();
+    fs::write(dir.join("store.py"), include_str!("chaos_exec_store.py")).unwrap();
+
     let flags = [
         "--agents",
         "--restart",
         "--grants-within",
         "30s",
         "--service-faults",
+        "--for",
+        length,
         "--service",
-        "python3 store.py serve",
+        service,
     ];
-    let run = start(dir.path(), &flags, r#"exec "$0" run job -- python3 store.py write"#);
-    let Some(run) = follow(run, &["late write:", "after those of the next holder", "lost answer:"]) else {
-        return;
-    };
+    follow(start(dir, &flags, script), &["round 1", "late request:"])
+}
+
+#[test]
+fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answer() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(run) = start_with_store(dir.path(), "2m", STORE, WRITER) else { return };
+    let run = follow(run, &["after those of the next holder", "round 2", "lost answer:"]).unwrap();
     let ledger = wait_for("a repeated write", || {
         let ledger = fs::read_to_string(dir.path().join("ledger")).unwrap();
         ledger.lines().zip(ledger.lines().skip(1)).any(|(one, next)| one == next).then_some(ledger)
@@ -123,9 +135,77 @@ fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answ
     run.signal(Signal::TERM);
     let output = run.wait();
     assert!(
-        output.stdout.contains("late writes: ") && !output.stdout.contains("late writes: 0;"),
+        output.stdout.contains("late requests: ") && !output.stdout.contains("late requests: 0;"),
         "{output:?}"
     );
+}
+
+#[test]
+fn write_among_reads_arrives_between_the_first_read_and_the_first_write_of_the_next_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"exec "$0" run job -- python3 store.py read-and-write"#;
+    let Some(run) = start_with_store(dir.path(), "2m", STORE, script) else { return };
+    let run =
+        follow(run, &["after those of the next holder", "round 2", "round 3", "likely first write"]).unwrap();
+
+    wait_for("a holder that repeats the number of an earlier holder", || {
+        let ledger = fs::read_to_string(dir.path().join("ledger")).unwrap();
+        let entries: Vec<_> = ledger.lines().filter_map(|line| line.split_once(' ')).collect();
+        entries.windows(2).any(|pair| pair[0].0 < pair[1].0 && pair[0].1 == pair[1].1).then_some(())
+    });
+    run.signal(Signal::TERM);
+    run.wait();
+}
+
+#[test]
+fn request_on_a_closed_connection_is_not_counted_and_the_pass_warns() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(run) = start_with_store(dir.path(), "3s", IMPATIENT_STORE, WRITER) else { return };
+    let output = follow(run, &["delivered no request", "quiet", "get SIGTERM"]).unwrap().wait();
+
+    output.assert(0, &["the service had closed their connections"]);
+    assert!(output.stdout.contains("late requests: 0;"), "{output:?}");
+}
+
+#[test]
+fn write_arrives_late_on_a_new_connection_if_the_service_closes_idle_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"while :; do "$0" run job -- sh -c 'while echo $LEASEHOLD_TOKEN; do sleep 0.3; done'; done |
+        python3 store.py forward"#;
+    let Some(run) = start_with_store(dir.path(), "3s", IMPATIENT_STORE, script) else { return };
+    let output = follow(run, &["delivered no request", "quiet", "get SIGTERM"]).unwrap().wait();
+
+    let ledger = fs::read_to_string(dir.path().join("ledger")).unwrap();
+    assert!(!ledger.lines().is_sorted(), "{ledger} {output:?}");
+    output.assert(0, &["no late request arrived before the next holder's first write"]);
+    assert!(
+        output.stdout.contains("late requests: 1;") && !output.stdout.contains("shown little"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn pass_without_a_visible_token_warns_that_the_late_requests_may_have_been_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"exec "$0" run job -- env LEASEHOLD_TOKEN=hidden python3 store.py read-and-write"#;
+    let Some(run) = start_with_store(dir.path(), "3s", STORE, script) else { return };
+    follow(run, &["quiet", "get SIGTERM"]).unwrap().wait().assert(0, &["may all have been reads"]);
+}
+
+#[test]
+fn check_in_the_manual_passes_only_a_ledger_that_was_read_and_is_in_order() {
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/testing-your-program.md");
+    let manual = fs::read_to_string(manual).unwrap();
+    let check = manual.lines().find(|line| line.starts_with("psql ")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+
+    for (psql, passes) in
+        [("echo 9; echo 10", true), ("echo 9; echo 7", false), ("true", false), ("echo 9; false", false)]
+    {
+        let script = format!("psql() {{ {psql}; }}; {check}");
+        let output = command("sh").args(["-c", &script]).current_dir(dir.path()).output().unwrap();
+        assert_eq!(output.status.success(), passes, "{psql}");
+    }
 }
 
 #[test]

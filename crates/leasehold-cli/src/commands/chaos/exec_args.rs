@@ -66,10 +66,11 @@ other lease.
 The report goes to standard output, and progress to standard error. The report
 ends with the command that repeats the schedule. Its table has a row for each
 name, or for each group of names if there are more than eight:
-  GRANTS       all grants
-  TAKEOVERS    grants to another replica, after an expiry or a holder's stop
-  HITS         pauses, kills, stops and partitions of a holder
-  LATE WRITES  held requests that arrived after those of the next holder
+  GRANTS         all grants
+  TAKEOVERS      grants to another replica, after an expiry or a holder's stop
+  HITS           pauses, kills, stops and partitions of a holder
+  LATE REQUESTS  held requests that reached the service on an open connection,
+                 when the next holder had begun to use it
 
 Ctrl-C and SIGTERM stop the service and end the run, with a timeline, but
 without the check. No process stays behind, not even a daemon, and not even
@@ -155,11 +156,16 @@ pub(super) struct ExecArgs {
     pub(super) service_ready: Option<String>,
     /// Deliver requests late, and lose answers
     ///
-    /// Four of five rounds then wait for a holder's request to the service. In a late write, the holder is cut off
-    /// from the cluster, and its packets reach the service after those of the next holder. In a lost answer, the
-    /// service answers, but the connection is reset instead. No protocol is parsed: any request over TCP or UDP
-    /// counts as a write. Requests without a break of 150 ms are an exchange, such as a transaction. The rounds aim
-    /// at its first request, then at its last, and go backwards from there, so a long exchange needs a longer run
+    /// Six of seven rounds then wait for a holder's request to the service, over TCP or UDP. For a late request, the
+    /// holder is cut off from the cluster. Its packets reach the service before the next holder's first write, which
+    /// waits for up to 2 s, or right after that write, or some writes later. If the service has closed the connection
+    /// meanwhile, the round resets another one, and holds back its replacement. In a lost answer, the service answers,
+    /// but the connection is reset instead.
+    ///
+    /// No protocol is parsed. A request is taken for a write if it contains the holder's token, as decimal text or as
+    /// 8 bytes. Some rounds aim by position instead, and all do if no token is visible. Requests without a break of
+    /// 150 ms are an exchange, such as a transaction. These rounds aim at its first request and its last three, and
+    /// later at the others, so a long exchange needs a longer run
     #[arg(long, requires = "service", help_heading = SERVICE)]
     pub(super) service_faults: bool,
     /// Start a program again when it ends
@@ -171,8 +177,8 @@ pub(super) struct ExecArgs {
     ///
     /// It applies to the first grant and to one after each round, beyond the bootstrap wait or the ttl. Raise it
     /// for a program that starts slowly or seldom acquires. With --service-faults, a round waits 10 s for its
-    /// request before it takes another request, and 10 s beyond the ttl for the next holder. This flag replaces
-    /// both times
+    /// request before it takes another request, 10 s beyond the ttl for the next holder, and 10 s for that holder's
+    /// token. This flag replaces these times
     #[arg(long, value_parser = parse_span, value_name = "DURATION", help_heading = VERDICT)]
     pub(super) grants_within: Option<Duration>,
     /// The HTML file for the timeline

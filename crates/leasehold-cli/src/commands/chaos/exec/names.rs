@@ -21,7 +21,7 @@ pub(super) struct Counts {
     pub(super) grants: u64,
     pub(super) takeovers: u64,
     pub(super) hits: u64,
-    pub(super) late_writes: u64,
+    pub(super) late_requests: u64,
 }
 
 impl Counts {
@@ -29,7 +29,7 @@ impl Counts {
         self.grants += other.grants;
         self.takeovers += other.takeovers;
         self.hits += other.hits;
-        self.late_writes += other.late_writes;
+        self.late_requests += other.late_requests;
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
         assert!(record.names.without_takeover().is_empty());
         assert_eq!(
             *record.names.counts("scheduler"),
-            Counts { grants: 2, takeovers: 1, hits: 1, late_writes: 0 }
+            Counts { grants: 2, takeovers: 1, hits: 1, late_requests: 0 }
         );
         record.inject(Kind::Stop, 1);
         record.add_end(5, End::Other("released".to_owned()));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn late_writes_prefer_a_single_holder_to_a_group_that_all_replicas_hold() {
+    fn late_requests_prefer_a_single_holder_to_a_group_that_all_replicas_hold() {
         let writers =
             |record: &Record| record.writers(&record.names.spread(record.tenures.open(), Duration::ZERO));
         let mut record = Record::new(2);

@@ -50,8 +50,8 @@ pub(super) struct InjectedFault {
     pub(super) from: Duration,
     /// A lease of a program that it has hit.
     pub(super) held: Option<String>,
-    /// Whether a request has reached the service at its end, after those of the next holder.
-    pub(super) has_late_write: bool,
+    /// Whether a request has reached the service at its end, when the next holder had begun to use the service.
+    pub(super) has_late_request: bool,
 }
 
 impl InjectedFault {
@@ -128,7 +128,7 @@ impl Record {
         let is_hit = |tenure: &&Tenure| tenure.host.is_some_and(|host| fault.hits(host, Role::Program));
         let held = self.movable().chain(self.tenures.open()).find(is_hit).map(|tenure| tenure.name.clone());
         self.tenures.open().filter(is_hit).for_each(|tenure| self.names.add_hit(tenure.token));
-        let fault = InjectedFault { fault, from: self.now, held, has_late_write: false };
+        let fault = InjectedFault { fault, from: self.now, held, has_late_request: false };
         let row = fault.row();
         self.faults.push(fault);
         row
@@ -253,17 +253,17 @@ impl Record {
         next.map_or(0..0, |(_, host)| self.possible_hosts(host))
     }
 
-    /// The last fault ends now. Its write arrives after those of the next holders of these names.
-    pub(super) fn end_late_write(&mut self, names: &BTreeSet<String>) {
+    /// The last fault has ended at this time. Its request was late for the next holders of these names.
+    pub(super) fn end_late_request(&mut self, at: Duration, names: &BTreeSet<String>) {
         if let Some(injected) = self.faults.last_mut() {
-            injected.fault.length = self.now - injected.from;
-            injected.has_late_write = !names.is_empty();
+            injected.fault.length = at - injected.from;
+            injected.has_late_request = !names.is_empty();
         }
-        names.iter().for_each(|name| self.names.counts(name).late_writes += 1);
+        names.iter().for_each(|name| self.names.counts(name).late_requests += 1);
     }
 
-    pub(super) fn late_writes(&self) -> usize {
-        self.faults.iter().filter(|fault| fault.has_late_write).count()
+    pub(super) fn late_requests(&self) -> usize {
+        self.faults.iter().filter(|fault| fault.has_late_request).count()
     }
 
     /// How often a severe fault has hit a holder.

@@ -69,8 +69,8 @@ pub(super) fn summary(record: &Record, failure: Option<&Failure>) -> Vec<String>
         .filter(|injected| matches!(injected.fault.kind, Kind::LostAnswer { .. }))
         .count();
     lines.push(format!(
-        "late writes: {}; lost answers: {lost_answers}; restarts after an exit: {}",
-        record.late_writes(),
+        "late requests: {}; lost answers: {lost_answers}; restarts after an exit: {}",
+        record.late_requests(),
         record.restarts
     ));
     lines.extend(record.warnings.iter().cloned());
@@ -82,9 +82,9 @@ fn name_table(record: &Record) -> Vec<String> {
     if rows.is_empty() {
         return Vec::new();
     }
-    let mut table = Table::new(&["NAME", "GRANTS", "TAKEOVERS", "HITS", "LATE WRITES"]);
+    let mut table = Table::new(&["NAME", "GRANTS", "TAKEOVERS", "HITS", "LATE REQUESTS"]);
     for (label, counts) in rows {
-        let numbers = [counts.grants, counts.takeovers, counts.hits, counts.late_writes];
+        let numbers = [counts.grants, counts.takeovers, counts.hits, counts.late_requests];
         table.add_row([label].into_iter().chain(numbers.map(|number| number.to_string())));
     }
     [table.lines(), vec![String::new()]].concat()
@@ -126,11 +126,22 @@ fn story(record: &Record, tenure: &Tenure, tenures: &[&Tenure]) -> Vec<Row> {
     let mut rows: Vec<Row> =
         events.map(|(at, text)| Row { at, kind: RowKind::Lease, source: String::new(), text }).collect();
     rows.extend(faults.iter().map(|fault| fault.row()));
-    rows.extend(faults.iter().filter(|fault| fault.has_late_write).map(|fault| Row {
+    rows.extend(faults.iter().filter(|fault| fault.has_late_request).map(|fault| Row {
         at: fault.until(),
         text: "the held request reaches the service".to_owned(),
         ..fault.row()
     }));
+
+    // The check may name the victim of a late request instead of its sender.
+    let arrives_meanwhile = |fault: &&InjectedFault| {
+        fault.has_late_request && fault.from < tenure.from && fault.until() >= tenure.from
+    };
+    rows.extend(record.faults.iter().filter(arrives_meanwhile).map(|fault| Row {
+        at: fault.until(),
+        text: format!("a late request of {} reaches the service", fault.row().source),
+        ..fault.row()
+    }));
+
     let (source, hit_at) = (tenure.source(), faults.first().map_or(end, |fault| fault.from));
     let before = record.output_rows(&source).rev().filter(|row| row.at <= hit_at && row.at >= tenure.from);
     rows.extend(before.take(STORY_LINES).collect::<Vec<_>>().into_iter().rev());
@@ -168,6 +179,8 @@ pub(super) fn repeat_command(args: &ExecArgs, seed: u64, variables: &[(&str, Str
 
 #[cfg(test)]
 mod tests {
+    use leasehold::diagnostics::Diagnostic;
+
     use super::*;
     use crate::commands::chaos::exec::tenures::End;
 
@@ -184,7 +197,8 @@ mod tests {
         print(record.at(9), "replica-1", "written");
         record.at(20).add_end(701, End::Expired);
         print(record.at(30), CHECK, "token=700 is late");
-        let failure = Failure { exit_code: FAILURE, message: String::new(), sources: vec![CHECK.to_owned()] };
+        let failure =
+            Failure { exit_code: FAILURE, message: Diagnostic::of(""), sources: vec![CHECK.to_owned()] };
         let expected = r#"The last output of check:
    30.0 s  check | token=700 is late
 
@@ -196,12 +210,26 @@ The lease with token 700, which the check names:
     6.0 s  "ledger" is granted to replica-2, token 701
     9.0 s  replica-1 | written
 
-NAME    GRANTS  TAKEOVERS  HITS  LATE WRITES
+NAME    GRANTS  TAKEOVERS  HITS  LATE REQUESTS
 ledger  2       1          1     0
 
 faults: 2; holders hit: 1; leases granted: 2, expired: 2
-late writes: 0; lost answers: 0; restarts after an exit: 0"#;
+late requests: 0; lost answers: 0; restarts after an exit: 0"#;
         assert_eq!(summary(&record, Some(&failure)).join("\n"), expected);
+    }
+
+    #[test]
+    fn story_of_a_successor_shows_the_late_request_of_the_holder_before() {
+        let mut record = Record::new(3);
+        record.at(1).grant(700, "replica-1");
+        record.at(2).inject(Kind::LateRequest { request: 1 }, 0);
+        record.at(6).add_end(700, End::Expired);
+        record.grant(701, "replica-2");
+        record.at(8).end_late_request(Duration::from_secs(7), &["ledger".to_owned()].into());
+
+        let tenures = record.tenures.kept();
+        let rows = story(&record, tenures[1], &tenures);
+        assert_eq!(format_row(&rows[1]), "    7.0 s  a late request of replica-1 reaches the service");
     }
 
     #[test]

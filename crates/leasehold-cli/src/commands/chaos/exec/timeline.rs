@@ -15,7 +15,7 @@ const HEAD: &str = r#"<!DOCTYPE html>
 "#;
 const STYLE: &str = include_str!("timeline.css");
 const LEGEND: &str = r#"<p class="legend"><span class="held">holds a lease</span> <span class="expired">holds a lease that expires</span>
-<span class="leads">leads the cluster</span> <span class="severe">pause, kill, stop, partition or late write</span>
+<span class="leads">leads the cluster</span> <span class="severe">pause, kill, stop, partition or late request</span>
 <span class="mild">cut link, delay, loss or lost answer</span> A click on a bar shows its place in the list.</p>
 "#;
 /// The axis has about this many marks.

@@ -1,11 +1,16 @@
 //! The phases of a run: the start, rounds of faults with a quiet phase after each, the stop, and the check.
 
+mod late_request;
 mod service;
 mod service_faults;
 mod verdict;
 
 use std::{
-    collections::BTreeMap, io, os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
+    time::Duration,
 };
 
 use super::{
@@ -83,6 +88,10 @@ pub(super) struct Trial<'a> {
     captures: BTreeMap<String, Capture>,
     record: SharedRecord,
     signals: Signals,
+    /// Whether a holder has sent only requests without a token for a long time, so that no round waits for a token again.
+    are_tokens_rare: bool,
+    /// Of the requests that were held back.
+    outcomes: BTreeSet<late_request::Outcome>,
 }
 
 /// The name of a replica's command, in the timeline and in messages.
@@ -138,6 +147,8 @@ impl<'a> Trial<'a> {
             captures,
             record,
             signals,
+            are_tokens_rare: false,
+            outcomes: BTreeSet::new(),
         })
     }
 
@@ -232,6 +243,10 @@ impl<'a> Trial<'a> {
                 tenure.holder
             ));
         }
+        if self.args.service_faults {
+            self.search_for_tokens();
+        }
+
         let end = start + self.args.length;
         for (number, service_round) in (1_u64..).zip(service_rounds(self.seed)) {
             let service_round = service_round.filter(|_| self.args.service_faults);

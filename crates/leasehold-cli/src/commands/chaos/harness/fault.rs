@@ -38,7 +38,7 @@ pub(crate) enum Kind {
         percent: u8,
     },
     /// A partition of the host, while this request of an exchange with the service is held back. It ends after a takeover.
-    LateWrite {
+    LateRequest {
         request: u64,
     },
     /// The service has answered this request of an exchange, and the connection is reset instead.
@@ -55,7 +55,7 @@ impl Kind {
     /// Whether it can cost a holder its lease. The cluster works around the other faults.
     pub(crate) fn is_severe(self) -> bool {
         self.is_of_process()
-            || matches!(self, Self::Partition | Self::CantSend | Self::CantReceive | Self::LateWrite { .. })
+            || matches!(self, Self::Partition | Self::CantSend | Self::CantReceive | Self::LateRequest { .. })
     }
 }
 
@@ -92,7 +92,7 @@ impl Fault {
     pub(super) fn apply(&self, from: usize, to: usize, link: &mut LinkConditions) {
         let is_own = from == self.host || to == self.host;
         match self.kind {
-            Kind::Partition | Kind::LateWrite { .. } => {
+            Kind::Partition | Kind::LateRequest { .. } => {
                 link.is_cut |= self.is_on_own_side(from) != self.is_on_own_side(to)
             }
             Kind::CantSend => link.is_cut |= from == self.host,
@@ -133,10 +133,10 @@ impl fmt::Display for Fault {
                 write!(f, "delay: packets of {host} take up to {milliseconds} ms")
             }
             Kind::Loss { percent } => write!(f, "loss: {host} loses {percent} % of its packets"),
-            Kind::LateWrite { request } => {
+            Kind::LateRequest { request } => {
                 return write!(
                     f,
-                    "late write: {host} is cut off, and request {request} of its exchange with the service is held back"
+                    "late request: {host} is cut off, and request {request} of its exchange with the service is held back"
                 );
             }
             Kind::LostAnswer { request } => {

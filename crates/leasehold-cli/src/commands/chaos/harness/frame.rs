@@ -6,6 +6,7 @@ const ETHERNET_HEADER_BYTES: usize = 14;
 const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
@@ -18,6 +19,8 @@ pub(super) struct Segment {
     pub(super) has_data: bool,
     /// Whether it calls a server: the first segment of a connection, or any datagram.
     pub(super) is_opening: bool,
+    /// Whether its sender closes or resets the connection.
+    pub(super) is_closing: bool,
 }
 
 /// The fixed part of the IP header, and the payload. `None` for the later fragments of a packet.
@@ -41,6 +44,7 @@ pub(super) fn segment(frame: &[u8]) -> Option<Segment> {
         to_port: port(2)?,
         has_data: payload.len() > header_bytes,
         is_opening,
+        is_closing: header[9] == TCP && payload.get(13)? & (FIN | RST) != 0,
     })
 }
 

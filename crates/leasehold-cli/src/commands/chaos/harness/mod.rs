@@ -5,6 +5,7 @@
 //! | `hosts.rs` | the hosts: their namespaces and names |
 //! | `devices.rs`, `frame.rs`, `network.rs` | the network between them, in user space |
 //! | `service_link.rs` | holds back requests to the service, and loses answers |
+//! | `token_requests.rs` | finds the requests that contain a token |
 //! | `process.rs` | a command on a host, with all its descendants |
 //! | `fault.rs`, `schedule.rs` | the faults, and their order for a seed |
 //! | `injector.rs` | injects faults, and repairs them |
@@ -21,6 +22,7 @@ mod network;
 pub(crate) mod process;
 pub(crate) mod schedule;
 pub(crate) mod service_link;
+mod token_requests;
 
 use std::{fmt, io, time::Duration};
 

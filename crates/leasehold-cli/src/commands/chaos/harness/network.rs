@@ -94,7 +94,7 @@ impl Network {
     pub(crate) fn service_link<T>(&self, replica: usize, change: impl FnOnce(&mut ServiceLink) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state.service_links[replica]);
-        for frame in state.service_links[replica].take_released() {
+        for frame in state.service_links[replica].take_released(now()) {
             state.delivered += 1;
             deliver(&self.ports[state.service_links.len()], &frame);
         }

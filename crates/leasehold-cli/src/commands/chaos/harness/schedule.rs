@@ -38,28 +38,59 @@ pub(crate) struct PlannedFault {
     pub(crate) choice: u64,
 }
 
+/// The request of a holder that a fault is meant for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Aim {
+    /// Goes first, if the program's tokens are visible. Some aims have none, because a write may lack the token.
+    pub(crate) by_token: Option<Trap>,
+    pub(crate) by_position: Trap,
+}
+
+/// When a late request arrives, in the work of the next holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// Finds a holder that reads before it sends its token.
+    BeforeFirstWrite,
+    /// Finds a fence that holds only once the data has changed.
+    AfterFirstWrite,
+    /// Finds a write without a fence.
+    AfterWork,
+}
+
 /// A round of faults between a holder and the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServiceRound {
-    LateWrite(Trap),
-    LostAnswers([Trap; 3]),
+    LateRequest(Aim, Moment),
+    LostAnswers([Aim; 3]),
 }
 
 /// The rounds with faults of the service. `None` stands for a round of the [`Schedule`], whose partitions leave the way to the service open.
 pub(crate) fn service_rounds(seed: u64) -> impl Iterator<Item = Option<ServiceRound>> {
-    /// Every seed tries the first request and the last three. Then the seeds go on at different places of a long exchange.
-    const COMMON_TRAPS: u64 = 4;
     let mut random = StdRng::seed_from_u64(seed);
-    let offset = random.random_range(0..12);
-    let mut trap = move |number: u64| Trap {
-        skip: random.random_range(0..2),
-        from_end: if number < COMMON_TRAPS { number } else { number + offset },
-    };
+    let offset: u64 = random.random_range(0..12);
+    let late = |aim, moment| Some(ServiceRound::LateRequest(aim, moment));
+
     (0..).flat_map(move |cycle: u64| {
-        let [first, second, third] =
-            [0, 1, 2].map(|place| Some(ServiceRound::LateWrite(trap(3 * cycle + place))));
-        let lost = ServiceRound::LostAnswers([1, 2, 3].map(|place| trap(3 * cycle + place)));
-        [first, Some(lost), second, third, None]
+        // Every seed tries the first request and the last three. Then the seeds go on at different places of a long exchange.
+        let start = if cycle == 0 { 0 } else { 3 * cycle + offset };
+        let mut aim = |by_token: Option<Trap>, place: u64| Aim {
+            by_token,
+            by_position: Trap::Position { skip: random.random_range(0..2), from_end: start + place },
+        };
+
+        // Every other cycle leaves more rounds to the requests without a token.
+        let token = Some(Trap::Token { skip: cycle % 4 });
+        let [at_token, after_token] =
+            if cycle.is_multiple_of(2) { [token, Some(Trap::AfterToken)] } else { [None, None] };
+        [
+            late(aim(token, 0), Moment::AfterWork),
+            Some(ServiceRound::LostAnswers([aim(None, 1), aim(after_token, 2), aim(at_token, 3)])),
+            late(aim(token, 1), Moment::BeforeFirstWrite),
+            late(aim(at_token, 2), Moment::AfterFirstWrite),
+            late(aim(None, 1), Moment::AfterWork),
+            late(aim(after_token, 3), Moment::AfterWork),
+            None,
+        ]
     })
 }
 

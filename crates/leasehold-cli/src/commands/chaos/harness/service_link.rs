@@ -2,7 +2,7 @@
 //!
 //! It knows no protocol. A *request* is the data that the replica sends until the service sends data back. An *exchange* is a series of
 //! requests without a break, such as a transaction. A fault at a random time would nearly always hit the first request of an exchange.
-//! So a *trap* waits for a request at a chosen position, and then holds back all of the replica's packets to the service.
+//! So a *trap* waits for a request with a token or at a chosen position, and then holds back all of the replica's packets to the service.
 //!
 //! The position counts from the end, so it follows from the length of earlier exchanges. But a driver adds requests now and then:
 //! psycopg prepares a statement at its sixth execution. A trap would catch the wrong request in that exchange, and in those that are
@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use super::frame::Segment;
+use super::{frame::Segment, token_requests::TokenRequests};
 
 /// A request after this much silence begins an exchange.
 const BREAK: Duration = Duration::from_millis(150);
@@ -30,11 +30,32 @@ const HELD_PACKETS_MAX: usize = 10_000;
 
 /// The request that a trap waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Trap {
-    /// The number of exchanges that pass first. A slow job consists of several.
-    pub(crate) skip: u64,
-    /// 0 is the first request, 1 the last one, 2 the one before the last, and so on in a circle. Most writes are near the end.
-    pub(crate) from_end: u64,
+pub(crate) enum Trap {
+    Position {
+        /// The number of exchanges that pass first. A slow job consists of several.
+        skip: u64,
+        /// 0 is the first request, 1 the last one, 2 the one before the last, and so on in a circle. Most writes are near the end.
+        from_end: u64,
+    },
+    /// A request with a token, after this many have passed.
+    Token { skip: u64 },
+    /// The holder's next request after a request with a token: on the same connection, or with a token again.
+    AfterToken,
+    /// A frame of this size.
+    Size(usize),
+    /// The opening of a connection, and so its first request.
+    Connection,
+}
+
+/// What the service has got on open connections, since a trap last caught a request.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Delivered {
+    #[default]
+    Nothing,
+    /// The caught request.
+    Request,
+    /// A request with a token: the caught request, a later one, or a retry on another connection.
+    Token,
 }
 
 /// A request in a trap.
@@ -43,18 +64,21 @@ pub(crate) struct HeldRequest {
     pub(crate) since: Duration,
     /// In its exchange, from 1.
     pub(crate) number: u64,
-    /// The replica's port.
-    port: u16,
+    /// Of the caught frame.
+    pub(crate) size: usize,
 }
 
 #[derive(Default, Clone, Copy)]
 enum State {
     #[default]
     Open,
-    /// With the number of the first exchange in which it may catch a request.
-    Armed(Trap, u64),
+    /// With the link's counts at the time when the trap was set.
+    Armed {
+        trap: Trap,
+        exchanges: u64,
+        token_requests: u64,
+    },
     Holding(HeldRequest),
-    LosingAnswer(HeldRequest),
 }
 
 #[derive(Default)]
@@ -77,7 +101,13 @@ impl Exchange {
 #[derive(Default)]
 pub(crate) struct ServiceLink {
     state: State,
-    held: Vec<Vec<u8>>,
+    held: Vec<(Segment, Vec<u8>)>,
+    /// The replica's port of the last caught request.
+    caught_port: Option<u16>,
+    /// The replica's port whose next answer is lost.
+    losing_port: Option<u16>,
+    /// The connections that the service has closed, by the replica's port and the service's port.
+    closed: BTreeSet<(u16, u16)>,
     /// The service's ports that the replica has called. Other traffic is that of the service host's own clients.
     ports: BTreeSet<u16>,
     /// The last exchanges before the present one.
@@ -92,13 +122,16 @@ pub(crate) struct ServiceLink {
     /// The number of exchanges that have begun.
     pub(crate) exchanges: u64,
     pub(crate) lost_answers: u64,
+    pub(crate) token_requests: TokenRequests,
+    pub(crate) delivered: Delivered,
 }
 
 impl ServiceLink {
     /// Sets a trap, unless there is one.
     pub(crate) fn arm(&mut self, trap: Trap) {
         if matches!(self.state, State::Open) {
-            self.state = State::Armed(trap, self.exchanges + 1 + trap.skip);
+            self.state =
+                State::Armed { trap, exchanges: self.exchanges, token_requests: self.token_requests.count };
         }
     }
 
@@ -110,6 +143,11 @@ impl ServiceLink {
         self.last_data.is_none_or(|last| now >= last + span)
     }
 
+    /// Whether the last request has its answer, and the link has been silent since for this span.
+    pub(crate) fn is_idle_for(&self, span: Duration, now: Duration) -> bool {
+        !self.awaits_answer && self.is_silent_for(span, now)
+    }
+
     /// Removes the trap, and lets its packets go on.
     pub(crate) fn open(&mut self) {
         self.state = State::Open;
@@ -117,12 +155,26 @@ impl ServiceLink {
 
     /// Lets the held request go on, and loses its answer.
     pub(crate) fn lose_answer(&mut self) {
-        self.state = self.held_request().map_or(State::Open, State::LosingAnswer);
+        self.losing_port = self.caught_port;
+        self.open();
+    }
+
+    /// Ends the wait for an answer to lose.
+    pub(crate) fn keep_answers(&mut self) {
+        self.losing_port = None;
     }
 
     /// The frames that are no longer held back, in their order.
-    pub(super) fn take_released(&mut self) -> Vec<Vec<u8>> {
-        if self.held_request().is_some() { Vec::new() } else { std::mem::take(&mut self.held) }
+    pub(super) fn take_released(&mut self, now: Duration) -> Vec<Vec<u8>> {
+        let mut frames = Vec::new();
+        if self.held_request().is_none() {
+            for (segment, frame) in std::mem::take(&mut self.held) {
+                self.last_data = Some(now);
+                self.handle_delivery(segment, &frame, now);
+                frames.push(frame);
+            }
+        }
+        frames
     }
 
     /// The replica sends a frame. Returns whether it passes now.
@@ -133,32 +185,92 @@ impl ServiceLink {
         } else if !self.ports.contains(&segment.to_port) {
             return true;
         }
+
         if segment.has_data && self.held_request().is_none() {
-            self.handle_request(segment.from_port, frame.len(), now);
+            self.handle_request(frame.len(), now);
         }
-        let is_held = self.held_request().is_some();
-        if is_held && self.held.len() < HELD_PACKETS_MAX {
-            self.held.push(frame.to_vec());
+        if self.springs_trap(segment, frame, now) {
+            let number = if segment.has_data { self.present.answers + 1 } else { 1 };
+            self.state = State::Holding(HeldRequest { since: now, number, size: frame.len() });
+            self.caught_port = Some(segment.from_port);
+            self.delivered = Delivered::Nothing;
         }
-        !is_held
+
+        if self.held_request().is_none() {
+            self.handle_delivery(segment, frame, now);
+            return true;
+        }
+        if self.held.len() < HELD_PACKETS_MAX {
+            self.held.push((segment, frame.to_vec()));
+        }
+        false
     }
 
     /// The service sends a frame. Returns whether it passes.
     pub(super) fn handle_incoming(&mut self, segment: Segment, now: Duration) -> bool {
-        if !segment.has_data || !self.ports.contains(&segment.from_port) {
+        if !self.ports.contains(&segment.from_port) {
             return true;
         }
+        if segment.is_closing {
+            self.closed.insert((segment.to_port, segment.from_port));
+        }
+        if !segment.has_data {
+            return true;
+        }
+
         self.last_data = Some(now);
         self.present.answers += u64::from(std::mem::take(&mut self.awaits_answer));
-        let is_lost = matches!(self.state, State::LosingAnswer(request) if request.port == segment.to_port);
+        self.token_requests.handle_answer(segment.to_port);
+
+        let is_lost = self.losing_port == Some(segment.to_port);
         if is_lost {
             self.lost_answers += 1;
-            self.open();
+            self.keep_answers();
         }
         !is_lost
     }
 
-    fn handle_request(&mut self, port: u16, size: usize, now: Duration) {
+    /// A frame reaches the service's host.
+    fn handle_delivery(&mut self, segment: Segment, frame: &[u8], now: Duration) {
+        let connection = (segment.from_port, segment.to_port);
+        if segment.is_opening {
+            self.closed.remove(&connection);
+        }
+        // The host may still acknowledge data on a closed connection, but the service doesn't execute it.
+        if !segment.has_data || self.closed.contains(&connection) {
+            return;
+        }
+
+        if self.token_requests.has_token(frame) {
+            self.token_requests.handle_token(segment.from_port, now);
+            self.delivered = Delivered::Token;
+        } else if self.caught_port == Some(segment.from_port) {
+            self.delivered = self.delivered.max(Delivered::Request);
+        }
+    }
+
+    fn springs_trap(&self, segment: Segment, frame: &[u8], now: Duration) -> bool {
+        let State::Armed { trap, exchanges, token_requests } = self.state else { return false };
+        let tokens = &self.token_requests;
+        let tokens_passed = tokens.count - token_requests;
+        let is_token_request = || tokens.has_token(frame) && !tokens.continues_last(segment.from_port, now);
+
+        match trap {
+            Trap::Connection => segment.is_opening,
+            // A request on a closed connection fails with or without a fault.
+            _ if !segment.has_data || self.closed.contains(&(segment.from_port, segment.to_port)) => false,
+            Trap::Position { skip, from_end } => {
+                self.exchanges > exchanges + skip && (from_end == 0 || self.is_at_position(from_end))
+            }
+            Trap::Token { skip } => tokens_passed >= skip && is_token_request(),
+            Trap::AfterToken => {
+                tokens_passed > 0 && (tokens.follows_last(segment.from_port) || is_token_request())
+            }
+            Trap::Size(size) => frame.len() == size,
+        }
+    }
+
+    fn handle_request(&mut self, size: usize, now: Duration) {
         // A stream of writes without answers has no break either.
         let is_unanswered = self.awaits_answer
             && self.earlier.iter().chain([&self.present]).all(|exchange| exchange.answers == 0);
@@ -180,12 +292,6 @@ impl ServiceLink {
         self.awaits_answer = true;
         if self.present.sizes.len() as u64 == self.present.answers {
             self.present.sizes.push(size);
-        }
-        if let State::Armed(trap, first_exchange) = self.state
-            && self.exchanges >= first_exchange
-            && (trap.from_end == 0 || self.is_at_position(trap.from_end))
-        {
-            self.state = State::Holding(HeldRequest { since: now, number: self.present.answers + 1, port });
         }
     }
 
@@ -218,7 +324,8 @@ impl ServiceLink {
 mod tests {
     use super::*;
 
-    const REQUEST: Segment = Segment { from_port: 40_000, to_port: 5432, has_data: true, is_opening: false };
+    const REQUEST: Segment =
+        Segment { from_port: 40_000, to_port: 5432, has_data: true, is_opening: false, is_closing: false };
     const ANSWER: Segment = Segment { from_port: 5432, to_port: 40_000, ..REQUEST };
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -242,7 +349,8 @@ mod tests {
 
     #[test]
     fn traps_reach_every_request_of_an_exchange() {
-        let caught = |skip, from_end, interval| run_into(Trap { skip, from_end }, interval).held.concat();
+        let caught =
+            |skip, from_end, interval| run_into(Trap::Position { skip, from_end }, interval).held.remove(0).1;
         assert_eq!(
             [0, 1, 2, 3].map(|from_end| caught(0, from_end, SECOND)),
             [[1, 1], [2, 3], [2, 2], [2, 1]],
@@ -259,7 +367,7 @@ mod tests {
         link.handle_outgoing(Segment { is_opening: true, has_data: false, ..REQUEST }, &[], Duration::ZERO);
         for exchange in 1..20 {
             if exchange == first {
-                link.arm(Trap { skip: 0, from_end });
+                link.arm(Trap::Position { skip: 0, from_end });
             }
             let now = SECOND * u32::from(exchange);
             for size in sizes(exchange) {
@@ -300,21 +408,83 @@ mod tests {
 
     #[test]
     fn held_packets_keep_their_order_and_other_traffic_passes() {
-        let mut link = run_into(Trap { skip: 0, from_end: 0 }, SECOND);
+        let mut link = run_into(Trap::Position { skip: 0, from_end: 0 }, SECOND);
         assert!(!link.handle_outgoing(Segment { has_data: false, ..REQUEST }, &[9, 9], SECOND));
         assert!(link.handle_outgoing(Segment { from_port: 7100, to_port: 50_000, ..REQUEST }, &[], SECOND));
-        assert!(link.take_released().is_empty());
+        assert!(link.take_released(SECOND).is_empty());
         link.open();
-        assert_eq!(link.take_released(), [[1, 1], [9, 9]]);
+        assert_eq!(link.take_released(SECOND), [[1, 1], [9, 9]]);
     }
 
     #[test]
     fn only_the_answer_to_the_held_request_is_lost() {
-        let mut link = run_into(Trap { skip: 0, from_end: 1 }, SECOND);
+        let mut link = run_into(Trap::Position { skip: 0, from_end: 1 }, SECOND);
         link.lose_answer();
-        assert_eq!(link.take_released(), [[2, 3]]);
+        assert_eq!(link.take_released(SECOND), [[2, 3]]);
         let segments =
             [Segment { has_data: false, ..ANSWER }, Segment { to_port: 1, ..ANSWER }, ANSWER, ANSWER];
         assert_eq!(segments.map(|segment| link.handle_incoming(segment, SECOND)), [true, true, false, true]);
+    }
+
+    const OPENING: Segment = Segment { is_opening: true, has_data: false, ..REQUEST };
+    const CLOSING: Segment = Segment { is_closing: true, has_data: false, ..ANSWER };
+    const READ: Segment = Segment { from_port: 40_001, ..REQUEST };
+
+    fn armed(trap: Trap) -> ServiceLink {
+        let mut link = ServiceLink::default();
+        link.token_requests.search_from(700);
+        link.handle_outgoing(OPENING, &[], SECOND);
+        link.arm(trap);
+        link
+    }
+
+    fn release(link: &mut ServiceLink) -> Delivered {
+        link.open();
+        link.take_released(SECOND);
+        link.delivered
+    }
+
+    #[test]
+    fn traps_find_the_holders_requests_between_reads() {
+        let caught = |trap| {
+            let mut link = armed(trap);
+            ["begin", "a 700", "commit", "b 699", "c 700"].into_iter().find(|request| {
+                assert!(link.handle_outgoing(READ, b"read", SECOND));
+                link.handle_incoming(Segment { to_port: READ.from_port, ..ANSWER }, SECOND);
+                let passes = link.handle_outgoing(REQUEST, request.as_bytes(), SECOND);
+                link.handle_incoming(ANSWER, SECOND);
+                !passes
+            })
+        };
+        assert_eq!(caught(Trap::Token { skip: 0 }), Some("a 700"));
+        assert_eq!(caught(Trap::Token { skip: 1 }), Some("c 700"));
+        assert_eq!(caught(Trap::AfterToken), Some("commit"));
+        assert_eq!(caught(Trap::Size(6)), Some("commit"));
+        assert_eq!(caught(Trap::Connection), None);
+    }
+
+    #[test]
+    fn request_on_a_closed_connection_is_not_delivered_but_its_retry_is() {
+        let mut link = armed(Trap::Token { skip: 0 });
+        assert!(!link.handle_outgoing(REQUEST, b"700", SECOND));
+        assert!(!link.handle_outgoing(READ, b"read", SECOND));
+        link.handle_incoming(CLOSING, SECOND);
+        assert_eq!(release(&mut link), Delivered::Nothing);
+
+        link.handle_outgoing(OPENING, &[], SECOND);
+        link.handle_outgoing(REQUEST, b"700", SECOND);
+        assert_eq!(link.delivered, Delivered::Token);
+    }
+
+    #[test]
+    fn held_connection_counts_only_when_a_request_follows() {
+        let mut link = armed(Trap::Connection);
+        assert!(link.handle_outgoing(REQUEST, b"700", SECOND));
+        assert!(!link.handle_outgoing(OPENING, &[], SECOND));
+        assert_eq!(release(&mut link), Delivered::Nothing);
+
+        link.handle_outgoing(REQUEST, b"login", SECOND);
+        link.handle_incoming(CLOSING, SECOND);
+        assert_eq!(link.delivered, Delivered::Request);
     }
 }

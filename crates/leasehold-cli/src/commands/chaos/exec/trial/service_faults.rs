@@ -1,34 +1,33 @@
-//! The rounds of `--service-faults`: late writes and lost answers.
+//! The rounds of `--service-faults`: catches a holder's request, and makes it late or loses its answer.
 //!
 //! A program may hold its lease for only milliseconds, and the observer may learn of the grant after the write. So every replica gets a
 //! trap. A holder whose request is caught keeps its lease while it waits for the answer, and the observer has time to see that.
 //! The requests of other replicas go on after a moment.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use super::{Failure, Trial};
+use super::{Failure, QUIET_MIN, Trial, WORK_TIME, late_request::Outcome};
 use crate::commands::chaos::{
     exec::record::RowKind,
     harness::{
         self,
         fault::{Fault, Kind},
-        hosts::replica_name,
-        schedule::ServiceRound,
-        service_link::{ServiceLink, Trap},
+        schedule::{Aim, Moment, ServiceRound},
+        service_link::{HeldRequest, ServiceLink, Trap},
     },
 };
 
 /// The time in which the observer learns of a grant.
-const OBSERVER_DELAY: Duration = Duration::from_millis(300);
-/// The next holder has probably written when it begins this exchange: the first one may only connect.
-const SUCCESSOR_EXCHANGES: u64 = 3;
-/// The shortest and the longest time for these exchanges, from the first one.
-const SUCCESSOR_TIME: (Duration, Duration) = (Duration::from_millis(1_500), Duration::from_secs(6));
+pub(super) const OBSERVER_DELAY: Duration = Duration::from_millis(300);
 /// A request without an answer in this time needs none.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
+
+/// A replica whose packets are held back.
+#[derive(Clone, Copy)]
+pub(super) struct Caught {
+    pub(super) host: usize,
+    pub(super) request: HeldRequest,
+}
 
 impl Trial<'_> {
     /// Returns false if no holder has sent a request.
@@ -38,143 +37,178 @@ impl Trial<'_> {
         ttl: Duration,
     ) -> Result<bool, Failure> {
         match round {
-            ServiceRound::LateWrite(trap) => {
-                let Some((host, request)) = self.catch_request(trap).await? else { return Ok(false) };
-                self.delay_write(host, request, ttl).await?;
-            }
-            ServiceRound::LostAnswers(traps) => {
-                for trap in traps {
-                    let Some((host, request)) = self.catch_request(trap).await? else { return Ok(false) };
-                    self.lose_answer(host, request).await?;
+            ServiceRound::LateRequest(aim, moment) => self.inject_late_request(aim, moment, ttl).await,
+            ServiceRound::LostAnswers(aims) => {
+                for aim in aims {
+                    let Some(caught) = self.catch_request(aim).await? else { return Ok(false) };
+                    self.lose_answer(caught, None).await?;
                 }
+                Ok(true)
             }
+        }
+    }
+
+    /// Makes a second attempt if the first attempt has shown a better way.
+    async fn inject_late_request(
+        &mut self,
+        aim: Aim,
+        moment: Moment,
+        ttl: Duration,
+    ) -> Result<bool, Failure> {
+        let could_aim = self.can_aim_at_tokens();
+        let Some(caught) = self.catch_request(aim).await? else { return Ok(false) };
+
+        let second = match self.delay_request(caught, moment, ttl).await? {
+            // The service closes idle connections, but it can't close a connection that it hasn't seen yet.
+            Outcome::Undelivered => {
+                self.wait_until(QUIET_MIN + WORK_TIME, |_| false).await?;
+                self.catch_connection(aim).await?
+            }
+            // A slow job has shown its token only now, so the held request may have been a read.
+            Outcome::Late if !could_aim && self.can_aim_at_tokens() => {
+                self.wait_until(QUIET_MIN + WORK_TIME, |_| false).await?;
+                self.catch_request(aim).await?
+            }
+            _ => None,
+        };
+        if let Some(caught) = second {
+            self.delay_request(caught, moment, ttl).await?;
         }
         Ok(true)
     }
 
-    fn link<T>(&self, host: usize, change: impl FnOnce(&mut ServiceLink) -> T) -> T {
+    pub(super) fn replicas(&self) -> Range<usize> {
+        0..self.injector.hosts.replicas()
+    }
+
+    pub(super) fn link<T>(&self, host: usize, change: impl FnOnce(&mut ServiceLink) -> T) -> T {
         self.injector.hosts.network.service_link(host, change)
     }
 
-    /// Returns the holder whose packets are held back now, and the number of the request in its exchange.
-    async fn catch_request(&mut self, trap: Trap) -> Result<Option<(usize, u64)>, Failure> {
-        let hosts = 0..self.injector.hosts.replicas();
-        let mut caught = None;
+    /// Lets all links search for the tokens of the present and future holders.
+    pub(super) fn search_for_tokens(&self) {
+        let record = self.record.lock();
+        let Some(oldest) = record.tenures.open().next().or(record.tenures.latest.as_ref()) else { return };
+        for host in self.replicas() {
+            self.link(host, |link| link.token_requests.search_from(oldest.token));
+        }
+    }
+
+    pub(super) fn can_aim_at_tokens(&self) -> bool {
+        !self.are_tokens_rare
+            && self.replicas().any(|host| self.link(host, |link| link.token_requests.count > 0))
+    }
+
+    /// Tries ever less exact traps, until one catches a holder's request.
+    async fn catch_request(&mut self, aim: Aim) -> Result<Option<Caught>, Failure> {
+        self.search_for_tokens();
         let spread = {
             let record = self.record.lock();
             record.names.spread(record.tenures.open(), record.now.saturating_sub(self.patience()))
         };
+
+        // Only the token tells a holder's own requests from the reads that every replica sends.
+        let mut has_missed_token = false;
+        if let Some(trap) = aim.by_token
+            && self.can_aim_at_tokens()
+        {
+            if let Some(caught) = self.catch_holder(trap, &spread).await? {
+                return Ok(Some(caught));
+            }
+            has_missed_token = trap == Trap::Token { skip: 0 };
+        }
+
         // The preferred holder may never write, and the exchanges of a slow job may be too rare for a choice.
-        let wider = (!spread.is_empty()).then(|| (trap, BTreeSet::new()));
-        let any = (Trap { skip: 0, from_end: 0 }, BTreeSet::new());
-        for (mut trap, ignored) in [(trap, spread)].into_iter().chain(wider).chain([any]) {
-            self.wait_until(self.patience(), |trial| {
-                let holders = trial.record.lock().writers(&ignored);
-                hosts.clone().for_each(|host| trial.link(host, |link| link.arm(trap)));
-                trap.skip = 0;
-                for host in hosts.clone() {
-                    let Some(request) = trial.link(host, |link| link.held_request()) else { continue };
-                    if holders.contains(&host) {
-                        caught = Some((host, request.number));
-                    } else if harness::now() >= request.since + OBSERVER_DELAY {
-                        trial.link(host, ServiceLink::open);
-                    }
-                }
-                caught.is_some()
-            })
-            .await?;
-            let others = hosts.clone().filter(|&host| caught.is_none_or(|(holder, _)| holder != host));
-            others.for_each(|host| self.link(host, ServiceLink::open));
-            if caught.is_some() {
-                return Ok(caught);
+        let mut caught = self.catch_holder(aim.by_position, &spread).await?;
+        if caught.is_none() && !spread.is_empty() {
+            caught = self.catch_holder(aim.by_position, &BTreeSet::new()).await?;
+        }
+        if caught.is_none() {
+            caught = self.catch_holder(Trap::Position { skip: 0, from_end: 0 }, &BTreeSet::new()).await?;
+        }
+
+        match caught {
+            Some(_) => self.are_tokens_rare |= has_missed_token,
+            None => self.announce(RowKind::Note, "no holder has sent a request to the service".to_owned()),
+        }
+        Ok(caught)
+    }
+
+    /// Resets a holder's connection, and catches the next connection that a holder opens.
+    async fn catch_connection(&mut self, aim: Aim) -> Result<Option<Caught>, Failure> {
+        let Some(caught) = self.catch_request(aim).await? else { return Ok(None) };
+
+        // The holder may give its lease up at the error, so that another replica connects.
+        for host in self.replicas() {
+            self.link(host, |link| link.arm(Trap::Connection));
+        }
+        self.lose_answer(caught, Some(Trap::Connection)).await?;
+        self.catch_holder(Trap::Connection, &BTreeSet::new()).await
+    }
+
+    /// Waits until this trap catches the holder of a name that isn't ignored.
+    async fn catch_holder(
+        &mut self,
+        mut trap: Trap,
+        ignored: &BTreeSet<String>,
+    ) -> Result<Option<Caught>, Failure> {
+        let mut caught = None;
+        self.wait_until(self.patience(), |trial| {
+            let holders = trial.record.lock().writers(ignored);
+            for host in trial.replicas() {
+                caught = trial.poll_trap(host, trap, holders.contains(&host)).or(caught);
+            }
+            if let Trap::Position { skip, .. } = &mut trap {
+                *skip = 0;
+            }
+            caught.is_some()
+        })
+        .await?;
+
+        for host in self.replicas() {
+            if caught.is_none_or(|caught| caught.host != host) {
+                self.link(host, ServiceLink::open);
             }
         }
-        self.announce(RowKind::Note, "no holder has sent a request to the service".to_owned());
-        Ok(None)
+        Ok(caught)
     }
 
-    /// Cuts the holder off, until another replica has got its lease and has used the service.
-    async fn delay_write(&mut self, host: usize, request: u64, ttl: Duration) -> Result<(), Failure> {
-        let held = self.record.lock().tokens_on(host);
-        let limit = ttl + self.patience();
-        let fault = Fault::of_host(Kind::LateWrite { request }, host, limit + SUCCESSOR_TIME.1);
-        self.injector.inject(fault.clone());
-        self.add_fault(fault);
-        let mut successors = Successors::new(self, held);
-        let has_successor = self.wait_until(limit, |trial| successors.count_exchanges(trial) > 0).await?;
-        if has_successor {
-            let earliest = harness::now() + SUCCESSOR_TIME.0;
-            self.wait_until(SUCCESSOR_TIME.1, |trial| {
-                successors.count_exchanges(trial) >= SUCCESSOR_EXCHANGES && harness::now() >= earliest
-            })
-            .await?;
-        }
-        self.link(host, ServiceLink::open);
-        self.injector.repair_all();
-        let when =
-            if has_successor { "after those of the next holder" } else { "but no next holder has sent any" };
-        let text = format!("the packets of {} reach the service, {when}", replica_name(host));
-        self.record.lock().end_late_write(&successors.names);
-        self.announce(RowKind::Note, text);
-        Ok(())
+    /// Keeps this trap set. A caught request goes on after a moment, unless its replica turns out to be a target.
+    pub(super) fn poll_trap(&self, host: usize, trap: Trap, is_target: bool) -> Option<Caught> {
+        self.link(host, |link| {
+            link.arm(trap);
+            let request = link.held_request()?;
+            if is_target {
+                return Some(Caught { host, request });
+            }
+            if harness::now() >= request.since + OBSERVER_DELAY {
+                link.open();
+            }
+            None
+        })
     }
 
-    async fn lose_answer(&mut self, host: usize, request: u64) -> Result<(), Failure> {
+    /// Sets the next trap in the same step, because a program may retry at once.
+    async fn lose_answer(&mut self, caught: Caught, next: Option<Trap>) -> Result<(), Failure> {
+        let Caught { host, request } = caught;
         let count = |trial: &Self| trial.link(host, |link| link.lost_answers);
         let before = count(self);
-        self.link(host, ServiceLink::lose_answer);
+        self.link(host, |link| {
+            link.lose_answer();
+            if let Some(trap) = next {
+                link.arm(trap);
+            }
+        });
+
         self.wait_until(ANSWER_TIME, |trial| count(trial) > before).await?;
-        self.link(host, ServiceLink::open);
+        self.link(host, ServiceLink::keep_answers);
         if count(self) > before {
-            self.add_fault(Fault::of_host(Kind::LostAnswer { request }, host, Duration::ZERO));
+            self.add_fault(Fault::of_host(
+                Kind::LostAnswer { request: request.number },
+                host,
+                Duration::ZERO,
+            ));
         }
         Ok(())
-    }
-}
-
-/// The replicas that have got the names of a holder that is cut off.
-struct Successors {
-    /// The names, with that holder's tokens.
-    held: Vec<(String, u64)>,
-    /// For each replica, its number of exchanges before it got one of them.
-    exchanges_before: Vec<u64>,
-    /// The names that each successor has got.
-    got: BTreeMap<usize, BTreeSet<String>>,
-    /// The names whose successors have used the service.
-    names: BTreeSet<String>,
-}
-
-impl Successors {
-    fn new(trial: &Trial<'_>, held: Vec<(String, u64)>) -> Self {
-        let hosts = 0..trial.injector.hosts.replicas();
-        let exchanges_before = hosts.map(|host| trial.link(host, |link| link.exchanges)).collect();
-        Self { held, exchanges_before, got: BTreeMap::new(), names: BTreeSet::new() }
-    }
-
-    /// The exchanges that they have begun since their grants. Call it at each step.
-    fn count_exchanges(&mut self, trial: &Trial<'_>) -> u64 {
-        let record = trial.record.lock();
-        for (name, token) in &self.held {
-            for host in record.successors(name, *token) {
-                self.got.entry(host).or_default().insert(name.clone());
-            }
-        }
-        let mut count = 0;
-        for (host, before) in self.exchanges_before.iter_mut().enumerate() {
-            let exchanges = trial.link(host, |link| link.exchanges);
-            match self.got.get(&host) {
-                Some(names) if exchanges > *before => {
-                    count += exchanges - *before;
-                    self.names.extend(names.iter().cloned());
-                }
-                // The last exchange may belong to a grant that the observer is about to see.
-                None if trial.link(host, |link| link.is_silent_for(OBSERVER_DELAY, harness::now())) => {
-                    *before = exchanges
-                }
-                None => *before = (*before).max(exchanges.saturating_sub(1)),
-                Some(_) => {}
-            }
-        }
-        count
     }
 }

@@ -1,6 +1,6 @@
 //! What a run has not shown, and the likely causes.
 
-use super::{Failure, Trial};
+use super::{Failure, Trial, late_request::Outcome};
 use crate::commands::chaos::harness::hosts::replica_name;
 
 impl Trial<'_> {
@@ -70,14 +70,41 @@ impl Trial<'_> {
                 None,
             ));
         }
-        if record.late_writes() > 0 {
-            return Ok(());
-        }
         drop(record);
+        self.judge_late_requests();
+        Ok(())
+    }
+
+    /// Warns of the bugs that no late request could have shown.
+    fn judge_late_requests(&self) {
+        if self.outcomes.contains(&Outcome::LateToken) {
+            if !self.outcomes.contains(&Outcome::BeforeFirstWrite) {
+                self.warn(
+                    "no late request arrived before the next holder's first write, so a holder that sends its token too late would pass; raise --for",
+                );
+            }
+            return;
+        }
+
+        if self.outcomes.contains(&Outcome::Undelivered) {
+            self.warn(
+                "held requests were not delivered, because the service had closed their connections; raise its timeout for idle connections to 10 s more than the ttl",
+            );
+        }
+        if self.record.lock().late_requests() > 0 {
+            return self.warn(
+                "the run has shown little: the late requests may all have been reads, because no old token was seen after a newer token; send the token with each write, as decimal text or 8 bytes and without TLS or compression, and raise --grants-within if the holders seldom write",
+            );
+        }
+
+        let args = self.args;
         let remedy = match args.service {
             None => "run the program's storage with --service, and give --service-faults",
             Some(_) if !args.service_faults => "give --service-faults",
             Some(_) if args.replicas == 2 => "give --replicas 3, so that a majority can pass a lease on",
+            Some(_) if self.outcomes.contains(&Outcome::Undelivered) => {
+                "let the service keep its connections"
+            }
             Some(_) => {
                 "let the holders write to the host \"service\" over TCP or UDP, and raise --grants-within if they seldom write or take over slowly"
             }
@@ -85,7 +112,6 @@ impl Trial<'_> {
         self.warn(&format!(
             "no write was delayed, so short windows between a check and a write were not tested; {remedy}"
         ));
-        Ok(())
     }
 
     /// Warns of names without a takeover. Another lease of the program may have kept the run going.

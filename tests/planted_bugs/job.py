@@ -4,6 +4,7 @@
 
 unfenced-MS      has no fence, and writes this many milliseconds after its check
 two-statements   reads the largest token, and then writes
+read-first       fences each write, but counts the entries before it sends its token
 retry            gives each attempt a new id, so that a retry isn't idempotent
 correct          has none of these bugs, and takes each of the windows in turn
 """
@@ -20,7 +21,7 @@ import leasehold
 import psycopg
 import redis
 
-VARIANTS = ["correct", "unfenced-0", "unfenced-5", "unfenced-300", "two-statements", "retry"]
+VARIANTS = ["correct", "unfenced-0", "unfenced-5", "unfenced-300", "two-statements", "read-first", "retry"]
 HERE = Path(__file__).parent
 
 
@@ -30,6 +31,9 @@ class Postgres:
 
     def largest_token(self) -> int:
         return int(self.connection.execute("SELECT coalesce(max(token), 0) FROM ledger").fetchall()[0][0])
+
+    def count(self) -> int:
+        return int(self.connection.execute("SELECT count(*) FROM ledger").fetchall()[0][0])
 
     def append(self, token: int, entry: str) -> None:
         self.connection.execute("INSERT INTO ledger (token, id) VALUES (%s, %s) ON CONFLICT DO NOTHING", (token, entry))
@@ -47,6 +51,9 @@ class Redis:
     def largest_token(self) -> int:
         return max((int(line.split()[0]) for line in self.connection.lrange("ledger", 0, -1)), default=0)
 
+    def count(self) -> int:
+        return int(self.connection.llen("ledger"))
+
     def append(self, token: int, entry: str) -> None:
         script = "return redis.call('LPOS', KEYS[1], ARGV[1]) or redis.call('RPUSH', KEYS[1], ARGV[1])"
         self.connection.eval(script, 1, "ledger", f"{token} {entry}")
@@ -55,9 +62,16 @@ class Redis:
         self.connection.eval((HERE / "fence.lua").read_text(), 3, "fence", "ledger", "ids", token, entry)
 
 
-def write(store: Postgres | Redis, variant: str, token: int, job: str, attempt: int) -> None:
+def take_over(store: Postgres | Redis, variant: str, token: int) -> int:
+    """Returns the number of the next entry."""
     if variant == "correct":
-        store.append_fenced(token, job)
+        store.append_fenced(token, f"start-{token}")
+    return store.count()
+
+
+def write(store: Postgres | Redis, variant: str, token: int, job: str, number: int, attempt: int) -> None:
+    if variant in ("correct", "read-first"):
+        store.append_fenced(token, f"{job} {number}")
     elif variant == "retry":
         store.append_fenced(token, f"{job}/{attempt}")
     elif variant.startswith("unfenced") or store.largest_token() <= token:
@@ -68,16 +82,20 @@ def run_jobs(lease: leasehold.Lease, service: type[Postgres | Redis], variant: s
     windows_ms = [int(variant.removeprefix("unfenced-"))] if variant.startswith("unfenced") else [0]
     windows = itertools.cycle(ms / 1000 for ms in ([0, 5, 300] if variant == "correct" else windows_ms))
     job = uuid.uuid4().hex
+    number = None
     for attempt in itertools.count():
         try:
             store = service()
             with closing(store.connection):
+                if number is None:
+                    number = take_over(store, variant, lease.token)
                 for window in windows:
                     lease.check()
                     time.sleep(window)
-                    write(store, variant, lease.token, job, attempt)
+                    write(store, variant, lease.token, job, number, attempt)
                     print(f"job {job} is done")
                     job = uuid.uuid4().hex
+                    number += 1
                     time.sleep(1 - window)
         except (psycopg.OperationalError, redis.ConnectionError, redis.TimeoutError) as error:
             print(f"job {job} is tried again: {error}")

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Checks the files of ledger.py and unfenced_ledger.rs. A line is late if a line with a larger token precedes it. The ledger may have
-# no late line, and the mails one for each token.
+# Checks the files of ledger.py and unfenced_ledger.rs. A line is late if a line with a larger token precedes it. The ledger must have
+# lines, but no late line. The mails may have one for each token.
 
 # Tokens are compared as text, because awk rounds such large numbers. All have the same length.
 late_lines() {
@@ -10,4 +10,4 @@ late_lines() {
         END { exit failed }' "$1"
 }
 
-late_lines ledger 0 && { [ ! -e mails ] || late_lines mails 1; }
+[ -s ledger ] && late_lines ledger 0 && { [ ! -e mails ] || late_lines mails 1; }

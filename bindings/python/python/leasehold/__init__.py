@@ -58,8 +58,10 @@ from ._errors import (
     StaleToken,
     Unavailable,
     UnknownEffect,
+    WriteConflict,
 )
 from ._fence import Fence
+from ._fenced_object import FencedObject
 from ._lease import Lease, Lost
 from ._lock import Lock
 from ._peers import Peers
@@ -81,6 +83,7 @@ __all__ = [
     "Election",
     "Error",
     "Fence",
+    "FencedObject",
     "Holder",
     "Leader",
     "Lease",
@@ -107,6 +110,7 @@ __all__ = [
     "Waiter",
     "Watch",
     "Worker",
+    "WriteConflict",
     "aconnect",
     "ainit",
     "alocal",

@@ -35,7 +35,7 @@ class Cancelled(NothingHappened):
 
 
 class Unavailable(NothingHappened):
-    """The cluster did not answer in time, or other agents are missing. Trying again can help."""
+    """The cluster or a store did not answer in time, or other agents are missing. Trying again can help."""
 
 
 class Rejected(NothingHappened):
@@ -44,6 +44,10 @@ class Rejected(NothingHappened):
 
 class AlreadyFormed(Rejected):
     """`init` has found a cluster, so it has formed none."""
+
+
+class WriteConflict(Rejected):
+    """A `FencedObject` may have content that this handle hasn't seen. Open it again: the lease may still be valid."""
 
 
 class StaleToken(NothingHappened):

@@ -7,6 +7,7 @@ import secrets
 import time
 from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any
 
 from ._errors import NothingHappened, Rejected, Unavailable, UnknownEffect
@@ -122,11 +123,13 @@ class Location:
         """Checks that the store refuses writes whose conditions are false. It risks only a key of its own."""
         probe = replace(self, key=f"{self.key}.leasehold-probe-{secrets.token_hex(8)}")
         try:
+            # Older MinIO servers do this. They still fence an object that exists, and no store fences a deleted one.
             if self._admits(probe, _WRONG_ETAG):
-                raise self._unsupported("it ignores If-Match for a missing object")
+                _warn_of_deletions(self.bucket)
+            else:
+                # A refusal here is the work of our own first copy, so the key exists in both cases.
+                self._admits(probe, None)
 
-            # A refusal here is the work of our own first copy, so the key exists in both cases.
-            self._admits(probe, None)
             if self._admits(probe, None):
                 raise self._unsupported("it ignores If-None-Match")
             if self._admits(probe, _WRONG_ETAG):
@@ -170,3 +173,13 @@ class Location:
         if _Failure(error).is_permanent:
             return Rejected(f"{text}; check the bucket, the credentials and their rights, and use boto3 1.36 or later")
         return Unavailable(f"{text}; try again")
+
+
+@lru_cache
+def _warn_of_deletions(bucket: str) -> None:
+    """The cache keeps each opening from repeating the warning."""
+    logging.getLogger("leasehold").warning(
+        "the store of the bucket %r ignores If-Match for a missing object, so a late write can create a deleted "
+        "object again; never delete a fenced object, or upgrade the store",
+        bucket,
+    )

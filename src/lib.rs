@@ -118,6 +118,10 @@ pub use crate::{
     },
 };
 
+#[cfg(feature = "object_store-0_14")]
+#[doc(inline)]
+pub use crate::interface::groups::object_store_0_14;
+
 #[cfg(feature = "conformance")]
 pub use crate::write_lease::conformance;
 

@@ -79,6 +79,8 @@ pub mod write_leases {
 
 /// The error of each kind of call. `?` converts each to [`Error`](crate::Error), and each has `is_retryable`.
 pub mod errors {
+    #[cfg(feature = "object_store-0_14")]
+    pub use crate::lease::ObjectError;
     pub use crate::{
         codec::CodecError,
         config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
@@ -92,4 +94,10 @@ pub mod errors {
         transport::BindError,
         types::{DriftError, IdError, NameError, RoleError, SetError},
     };
+}
+
+/// A [fenced object](crate::guide::fencing#an-object-store), on version 0.14 of the crate `object_store`.
+#[cfg(feature = "object_store-0_14")]
+pub mod object_store_0_14 {
+    pub use crate::lease::FencedObject;
 }

@@ -9,7 +9,7 @@
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
-//! | How does a resource reject old holders? | `fence.rs` |
+//! | How does a resource reject old holders? | `fence.rs`, `fenced_object/` |
 
 mod acquire;
 mod acquisition;
@@ -22,6 +22,8 @@ mod command_queue;
 mod election;
 mod error;
 mod fence;
+#[cfg(feature = "object_store-0_14")]
+mod fenced_object;
 mod grant_polls;
 mod pending_releases;
 mod recall;
@@ -49,6 +51,8 @@ use std::{
 
 use chrono::{DateTime, Utc};
 
+#[cfg(feature = "object_store-0_14")]
+pub use self::fenced_object::{FencedObject, ObjectError};
 pub(crate) use self::{
     acquire::LeaseContext,
     answer_times::{AnswerTimes, UsualAnswers},

@@ -29,7 +29,7 @@ fn every_error_type_converts_and_has_is_retryable() {
         FenceError, IdError, InitError, LeaseLost, LossReason, MemberError, NameError, ReadError, RecoverError, ReleaseError,
         RenewError, RevokeError, RoleError, SetError, ShardError, StartError, StorageError, StoreError, TlsError,
         TlsFault, TransferError, TtlError, WriteLost,
-        ClientTaskEnded, ConformanceError, Failure, HttpError, SimError, SimErrorKind
+        ClientTaskEnded, ConformanceError, Failure, HttpError, ObjectError, SimError, SimErrorKind
     };
     let (_, module) = include_str!("../../src/interface/groups.rs").split_once("pub mod errors {").unwrap();
     let (module, _) = module.split_once("\n}").unwrap();

@@ -11,6 +11,7 @@
 //! | `errors` | `?` converts every error, and each says whether trying again can help |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
 //! | `fence_recipes` | the recipes in `docs/fencing.md`, with concurrent writers |
+//! | `fenced_object` | the fenced object on a store in memory: its stored form, and cancelled writes |
 //! | `linkage` | the library in a program: dropped runtimes, file locks and guards after a stop, streams, messages |
 //! | `local` | the cluster of one user on one machine |
 //! | `metrics` | the metrics of the feature `metrics` |
@@ -47,6 +48,7 @@ mod environment;
 mod errors;
 mod fault_proxy;
 mod fence_recipes;
+mod fenced_object;
 mod linkage;
 #[cfg(target_os = "linux")]
 mod local;

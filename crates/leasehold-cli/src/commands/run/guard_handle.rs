@@ -178,6 +178,11 @@ impl GuardHandle {
         self.to_guard.send_now_or_never(ToGuard::SignalDaemon(signal.as_raw()));
     }
 
+    /// Only the guard can tell that the process id of the command has not been reused, so it passes the signal on.
+    pub(super) fn signal_command(&mut self, signal: Signal) {
+        self.to_guard.send(ToGuard::SignalCommand(signal.as_raw()));
+    }
+
     pub(super) fn group(&self) -> ProcessGroup {
         self.group
     }

@@ -282,6 +282,17 @@ impl Handle {
         Ok(self.connection()?.agent().and_then(Agent::listen_address).map(|address| address.port()))
     }
 
+    /// Opens a port for HTTP. Returns its address.
+    fn serve_http(
+        &self,
+        py: Python<'_>,
+        address: String,
+        token: Option<&str>,
+        danger_plaintext: bool,
+    ) -> PyResult<Call> {
+        crate::http::serve(py, self.open_connection(py)?, address, token, danger_plaintext)
+    }
+
     /// Makes an agent form a cluster. Returns its id.
     fn init(&self, py: Python<'_>) -> PyResult<Call> {
         let connection = self.open_connection(py)?;

@@ -64,11 +64,14 @@ use super::{
 };
 use crate::{
     admission::{Class, Tenant},
+    error::diagnostics::other_total,
     expiry::holder::RENEWALS_PER_TTL,
     lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     state_machine::{Acquire, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
-    types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike},
+    types::{
+        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
+    },
 };
 
 /// How long a request to the leader is sent again until it is answered.
@@ -255,7 +258,7 @@ pub(super) async fn acquire(
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
     }
     caller.check(call.request())?;
-    shared.request_lease(&queue, &name, &call).await?;
+    shared.request_lease(&queue, &name, mode, &call).await?;
     // Without a slot, the answer has the position in the queue, and the caller asks again later. So connections remain for
     // renewals.
     let slot = (!wait.is_zero()).then(|| shared.admit_long_request(spare.is_some()).ok()).flatten();
@@ -300,6 +303,7 @@ impl Shared {
         &self,
         queue: &Arc<CommandQueue>,
         name: &Name,
+        mode: Mode,
         call: &Call<Outcome>,
     ) -> Result<(), Problem> {
         let tenant = call
@@ -313,8 +317,8 @@ impl Shared {
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
                 return Ok(());
             }
-            Ok(Outcome::Held(holder)) => held_by(name, &holder),
-            Ok(Outcome::SetHeld { name, holder }) => held_by(&name, &holder),
+            Ok(Outcome::Held(holder)) => held_by(name, mode, &holder),
+            Ok(Outcome::SetHeld { name, holder }) => held_by(&name, mode, &holder),
             Ok(Outcome::InLockDelay(lock_delay)) => in_lock_delay(name, &lock_delay),
             Ok(Outcome::SetInLockDelay { name, lock_delay }) => in_lock_delay(&name, &lock_delay),
             Ok(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}")),
@@ -384,8 +388,12 @@ impl RenewedLease {
     }
 }
 
-fn held_by(name: &Name, holder: &HolderInfo) -> Problem {
-    Problem::held(format!("{name:?} is {holder}; {TRY_AGAIN}"), Some(json::lease(name, holder)))
+fn held_by(name: &Name, mode: Mode, holder: &HolderInfo) -> Problem {
+    let mut held = text!["{name:?} is {holder}"];
+    if let Some(cause) = other_total(mode, holder) {
+        held = held.detail(cause);
+    }
+    Problem::held(held.or_help(TRY_AGAIN).to_string(), Some(json::lease(name, holder)))
 }
 
 fn in_lock_delay(name: &Name, lock_delay: &LockDelayInfo) -> Problem {

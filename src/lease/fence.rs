@@ -18,16 +18,17 @@ use std::{
 };
 
 use self::file::FenceFile;
-use crate::{runtime::lock, types::Token};
+use crate::{
+    runtime::lock,
+    types::{Diagnose, Diagnostic, Token, text, user},
+};
 
 /// Why a token was not admitted. Don't write to the resource after any of these errors.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
+#[error("{}", self.diagnostic())]
 pub enum FenceError {
     /// A larger token was admitted before. So the writer's lease has ended, and another writer has held one since.
-    #[error(
-        "token {token} is stale, because {largest} was admitted before; stop writing, and acquire the lease again"
-    )]
     Stale {
         /// The token that was refused.
         token: Token,
@@ -35,10 +36,6 @@ pub enum FenceError {
         largest: Token,
     },
     /// The file is damaged, or is not the file of a fence. It may have contained any token, so nothing is admitted.
-    #[error(
-        "the fence's file {} is damaged ({detail}); restore a copy that is not older than the last write to the resource, or find the largest token in the resource itself, remove the file, and admit that token first",
-        path.display()
-    )]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -46,17 +43,12 @@ pub enum FenceError {
         detail: String,
     },
     /// The file was deleted after the fence was opened.
-    #[error(
-        "the fence's file {} is missing, and with it the largest token; restore the file, or open the fence again and first admit the largest token in the resource",
-        path.display()
-    )]
     Gone {
         /// The file.
         path: PathBuf,
     },
     /// The file could not be locked, read or written. After a failed write, the file may already contain the new
     /// token. This only refuses older tokens, so it is harmless. Try again, unless a permission is missing.
-    #[error("the fence can't {operation} {}: {source}; {}", path.display(), io_remedy(source))]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -65,6 +57,35 @@ pub enum FenceError {
         /// The error of the operating system.
         source: io::Error,
     },
+}
+
+impl Diagnose for FenceError {
+    fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Stale { token, largest } => {
+                text!["token {token} is stale, because {largest} was admitted before"]
+                    .help("stop writing, and acquire the lease again")
+            }
+            Self::Damaged { path, detail } => {
+                text!["the fence's file ", user(path.display()), " is damaged ({detail})"].help(
+                    "restore a copy that is not older than the last write to the resource, or find the \
+                     largest token in the resource itself, remove the file, and admit that token first",
+                )
+            }
+            Self::Gone { path } => {
+                text!["the fence's file ", user(path.display()), " is missing, and with it the largest token"]
+                    .help(
+                        "restore the file, or open the fence again and first admit the largest token in the \
+                         resource",
+                    )
+            }
+            Self::Io { path, operation, source } => {
+                text!["the fence can't {operation} ", user(path.display())]
+                    .because(text!["{source}"])
+                    .help(io_remedy(source))
+            }
+        }
+    }
 }
 
 crate::error::readable_debug!(FenceError);

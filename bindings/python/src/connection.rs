@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use leasehold::{Agent, Client, ClusterHandle, LossReason};
+use leasehold::{Agent, Client, ClusterHandle, LossReason, diagnostics::Diagnostic};
 use pyo3::prelude::*;
 
 use crate::{
@@ -134,8 +134,9 @@ impl Connection {
         }
         pause_at_exit(py);
         Err(rejected(match self.agent() {
-            Some(_) => "the agent has stopped (it was closed), so the call had no effect; start it again",
-            None => "the client was closed, so the call had no effect; connect again",
+            Some(_) => Diagnostic::of("the agent has stopped (it was closed), so the call had no effect")
+                .help("start it again"),
+            None => Diagnostic::of("the client was closed, so the call had no effect").help("connect again"),
         }))
     }
 

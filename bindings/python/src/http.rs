@@ -39,7 +39,7 @@ pub(crate) fn serve(
     danger_plaintext: bool,
 ) -> PyResult<Call> {
     let process = Process::current(py)?;
-    let agent = connection.agent().ok_or_else(|| rejected(Diagnostic::new("this is no agent")))?;
+    let agent = connection.agent().ok_or_else(|| rejected("this is no agent"))?;
     let mut api = HttpApi::new(agent).metrics(|| process.metrics.render());
     if let Some(token) = token {
         api = api.token(parse_bearer_token(token).map_err(|cause| wrong_token(&cause))?);
@@ -52,9 +52,7 @@ pub(crate) fn serve(
         // A close that has not begun by now waits for this lock, and then finds the port.
         let mut ports = connection.http_ports().0.lock().await;
         if connection.is_closing() {
-            return Err(Failure::Python(rejected(Diagnostic::new(
-                "the agent was closed, so no port was opened",
-            ))));
+            return Err(Failure::Python(rejected("the agent was closed, so no port was opened")));
         }
 
         let listener = api.listen(&address).await.map_err(|error| Failure::Python(rejected(error)))?;
@@ -66,7 +64,7 @@ pub(crate) fn serve(
 }
 
 fn wrong_token(cause: &str) -> PyErr {
-    rejected(Diagnostic::new(format!("the bearer token {cause}")).with_remedy(format!(
+    rejected(Diagnostic::of(format!("the bearer token {cause}")).help(format!(
         "give at least {TOKEN_BYTES_MIN} characters without spaces, as from `openssl rand -hex 32`"
     )))
 }

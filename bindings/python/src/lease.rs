@@ -14,7 +14,9 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AgentName, LossReason, Name, TransferError, TransferTo, shards::Shard};
+use leasehold::{
+    AgentName, LossReason, Name, TransferError, TransferTo, diagnostics::Diagnostic, shards::Shard,
+};
 use pyo3::prelude::*;
 use tokio::sync::SetOnce;
 
@@ -256,12 +258,16 @@ impl Lease {
         // Refused here, because Python releases the lease after any error of the call.
         if shared.shard.is_some() {
             return Err(rejected(
-                "a shard can't be transferred, because its group chooses the next owner; release it instead",
+                Diagnostic::of("a shard can't be transferred, because its group chooses the next owner")
+                    .help("release it instead"),
             ));
         }
         if self.names.len() != 1 || !self.subtrees.is_empty() {
             return Err(rejected(
-                "a lease on a set can't be transferred, because a waiter may need other names; it is still valid, so release it instead",
+                Diagnostic::of(
+                    "a lease on a set can't be transferred, because a waiter may need other names",
+                )
+                .help("it is still valid, so release it instead"),
             ));
         }
         let to = to.map(AgentName::new).transpose().map_err(|error| to_python(py, error.into()))?;

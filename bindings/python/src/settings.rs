@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 
 use leasehold::{
     Client, Role, Timing, Tls,
+    diagnostics::Diagnostic,
     local::{Local, PerHost},
     settings::{AgentBuilder, ClientBuilder},
 };
@@ -141,9 +142,10 @@ pub(crate) fn connect_local(
         #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
         let connected = tokio::time::timeout(within, local.connect(name)).await;
         let client = connected.map_err(|_| {
-            Failure::unavailable(format!(
-                "the cluster of this machine has not answered within {within:?}; allow more time with `connect_within`"
-            ))
+            Failure::unavailable(
+                Diagnostic::of(format!("the cluster of this machine has not answered within {within:?}"))
+                    .help("allow more time with `connect_within`"),
+            )
         })??;
         Ok::<_, Failure>(Handle::new(process, AgentOrClient::Client(client)))
     })

@@ -6,6 +6,7 @@ use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use leasehold::{
     AgentName, LeasePermissions, NamePattern, Permissions, Role,
+    diagnostics::{Diagnose as _, Diagnostic},
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
     look_alike,
 };
@@ -32,8 +33,9 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
         // Without a list, every name would be accepted.
         if names.is_empty() && !items.is_empty() {
             return Err(CliError::usage(format!(
-                "--allow-{role} is empty, perhaps because of an unset variable; give a name, or leave the flag out to accept every {role}"
-            )));
+                "--allow-{role} is empty, perhaps because of an unset variable"
+            ))
+            .help(format!("give a name, or leave the flag out to accept every {role}")));
         }
         for name in names {
             warn_about(name);
@@ -49,15 +51,18 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
 }
 
 fn read_file(path: &Path) -> Result<Permissions, CliError> {
-    let error =
-        |detail: String| CliError::usage(format!("{}, given by --permissions: {detail}", path.display()));
+    let error = |detail: Diagnostic| {
+        CliError::usage(format!("{}, given by --permissions", path.display())).because(detail)
+    };
     let text = file::read_text(path, file::PERMISSIONS_BYTES_MAX).map_err(error)?;
     // This would shut out every client at a SIGHUP.
     if text.is_empty() && path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
-        return Err(error("it is an empty pipe; a pipe can be read only once, so use a file".to_owned()));
+        return Err(error(
+            Diagnostic::of("it is an empty pipe").help("a pipe can be read only once, so use a file"),
+        ));
     }
-    let file =
-        PermissionsFile::parse(&text).map_err(|(line, message)| error(format!("line {line}: {message}")))?;
+    let file = PermissionsFile::parse(&text)
+        .map_err(|(line, message)| error(Diagnostic::of(format!("line {line}")).because(message)))?;
     drop(text);
     if file.members.as_ref().is_some_and(Vec::is_empty) {
         tracing::warn!(file = %path.display(), "`members` is empty, so every member is accepted; list their names");
@@ -66,7 +71,7 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
     let mut permissions = Permissions::default().only_listed(Role::Client).only_listed(Role::Reader);
     let agent_name = |name: &str| {
         warn_about(name);
-        AgentName::new(name).map_err(|cause| error(cause.to_string()))
+        AgentName::new(name).map_err(|cause| error(cause.diagnostic()))
     };
     for name in file.members.into_iter().flatten() {
         permissions = permissions.certificate(Role::Member, agent_name(&name)?, LeasePermissions::all());
@@ -75,44 +80,53 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         for (name, entry) in entries {
             let entry = entry.into_inner();
             if entry.file.is_some() {
-                return Err(error(format!(
-                    "[{role}.{name}] has a file, but only a token needs one; remove it"
-                )));
+                return Err(error(
+                    Diagnostic::of(format!("[{role}.{name}] has a file, but only a token needs one"))
+                        .help("remove it"),
+                ));
             }
             if role == Role::Reader
                 && entry.acquire.iter().chain(&entry.revoke).any(|names| !names.is_empty())
             {
-                return Err(error(format!(
-                    "[{role}.{name}] can only have `read`; issue a client's certificate"
-                )));
+                return Err(error(
+                    Diagnostic::of(format!("[{role}.{name}] can only have `read`"))
+                        .help("issue a client's certificate"),
+                ));
             }
-            let leases = entry.leases().map_err(|cause| error(format!("[{role}.{name}]: {cause}")))?;
+            let leases = entry
+                .leases()
+                .map_err(|cause| error(Diagnostic::of(format!("[{role}.{name}]")).because(cause)))?;
             permissions = permissions.certificate(role, agent_name(&name)?, leases);
         }
     }
     for (name, entry) in file.token {
         let entry = entry.into_inner();
         let Some(token) = &entry.file else {
-            return Err(error(format!("[token.{name}] needs `file`, the path of a file with the token")));
+            return Err(error(Diagnostic::of(format!(
+                "[token.{name}] needs `file`, the path of a file with the token"
+            ))));
         };
         let token = path::beside(path, token).map_or_else(|| path::resolve(token.clone()), Ok);
-        let token = token.map_err(|cause| error(format!("[token.{name}]: `file` can't be used: {cause}")))?;
+        let token = token.map_err(|cause| {
+            error(Diagnostic::of(format!("[token.{name}]")).because("`file` can't be used").because(cause))
+        })?;
         let token = read_token(&token, &format!("[token.{name}] in {}", path.display()))?;
-        let leases = entry.leases().map_err(|cause| error(format!("[token.{name}]: {cause}")))?;
+        let leases = entry
+            .leases()
+            .map_err(|cause| error(Diagnostic::of(format!("[token.{name}]")).because(cause)))?;
         permissions = permissions.token(name, token, leases);
     }
     Ok(permissions)
 }
 
 impl Entry {
-    fn leases(self) -> Result<LeasePermissions, String> {
+    fn leases(self) -> Result<LeasePermissions, Diagnostic> {
         let parse_one = |name: Box<str>| match name.find('*') {
-            Some(at) if at + 1 < name.len() => {
-                Err(format!("{name:?}: an asterisk stands for the rest of a name, so it must be at the end"))
-            }
+            Some(at) if at + 1 < name.len() => Err(Diagnostic::of(format!("{name:?}"))
+                .because("an asterisk stands for the rest of a name, so it must be at the end")),
             _ => {
                 warn_about(name.strip_suffix('*').unwrap_or(&name));
-                name.parse::<NamePattern>().map_err(|error| error.to_string())
+                name.parse::<NamePattern>().map_err(|error| error.diagnostic())
             }
         };
         let parse =
@@ -137,8 +151,9 @@ fn warn_about(name: &str) {
 }
 
 fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
-    let text = file::read_text(path, file::TOKEN_FILE_BYTES_MAX)
-        .map_err(|cause| CliError::usage(format!("can't read {path:?}, given by {given_by}: {cause}")))?;
+    let text = file::read_text(path, file::TOKEN_FILE_BYTES_MAX).map_err(|cause| {
+        CliError::usage(format!("can't read {path:?}, given by {given_by}")).because(cause)
+    })?;
     let cause = match parse_bearer_token(&text) {
         Err(cause) => cause,
         Ok(token) => {
@@ -148,8 +163,8 @@ fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
             return Ok(token.to_owned());
         }
     };
-    Err(CliError::usage(format!(
-        "{path:?}, given by {given_by}, {cause}; it must contain one token of at least {TOKEN_BYTES_MIN} characters \
-         without spaces; create it with `openssl rand -hex 32`"
+    Err(CliError::usage(format!("{path:?}, given by {given_by}, {cause}")).help(format!(
+        "it must contain one token of at least {TOKEN_BYTES_MIN} characters without spaces; create it with \
+         `openssl rand -hex 32`"
     )))
 }

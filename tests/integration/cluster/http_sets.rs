@@ -240,6 +240,9 @@ async fn largest_set_fits_into_a_body_and_mistakes_are_explained() {
     ] {
         assert_eq!(http.acquire(0, &request("bob", fields), 200).await["set"], Value::Null);
     }
+    let permit = |total: u32| request("bob", json!({ "name": "pool", "mode": "permits", "permits": total }));
+    http.acquire(0, &permit(2), 200).await;
+    assert_detail(&http.acquire(0, &permit(3), 409).await, "a total of 2, and this request of 3");
     drop(http);
     cluster.stop_all().await;
 }

@@ -1,7 +1,9 @@
 //! `agent`: an agent in a process of its own.
 
 use leasehold::{
-    Agent, AgentBuilder, Quotas, Secret, Timing, Tls, diagnostics::Diagnostic, environment::unknown_variables,
+    Agent, AgentBuilder, Quotas, Secret, Timing, Tls,
+    diagnostics::{Diagnose as _, Diagnostic},
+    environment::unknown_variables,
 };
 use rustix::process::Signal;
 
@@ -63,7 +65,7 @@ pub(super) async fn serve_until(args: AgentArgs, end: impl AsyncFnOnce(&Agent)) 
         Either::Second(Either::First(never) | Either::Second(never)) => match never {},
     };
     let closed = agent.try_shutdown().await;
-    result.and(closed.map_err(|error| CliError::with_exit_code(STORAGE_FAILED, error.to_string())))
+    result.and(closed.map_err(|error| CliError::with_exit_code(STORAGE_FAILED, error)))
 }
 
 /// Reads the secret, the certificates and the permissions again. Invalid files change nothing.
@@ -81,7 +83,7 @@ fn reload(agent: &Agent, args: &AgentArgs, secret: Option<&Secret>, tls: Option<
     let replace = |permissions| agent.set_permissions(permissions).map_err(CliError::new);
     match permissions::load(args).and_then(replace) {
         Err(error) => tracing::error!(
-            error = error.message(),
+            error = error.diagnostic().to_string(),
             "the old permissions stay in use; correct the file, and send SIGHUP again"
         ),
         Ok(changed) => tracing::info!(changed, "read the permissions again"),
@@ -120,8 +122,9 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
     match stopped {
         Either::Second(reason) if !agent.has_left() => Err(CliError::with_exit_code(
             STORAGE_FAILED,
-            Diagnostic::new(format!("agent {} has stopped: {reason}", status.agent))
-                .or_remedy("fix the cause, then start it again"),
+            Diagnostic::of(format!("agent {} has stopped", status.agent))
+                .because(Diagnostic::new(reason))
+                .or_help("fix the cause, then start it again"),
         )),
         _ => Ok(()),
     }

@@ -129,9 +129,9 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
             escape(&indirect.join(", "))
         ))?;
     }
-    let mut problems = summary::find_problems(survey).into_iter().chain(find_problems(survey));
-    problems
-        .try_for_each(|problem| output::print_line(&format!("! {}", SettingNames::Flags.translate(&problem))))
+    let of_agents = find_problems(survey).into_iter().map(|problem| SettingNames::Flags.translate(&problem));
+    let mut problems = summary::find_problems(survey).into_iter().chain(of_agents);
+    problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))
 }
 
 /// Whether this agent runs, and has not got the log entry that makes it a member yet.
@@ -147,17 +147,17 @@ fn is_cut_off(status: &StatusReport, results: &[(String, StatusResult)]) -> bool
     status.stopped.is_none() && !status.has_quorum && statuses(results).any(|(_, other)| works(other))
 }
 
-fn describe_cut_off(status: &StatusReport) -> String {
+fn describe_cut_off(status: &StatusReport) -> Diagnostic {
+    let agent = Diagnostic::quote_if_needed(&status.agent);
     if is_joining(status) {
-        return format!(
-            "{} at {} is joining the cluster; if this lasts, see its log",
-            status.agent, status.address
-        );
+        return Diagnostic::of(format!("{agent} at {} is joining the cluster", status.address))
+            .help("if this lasts, see its log");
     }
-    format!(
-        "{} at {} has no contact to the majority, which works without it; check the network between them",
-        status.agent, status.address
-    )
+    Diagnostic::of(format!(
+        "{agent} at {} has no contact to the majority, which works without it",
+        status.address
+    ))
+    .help("check the network between them")
 }
 
 /// Fails if none of the asked agents is healthy, or if another cluster has replaced theirs or is its rival.
@@ -182,32 +182,39 @@ fn check_health(survey: &Survey) -> Result<(), CliError> {
         let describe = |status: &StatusReport| {
             format!("{} (generation {})", status.cluster, status.cluster.generation())
         };
-        return Err(CliError::new(format!(
-            "the agents belong to different clusters | agent {} belongs to cluster {} | agent {} belongs to cluster {}; if the cluster was recovered by force, stop the agents of the earlier generation at once, or those of the recovery if it was a rehearsal; otherwise, give only addresses of one cluster",
-            one.agent,
-            describe(one),
-            other.agent,
-            describe(other),
-        )));
+        return Err(CliError::new("the agents belong to different clusters")
+            .detail(format!("agent {} belongs to cluster {}", one.agent, describe(one)))
+            .detail(format!("agent {} belongs to cluster {}", other.agent, describe(other)))
+            .help(
+                "if the cluster was recovered by force, stop the agents of the earlier generation at once, \
+                 or those of the recovery if it was a rehearsal; otherwise, give only addresses of one \
+                 cluster",
+            ));
     }
     if let Some(rival) = survey.health.as_ref().and_then(|health| health.rival_generation) {
-        return Err(CliError::new(format!(
-            "split brain after a disaster recovery: the rival cluster {rival} (generation {}) has a quorum too; if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier generation, and then start them again",
-            rival.generation()
-        )));
+        return Err(CliError::new("split brain after a disaster recovery")
+            .because(format!(
+                "the rival cluster {rival} (generation {}) has a quorum too",
+                rival.generation()
+            ))
+            .help(
+                "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents \
+                 of the earlier generation, and then start them again",
+            ));
     }
     if asked.iter().any(|status| status.is_healthy() && has_quorum(status)) {
         return Ok(());
     }
 
     Err(CliError::new(match asked.iter().find(|status| status.stopped.is_none() && has_quorum(status)) {
-        _ if asked.is_empty() => "no agent answered; check that the agents run and can be reached".to_owned(),
-        Some(status) => {
-            format!("agent {} lacks {} log entries; wait until it has caught up", status.agent, status.behind)
+        _ if asked.is_empty() => {
+            Diagnostic::of("no agent answered").help("check that the agents run and can be reached")
         }
+        Some(status) => Diagnostic::of(format!("agent {} lacks {} log entries", status.agent, status.behind))
+            .help("wait until it has caught up"),
         None => match asked.iter().find(|status| is_cut_off(status, results)) {
             Some(status) => describe_cut_off(status),
-            None => describe_missing_majority(survey, asked.iter().any(|status| status.durable)).to_string(),
+            None => describe_missing_majority(survey, asked.iter().any(|status| status.durable)),
         },
     }))
 }
@@ -233,13 +240,11 @@ fn describe_missing_majority(survey: &Survey, is_durable: bool) -> Diagnostic {
     let doubt = survey.results.iter().any(|(_, result)| is_silent(result)) && !is_lost;
     let doubt = doubt.then_some("unless only this host is cut off from the agents that don't answer");
     let details = doubt.into_iter().chain(replaced.iter().map(String::as_str));
-    details.fold(Diagnostic::new(NO_MAJORITY), Diagnostic::with_cause).with_remedy(
-        match (is_durable, is_lost) {
-            (false, _) => START_IN_MEMORY,
-            (true, false) => START_WITH_DATA,
-            (true, true) => RECOVER,
-        },
-    )
+    details.fold(Diagnostic::of(NO_MAJORITY), Diagnostic::detail).help(match (is_durable, is_lost) {
+        (false, _) => START_IN_MEMORY,
+        (true, false) => START_WITH_DATA,
+        (true, true) => RECOVER,
+    })
 }
 
 /// The role of an agent, or why it has none now.
@@ -346,8 +351,8 @@ fn find_problems(survey: &Survey) -> Vec<String> {
             }
             Err(error) => problems.push(format!("{address}: {error}")),
             Ok(Answer { status, expiry, .. }) => {
-                let agent = &status.agent;
-                problems.extend(is_cut_off(status, results).then(|| describe_cut_off(status)));
+                let agent = Diagnostic::quote_if_needed(&status.agent);
+                problems.extend(is_cut_off(status, results).then(|| describe_cut_off(status).to_string()));
                 if let Some(reason) = &status.stopped {
                     problems
                         .push(format!("{agent} has stopped ({reason}); fix the cause, and start it again"));

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use leasehold::diagnostics::{Diagnose as _, Diagnostic};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -18,7 +19,7 @@ const TOKENS_PER_PIECE: usize = 4_000;
 pub(super) type Names = Vec<Box<str>>;
 type Entries = BTreeMap<String, Spanned<Box<Entry>>>;
 /// The line of a mistake, and its description.
-type Mistake = (usize, String);
+type Mistake = (usize, Diagnostic);
 
 /// The file of `--permissions`.
 #[derive(Debug, Default, PartialEq, Deserialize)]
@@ -71,7 +72,7 @@ impl PermissionsFile {
         let table = toml_syntax::parse(text)?;
         let mut file = Self::deserialize(toml::de::Deserializer::from(table)).map_err(|cause| {
             let line = cause.span().map_or(1, |span| toml_syntax::line_number(text, span.start));
-            (line, cause.message().replace("a sequence", "a list, such as [\"a\", \"b\"]"))
+            (line, cause.message().replace("a sequence", "a list, such as [\"a\", \"b\"]").diagnostic())
         })?;
 
         for entry in file.client.values_mut().chain(file.reader.values_mut()).chain(file.token.values_mut()) {
@@ -85,7 +86,11 @@ impl PermissionsFile {
         let context = Self::from_document(&piece.context)?;
         let duplicate = |key: &str, offset| {
             let line = toml_syntax::line_number(&piece.text, offset);
-            (line, format!("this is not valid TOML: {key:?} or one of its keys is a duplicate"))
+            (
+                line,
+                Diagnostic::of("this is not valid TOML")
+                    .because(format!("{key:?} or one of its keys is a duplicate")),
+            )
         };
 
         join_lists(&mut self.members, next.members, context.members.is_some())

@@ -76,6 +76,7 @@ mod status;
 mod terminal;
 mod ticket_files;
 mod time_limits;
+mod user_texts;
 mod variables;
 mod visible_failures;
 mod watch;

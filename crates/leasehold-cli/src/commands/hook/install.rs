@@ -112,10 +112,9 @@ fn refuse_hidden_secret(connect: &ConnectArgs, servers: &Settings) -> Result<(),
     }
 
     Err(CliError::usage(
-        Diagnostic::new("Gemini CLI hides LEASEHOLD_SECRET from MCP servers, so nothing was changed")
-            .with_remedy(
-                "save a ticket or the secret outside of the project, and give --ticket-file or --secret-file",
-            ),
+        Diagnostic::of("Gemini CLI hides LEASEHOLD_SECRET from MCP servers, so nothing was changed").help(
+            "save a ticket or the secret outside of the project, and give --ticket-file or --secret-file",
+        ),
     ))
 }
 
@@ -184,9 +183,8 @@ fn flags(
         }
     }
     if !connect.local && !connect.lan && connect.connect.is_empty() && connect.ticket_file.is_none() {
-        return Err(CliError::usage(
-            "the settings must name the cluster; give --local, --lan, --connect or --ticket-file",
-        ));
+        return Err(CliError::usage("the settings must name the cluster")
+            .help("give --local, --lan, --connect or --ticket-file"));
     }
     flags.extend((!prefix.is_empty()).then(|| ("--prefix", Some(prefix.to_owned()))));
     Ok(flags)
@@ -228,7 +226,7 @@ impl Settings {
         let is_missing = path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
         let text =
             if is_missing { Ok(String::new()) } else { file::read_text(&path, file::CONFIG_BYTES_MAX) };
-        let text = text.map_err(|cause| CliError::new(format!("can't read {path:?}: {cause}")))?;
+        let text = text.map_err(|cause| CliError::new(format!("can't read {path:?}")).because(cause))?;
         let text = if text.trim().is_empty() { "{}\n".to_owned() } else { text };
         Ok(Self { path, text, is_changed: false })
     }
@@ -250,10 +248,9 @@ impl Settings {
 
     fn change(&mut self, text: Result<String, String>) -> Result<(), CliError> {
         self.text = text.map_err(|cause| {
-            CliError::new(format!(
-                "can't add to {:?}: {cause}; nothing was changed; make the file plain JSON",
-                self.path
-            ))
+            CliError::new(format!("can't add to {:?}", self.path))
+                .because(cause)
+                .help("nothing was changed; make the file plain JSON")
         })?;
         self.is_changed = true;
         Ok(())
@@ -315,9 +312,10 @@ impl Settings {
 
     fn conflict(&self, what: &str) -> CliError {
         CliError::new(format!(
-            "{:?} has a {what} of leasehold with other flags, so nothing was changed; give the same flags, or remove it",
+            "{:?} has a {what} of leasehold with other flags, so nothing was changed",
             self.path
         ))
+        .help("give the same flags, or remove it")
     }
 
     /// Replaces the file in one step. A symbolic link and the permissions stay.

@@ -109,7 +109,7 @@ pub(super) fn kill_margin(ttl: Duration) -> Duration {
 
 /// Starts the command and guards it until none of its processes is left.
 pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
-    let misused = || CliError::new(format!("{COMMAND} is an internal command; use `leasehold run`"));
+    let misused = || CliError::new(format!("{COMMAND} is an internal command")).help("use `leasehold run`");
     let group = ProcessGroup::own().filter(|group| Some(*group) == ProcessGroup::led_by(std::process::id()));
     let group = group.ok_or_else(misused)?;
     // These are sent to the whole group, and the guard must survive them.

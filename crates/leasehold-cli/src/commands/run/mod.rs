@@ -63,7 +63,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, Lease, Released};
+use leasehold::{Client, Lease, Released, diagnostics::Diagnostic};
 use rustix::process::{Signal, geteuid};
 
 use self::{
@@ -72,7 +72,7 @@ use self::{
 };
 use crate::{
     args::{RunArgs, SignalTarget},
-    error::{CliError, LEASE_LOST},
+    error::{CliError, LEASE_LOST, describe_error},
     runtime::{self, Either, select2},
     signals::Signals,
     standard_error,
@@ -116,7 +116,7 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     reporter.set_subject(&requested);
     let outer_program = nesting::outer_program()?;
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
-        return Err(CliError::usage("a ttl of 0 is too short; try --ttl 10s, or leave --ttl out"));
+        return Err(CliError::usage("a ttl of 0 is too short").help("try --ttl 10s, or leave --ttl out"));
     }
     check_user(&args.command)?;
     args.no_wait |= args.wait.is_some_and(|wait| wait.is_zero());
@@ -164,8 +164,10 @@ fn check_user(command: &[OsString]) -> Result<(), CliError> {
     let program = command.first().and_then(|program| Path::new(program).file_name()).and_then(OsStr::to_str);
     match program.filter(|program| CHANGE_USER.contains(program)) {
         Some(program) if !geteuid().is_root() => Err(CliError::usage(format!(
-            "`run` can't end a command that {program} starts as another user, so it could go on after the lease is lost; run leasehold itself as that user: `sudo leasehold run … -- COMMAND`"
-        ))),
+            "`run` can't end a command that {program} starts as another user, so it could go on after the \
+             lease is lost"
+        ))
+        .help("run leasehold itself as that user: `sudo leasehold run … -- COMMAND`")),
         _ => Ok(()),
     }
 }
@@ -200,7 +202,7 @@ async fn run_and_release(
     let Outcome { exit_code, survivors, typed } =
         supervisor::supervise(client, &lease, nesting, args, signals, reporter).await;
     if let Some(expiry) = client.expired_credentials() {
-        reporter.note(&expiry);
+        reporter.note(&describe_error(Diagnostic::new(expiry)));
     }
     if !survivors.is_empty() {
         if let Err(error) = &exit_code {
@@ -211,11 +213,13 @@ async fn run_and_release(
         return Err(CliError::with_exit_code(
             LEASE_LOST,
             format!(
-                "can't kill process {pids} of the command, so the lease on {:?} is not released, but expires after its ttl of {:?}; end the process before that",
+                "can't kill process {pids} of the command, so the lease on {:?} is not released, but \
+                 expires after its ttl of {:?}",
                 lease.name(),
                 lease.ttl()
             ),
-        ));
+        )
+        .help("end the process before that"));
     }
     let is_lost = exit_code.as_ref().is_ok_and(|code| *code == LEASE_LOST);
     let name = lease.name().clone();
@@ -225,7 +229,9 @@ async fn run_and_release(
     let release = runtime::timeout(release_timeout, lease.release_with_exit_code(result.into()));
     match select2(release, termination_signal(signals, args)).await {
         Either::First(Some(Ok(Released::Released))) if !is_lost => reporter.released(),
-        Either::First(Some(Err(error))) if !is_lost => reporter.note(&format!("{name:?}: {error}")),
+        Either::First(Some(Err(error))) if !is_lost => {
+            reporter.note(&describe_error(Diagnostic::of(format!("{name:?}")).because(error)))
+        }
         Either::First(_) => {}
         Either::Second(signal) => return exit.map(|exit| interrupt(exit, signal)),
     }

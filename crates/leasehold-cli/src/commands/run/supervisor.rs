@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     args::{RunArgs, SignalTarget},
-    error::{CliError, FAILURE, LEASE_LOST, signal_exit_code},
+    error::{CliError, FAILURE, LEASE_LOST, describe_error, signal_exit_code},
     runtime::{self, Either, select2},
     signals::Signals,
 };
@@ -233,7 +233,7 @@ impl Supervisor<'_> {
 
     fn handle_loss(&mut self, lost: &LeaseLost) {
         self.is_lost = true;
-        self.reporter.lost(&format!("{lost}; the command is being ended"));
+        self.reporter.lost(&format!("{}; the command is being ended", describe_error(lost)));
         match lost.reason {
             // The next holder gets the lease when `run` releases it, or after the deadline. So there is time for
             // SIGTERM. A new cluster in memory also waits for the old deadlines.
@@ -308,11 +308,11 @@ impl Supervisor<'_> {
             return Ok(LEASE_LOST);
         }
         if let Err(lost) = self.lease.check() {
-            self.reporter.lost(&format!("{lost}; the command was ended"));
+            self.reporter.lost(&format!("{}; the command was ended", describe_error(lost)));
             return Ok(LEASE_LOST);
         }
         self.exit_code.ok_or_else(|| {
-            CliError::new("the command was ended, because its guard process was killed; run it again")
+            CliError::new("the command was ended, because its guard process was killed").help("run it again")
         })
     }
 }

@@ -6,6 +6,7 @@ use chrono::{DateTime, Utc};
 use futures_util::future::{join, join_all};
 use leasehold::{
     Client, Clock as _, MemberRole, MemberStatus, ReadError, StatusReport, SystemClock,
+    diagnostics::Diagnostic,
     http::json,
     members::{ClusterHealth, Slowdown},
 };
@@ -130,7 +131,7 @@ impl Survey {
         let results: Vec<(String, StatusResult)> =
             asked.into_iter().flatten().map(|(address, result)| (address, result.map(answer))).collect();
         let wait = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for())?;
-        let error = CliError::new(format!("no agent is ready: {wait}"));
+        let error = CliError::new("no agent is ready").because(Diagnostic::new(wait));
         Some(Self { results, ..Self::failed(NotConnected { error, is_retryable: true }) })
     }
 

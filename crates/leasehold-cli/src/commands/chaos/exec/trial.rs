@@ -13,6 +13,8 @@ use std::{
     time::Duration,
 };
 
+use leasehold::diagnostics::{Diagnose, Diagnostic};
+
 use super::{
     capture::{Capture, Sink},
     launch::{self, Fleet},
@@ -56,14 +58,14 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Why a run has not passed.
 pub(super) struct Failure {
     pub(super) exit_code: u8,
-    pub(super) message: String,
+    pub(super) message: Diagnostic,
     /// The commands whose last output may explain it.
     pub(super) sources: Vec<String>,
 }
 
 impl Failure {
-    fn new(exit_code: u8, message: String, sources: impl IntoIterator<Item = String>) -> Self {
-        Self { exit_code, message, sources: sources.into_iter().collect() }
+    fn new(exit_code: u8, message: impl Diagnose, sources: impl IntoIterator<Item = String>) -> Self {
+        Self { exit_code, message: message.diagnostic(), sources: sources.into_iter().collect() }
     }
 
     fn shown_nothing(reason: &str, causes: &[&str], sources: impl IntoIterator<Item = String>) -> Self {
@@ -73,7 +75,7 @@ impl Failure {
     }
 
     fn cant_start(error: io::Error) -> Self {
-        Self::new(USAGE, format!("{error}; check the command"), None)
+        Self::new(USAGE, Diagnostic::of(error).help("check the command"), None)
     }
 }
 
@@ -318,8 +320,9 @@ impl<'a> Trial<'a> {
         } else {
             "the cluster has no leader; see whether the replicas have started their agents again"
         };
-        let message =
-            format!("the program has failed: grants didn't return within {limit:?} without faults; {cause}");
+        let message = Diagnostic::of("the program has failed")
+            .because(format!("grants didn't return within {limit:?} without faults"))
+            .help(cause);
         Err(Failure::new(FAILURE, message, (0..self.args.replicas).map(|host| replica_name(host.into()))))
     }
 
@@ -468,10 +471,9 @@ impl<'a> Trial<'a> {
 
 fn ended_by_itself(source: String, status: ExitStatus, advice: &str) -> Failure {
     let subject = if source == SERVICE { "run" } else { "program" };
-    let message = format!(
-        "the {subject} has failed: {source} has ended by itself, {}; {advice}",
-        describe_exit(status)
-    );
+    let message = Diagnostic::of(format!("the {subject} has failed"))
+        .because(format!("{source} has ended by itself, {}", describe_exit(status)))
+        .help(advice);
     Failure::new(FAILURE, message, [source])
 }
 

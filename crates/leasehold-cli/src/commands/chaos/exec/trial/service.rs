@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use leasehold::diagnostics::Diagnostic;
+
 use super::{Failure, STEP_INTERVAL, Trial, describe_exit, is_unrunnable};
 use crate::{
     commands::chaos::harness::{self, hosts::SERVICE, injector::STOP_TIMEOUT},
@@ -52,10 +54,11 @@ impl Trial<'_> {
             match attempt.exit_status() {
                 Some(status) if status.success() => return Ok(()),
                 Some(status) if is_unrunnable(status) => {
-                    let message = format!(
-                        "the shell can't run a command of --service-ready, and has ended {}; check the command",
+                    let message = Diagnostic::of(format!(
+                        "the shell can't run a command of --service-ready, and has ended {}",
                         describe_exit(status)
-                    );
+                    ))
+                    .help("check the command");
                     return Err(Failure::new(USAGE, message, [READY.to_owned()]));
                 }
                 _ => self.wait_until(READY_INTERVAL, |_| false).await?,

@@ -120,6 +120,10 @@ pub enum Error {
     /// A worker did not join its group of shards, or has left it.
     #[error(transparent)]
     Shard(#[from] ShardError),
+    /// A fenced object was not opened, read or written.
+    #[cfg(feature = "object_store-0_14")]
+    #[error(transparent)]
+    Object(#[from] super::ObjectError),
 }
 
 impl Diagnose for Error {
@@ -140,6 +144,8 @@ impl Diagnose for Error {
             Self::Fence(error) => error.diagnostic(),
             Self::Access(error) => error.diagnostic(),
             Self::Store(error) => error.diagnostic(),
+            #[cfg(feature = "object_store-0_14")]
+            Self::Object(error) => error.diagnostic(),
             Self::ForeignGuard { detail } => {
                 text!["this provider can't use the lease id of the guard"].because(detail)
             }
@@ -204,6 +210,8 @@ impl Error {
             Self::Fence(error) => error.is_retryable(),
             Self::Access(error) => error.is_retryable(),
             Self::Store(error) => error.is_retryable(),
+            #[cfg(feature = "object_store-0_14")]
+            Self::Object(error) => error.is_retryable(),
             Self::Shard(error) => error.is_retryable(),
             Self::Other { is_retryable, .. } => *is_retryable,
             Self::Name(_)
@@ -238,6 +246,8 @@ impl Error {
             Self::Recover(error) => error.has_unknown_effect(),
             Self::Access(error) => error.has_unknown_effect(),
             Self::Store(error) => error.has_unknown_effect(),
+            #[cfg(feature = "object_store-0_14")]
+            Self::Object(error) => error.has_unknown_effect(),
             Self::Provider(_) => true,
             Self::Start(_)
             | Self::Read(_)

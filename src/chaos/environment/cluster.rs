@@ -90,6 +90,8 @@ struct AgentSlot {
     /// Whether it joins an existing cluster, instead of founding one.
     joins: bool,
     learner_only: bool,
+    /// Whether it has no data directory, although the others have.
+    in_memory: bool,
     /// The founders in its configuration. `None`: all.
     founders: Option<Vec<usize>>,
     /// The founders that are missing according to its configuration.

@@ -178,3 +178,31 @@ fn agents_that_return_with_the_disks_of_an_older_cluster_join_the_newer_one() {
         assert!(fleet.ready(0).await.acquire("orders.db").await.unwrap().token() > largest);
     });
 }
+
+#[test]
+fn recovered_cluster_waits_for_a_lease_from_before_the_recovery_that_is_still_renewed() {
+    tell(Storage::Disks, async |fleet| {
+        fleet.observer(|observer| observer.allows_two_clusters = true);
+        found(fleet).await;
+        fleet.apply(NemesisOp::PowerLoss(0));
+        fleet.partition(&[0], &[1, 2, CLIENT]);
+        let client = fleet.connect(CLIENT).await;
+        let old = long_lease(fleet, &client, "orders.db").await;
+        fleet.sleep(S).await;
+
+        fleet.recover(0).await.unwrap();
+        fleet.apply(NemesisOp::Restart(0));
+        let recovered = fleet.ready(0).await;
+        fleet.apply(NemesisOp::HealAll);
+        fleet.partition(&[0], &[CLIENT]);
+
+        // The old cluster ends just after a renewal, which its last report can't know.
+        fleet.sleep(8 * S).await;
+        let before = old.remaining();
+        fleet.until(LONG_TTL, "a renewal", || old.remaining() > before).await;
+        (1..3).for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
+        let grant = fleet.within(LONG_TTL + 20 * S, "a grant", recovered.acquire("orders.db")).await;
+        assert!(old.check().is_err(), "two holders of orders.db");
+        assert!(grant.unwrap().token() > old.token());
+    });
+}

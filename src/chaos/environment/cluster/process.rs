@@ -99,7 +99,8 @@ impl SimCluster {
         let (network, recorder, compaction) = (network.clone(), recorder.clone(), config.compaction);
         let apply_recorder =
             ApplyRecorder { agent, incarnation, tracer: tracer.clone(), recorder: recorder.clone() };
-        let backend = SimBackend { agent, network, disk, compaction, recorder, in_memory: config.in_memory };
+        let in_memory = config.in_memory || self.0.slots.borrow()[agent].in_memory;
+        let backend = SimBackend { agent, network, disk, compaction, recorder, in_memory };
         let clock = MachineClock { clocks: executor.clocks().clone(), machine: machine(agent) };
         let mut timing = config.timing;
         if !config.in_memory && !discovers {

@@ -16,6 +16,11 @@ impl Sim {
         self.cluster().0.network.set_offline(agent, is_offline);
     }
 
+    /// Lets the agent run without a data directory, from its next start on.
+    pub fn keep_in_memory(&self, agent: usize) {
+        self.cluster().0.slots.borrow_mut()[agent].in_memory = true;
+    }
+
     /// Empties the hints of the agent's machine for so many rounds of gossip. Then they have every reachable peer, as with mDNS.
     pub fn delay_hints(&self, agent: usize, rounds: u32) {
         let mut gossip = self.cluster().0.gossip.borrow_mut();

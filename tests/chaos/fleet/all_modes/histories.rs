@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The first of the machines that are not those of the cluster.
-const OTHER: usize = 10;
+pub(super) const OTHER: usize = 10;
 
 pub(super) async fn fresh(site: &Site<'_>) {
     let agents = site.machines(0);
@@ -40,6 +40,45 @@ pub(super) async fn restarted(site: &Site<'_>) {
     site.boot_early(&agents[early..]).await;
     assert_eq!(site.settled().await, cluster);
     assert_eq!(site.nodes(&agents), nodes, "the same members go on");
+}
+
+/// Three of five votes are on disks. One of those voters is away for a while, and later the power fails.
+pub(super) async fn mixed_storage(site: &Site<'_>) {
+    let servers = [0, 1, 2];
+    let programs = [OTHER, OTHER + 1, OTHER + 2];
+    let all = [servers, programs].concat();
+    // With a fixed list, a voter keeps its vote until `dead_after`. Otherwise the vote must return.
+    let keeps_vote = site.source == Source::Founders && site.pick(&[false, true]);
+    for agent in &all {
+        site.configure(*agent, move |builder| {
+            let builder = builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX).voters_max(5);
+            if keeps_vote { builder.default_dead_after().forget_after(60 * S) } else { builder }
+        });
+    }
+
+    let cluster = site.form(&servers).await;
+    programs.iter().for_each(|program| site.keep_in_memory(*program));
+    site.name_founders(&programs, &servers);
+    site.boot(&programs, Duration::ZERO).await;
+    site.settled().await;
+    site.until(20 * S, "five voters", || site.voters(0).len() == 5).await;
+    site.sleep(8 * S).await;
+
+    let restarted = site.pick(&servers);
+    if site.pick(&[false, true]) {
+        site.stop([restarted]);
+        site.stopped().await;
+    } else {
+        site.apply(NemesisOp::Crash(restarted));
+    }
+    site.sleep(site.random_duration(6 * S, 12 * S)).await;
+    site.boot(&[restarted], Duration::ZERO).await;
+    site.settled().await;
+    site.sleep(if keeps_vote { S } else { 15 * S }).await;
+
+    site.switch_off(&all).await;
+    site.boot_early(&all).await;
+    assert_eq!(site.settled().await, cluster);
 }
 
 /// The founders form a cluster again while the other peers go on. The two clusters meet during the wait of the new one.
@@ -164,7 +203,11 @@ pub(super) async fn rivals(site: &Site<'_>) {
     };
     site.switch_off(&[recovered]).await;
     let new_cluster = site.recover(recovered).await.unwrap();
+    // It starts only out of the old cluster's reach.
+    site.partition(&[recovered], &old);
     site.boot_early(&[recovered]).await;
+    let _ = site.within(30 * S, "the recovered agent leads", site.ready(recovered)).await;
+    site.apply(NemesisOp::HealAll);
     site.all_report(|health| health.rival_generation).await;
     let restarted = site.pick(&old);
     site.apply(NemesisOp::Crash(restarted));

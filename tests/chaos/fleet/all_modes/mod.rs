@@ -1,8 +1,8 @@
 //! One randomized simulation for all ways to get a cluster. A seed chooses the source of peers, the storage and a history, and draws
 //! the rest: the sizes, the order of the starts, and when addresses and hints arrive.
 //!
-//! The histories are a fresh start, a restart, an old or a cloned directory, a recovery with or without a rival, churn, and the
-//! random or lasting faults.
+//! The histories are a fresh start, a restart, an old or a cloned directory, a recovery with or without a rival, mixed storage,
+//! strangers (`strangers.rs`), churn, and the random or lasting faults.
 //!
 //! | property | checked by |
 //! | --- | --- |
@@ -24,6 +24,7 @@ mod any_pace;
 mod come_and_go;
 mod histories;
 mod site;
+mod strangers;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Source {
@@ -61,6 +62,12 @@ enum History {
     Recovered,
     /// A recovery beside an old cluster that has a quorum.
     Rivals,
+    /// Agents in memory join those with data directories.
+    MixedStorage,
+    TwinFleet,
+    Rehearsal,
+    LaterTrial,
+    StrayAgent,
     /// Agents start and end at any pace, with faults.
     Churn,
     RandomFaults,
@@ -86,6 +93,17 @@ fn cases() -> Vec<(Source, Storage, History)> {
     // `swarm.rs` and `lasting.rs` have these for founders.
     for source in [Source::Hints, Source::DnsWithExpect] {
         cases.extend([RandomFaults, LastingFaults].map(|history| (source, Disks, history)));
+    }
+    for history in [MixedStorage, Rehearsal] {
+        cases.extend(Source::ALL.map(|source| (source, Disks, history)));
+    }
+    // Only complete lists tell twins apart.
+    for source in [Source::DnsWithExpect, Source::DnsWithInit] {
+        cases.extend([Disks, Memory].map(|storage| (source, storage, TwinFleet)));
+    }
+    // Plain founders give way to no other cluster.
+    for source in Source::ALL.into_iter().filter(|source| *source != Source::Founders) {
+        cases.extend([LaterTrial, StrayAgent].map(|history| (source, Disks, history)));
     }
     cases
 }
@@ -124,6 +142,10 @@ fn run_on_site(setup: Setup, source: Source, history: impl AsyncFnOnce(&Site<'_>
 fn run(seed: u64) -> Result<(), String> {
     let cases = cases();
     let (source, storage, history) = cases[seed as usize % cases.len()];
+    run_case(seed, source, storage, history)
+}
+
+fn run_case(seed: u64, source: Source, storage: Storage, history: History) -> Result<(), String> {
     let setup = Setup { seed, storage, bug: None };
     let result = match history {
         History::Fresh => run_on_site(setup, source, histories::fresh),
@@ -132,6 +154,11 @@ fn run(seed: u64) -> Result<(), String> {
         History::ClonedDirectory => run_on_site(setup, source, histories::cloned_directory),
         History::Recovered => run_on_site(setup, source, histories::recovered),
         History::Rivals => run_on_site(setup, source, histories::rivals),
+        History::MixedStorage => run_on_site(setup, source, histories::mixed_storage),
+        History::TwinFleet => run_on_site(setup, source, strangers::twin_fleet),
+        History::Rehearsal => run_on_site(setup, source, strangers::rehearsal),
+        History::LaterTrial => run_on_site(setup, source, strangers::later_trial),
+        History::StrayAgent => run_on_site(setup, source, strangers::stray_agent),
         History::Churn => match (source, storage) {
             (Source::Founders, Storage::Memory) => redeployment::run(seed, None),
             (Source::Founders, Storage::Disks) => bootstrap::run_with_faults(seed),
@@ -148,4 +175,19 @@ fn run(seed: u64) -> Result<(), String> {
 #[test]
 fn agents_of_one_fleet_end_in_one_cluster() {
     run_seeds(seeds(10, 560), run);
+}
+
+/// The first seeds of the test above don't reach these histories.
+#[test]
+fn working_cluster_outlives_restarts_and_strangers() {
+    let cases = [
+        (Source::Founders, History::MixedStorage),
+        (Source::DnsWithExpect, History::TwinFleet),
+        (Source::Hints, History::Rehearsal),
+        (Source::Hints, History::LaterTrial),
+    ];
+    run_seeds(0..cases.len() as u64, |seed| {
+        let (source, history) = cases[seed as usize];
+        run_case(seed, source, Storage::Disks, history)
+    });
 }

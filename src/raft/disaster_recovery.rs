@@ -41,6 +41,8 @@ pub(crate) struct JournalSummary {
     pub(crate) term: u64,
     /// See [`Consensus::has_commands`](super::Consensus::has_commands).
     pub(crate) has_commands: bool,
+    /// Whether it has only what [`StoppedMember::write_single_member`] has written, and perhaps a candidate's vote.
+    pub(crate) is_unused_recovery: bool,
 }
 
 impl JournalSummary {
@@ -66,7 +68,15 @@ impl JournalSummary {
             let entry = decoded::<Entry>("an entry of the log", bytes);
             !matches!(entry.map(|entry| entry.payload), Ok(EntryPayload::Blank | EntryPayload::Membership(_)))
         };
+
+        // In every release, a leader commits its vote, appends an entry, and registers its format version.
+        let is_unused_recovery = vote.as_ref().is_some_and(|vote| !vote.committed)
+            && recovered.entries.is_empty()
+            && membership.log_id().is_some_and(|id| Some(id.index) == covered)
+            && membership.nodes().map(|(_, member)| member.version).eq([0]);
+
         Ok(Self {
+            is_unused_recovery,
             has_commands: covered.is_some()
                 || recovered.purged.is_some()
                 || recovered.entries.iter().any(may_be_command),

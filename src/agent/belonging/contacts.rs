@@ -81,6 +81,8 @@ pub(crate) struct Turn {
     pub(crate) addresses: BTreeSet<String>,
     /// Those of them that were members.
     pub(crate) former_members: BTreeSet<String>,
+    /// Those of them that are asked only because they have called.
+    pub(crate) callers: BTreeSet<String>,
     pub(crate) settling: Settling,
 }
 
@@ -102,6 +104,7 @@ impl Contacts {
         let mut turn = Turn {
             addresses: &self.callers | &self.kin,
             former_members: self.former_members.clone(),
+            callers: &self.callers - &self.kin,
             settling: Settling::Settled,
         };
         if self.list != ListKind::Complete || self.is_rare_turn(now) {

@@ -29,6 +29,8 @@ pub(crate) struct Directory {
     pub(crate) has_started: bool,
     /// Whether its identity file is another file than the one that was written.
     pub(crate) is_copy: bool,
+    /// Whether a disaster recovery has written it, and its agent has not led since.
+    pub(crate) is_unused_recovery: bool,
     pub(crate) has_log: bool,
     /// Whether the log has an entry for the lease table.
     pub(crate) has_commands: bool,

@@ -45,7 +45,7 @@ use std::{
 use super::{
     kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
     protocol::Wait,
-    succession::{OwnCluster, is_newer, members_of, wait_for_provisional, wait_for_rivals},
+    succession::{OwnCluster, is_newer, members_of, stop_strays, wait_for_provisional, wait_for_rivals},
     voters::{Sightings, Voters},
 };
 use crate::{
@@ -233,6 +233,15 @@ impl Newcomer<'_> {
                 failures,
             ));
         }
+        // Beside another cluster, the newest one may be that of a stray agent.
+        clusters.sort_by_key(|seen| seen.known.tokens_above);
+        if let [.., older, newest] = &clusters[..]
+            && older.known.tokens_above.is_some()
+            && !older.known.id.has_same_origin(newest.known.id)
+        {
+            let remedy = stop_strays(self.view, std::slice::from_ref(newest));
+            return Some(Decision::wait("waiting for a leader of one of several clusters", remedy, failures));
+        }
         let View { own, round } = self.view;
         let is_in_memory = |agent: &Introduction| agent.member.in_memory;
         let remedy = if !round.listing.is_complete() {
@@ -419,10 +428,15 @@ impl Newcomer<'_> {
     fn founders<'a>(&'a self, others: impl Iterator<Item = &'a Introduction>) -> Founders {
         let members: BTreeMap<NodeId, Member> =
             map_of(others.chain([self.view.own]).map(|agent| (agent.node, agent.member.clone())));
-        let candidates =
-            members.iter().filter(|(node, member)| **node != self.view.own.node && !member.learner_only);
-        let mut voters: Vec<NodeId> =
-            [self.view.own.node].into_iter().chain(candidates.map(|(node, _)| *node)).collect();
+        let mut candidates: Vec<_> = members
+            .iter()
+            .filter(|(node, member)| **node != self.view.own.node && !member.learner_only)
+            .collect();
+        // Only a vote with a data directory survives a power cut.
+        candidates.sort_by_key(|(_, member)| member.in_memory);
+
+        let mut voters = vec![self.view.own.node];
+        voters.extend(candidates.into_iter().map(|(node, _)| *node));
         let count = voters.len().min(self.voters_max);
         voters.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
         Founders { members, voters: voters.into_iter().collect() }

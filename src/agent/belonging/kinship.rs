@@ -11,10 +11,14 @@
 //! - The cluster that an agent has forgotten is of its fleet, and so is the one for which it has given up its own.
 //! - An agent at an unlisted address needs more than a common name, which the fleets of two networks can have. It must list one of
 //!   the hosts of this fleet.
+//! - Two fleets can even have the same cluster name. Then only complete lists tell them apart (`twins.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::round::Round;
+use super::{
+    round::Round,
+    twins::{self, Tie},
+};
 use crate::{
     rpc::{Introduction, KnownCluster},
     runtime::injected_bug::injected,
@@ -42,6 +46,12 @@ fn cluster_name(agent: &Introduction) -> Option<&str> {
     agent.discover.iter().find_map(|name| name.strip_prefix(CLUSTER_NAME_PREFIX))
 }
 
+/// Whether this member has a complete list, and tells its hosts. An older release may tell none although it has some.
+pub(super) fn has_complete_list(member: &Introduction) -> bool {
+    let tells_hosts = member.listed.is_some() || member.standing.is_some();
+    tells_hosts && member.discover.iter().any(|name| !name.starts_with(CLUSTER_NAME_PREFIX))
+}
+
 /// Whether another agent is of this fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kinship {
@@ -57,7 +67,7 @@ pub(crate) enum Kinship {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Ours,
-    /// Most of its members that answer are of this fleet, but the silent ones could outnumber them.
+    /// Most of its members that answer are of this fleet, but the silent ones could outnumber them. Or it may be a twin.
     Unconfirmed,
     /// Its members have other names or none, which may be names of this fleet.
     Plausible,
@@ -118,7 +128,9 @@ impl<'a> View<'a> {
     /// Whether an agent at an unlisted address is of this fleet.
     pub(crate) fn is_kin(self, other: &Introduction) -> bool {
         let Self { own, round } = self;
-        let is_known = |id| round.former_cluster == Some(id) || own.cluster.is_some_and(|it| it.id == id);
+        let is_known = |id| {
+            round.former_cluster == Some(id) || own.cluster.is_some_and(|known| known.id.has_same_origin(id))
+        };
         let is_ours = |host: &String| round.hosts.contains(host);
         other.cluster.is_some_and(|it| is_known(it.id))
             || cluster_name(own).is_some_and(|name| cluster_name(other) == Some(name))
@@ -131,6 +143,17 @@ impl<'a> View<'a> {
     pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
         let lists_itself = other.listed.iter().flatten().any(|host| *host == other.member.addr);
         !self.round.listing.is_complete() || other.cluster.is_some_and(|it| it.has_leader || lists_itself)
+    }
+
+    /// The other members of this cluster that answered, with their hosts.
+    pub(super) fn members_of(
+        self,
+        cluster: ClusterId,
+    ) -> impl Iterator<Item = (&'a String, &'a Introduction)> {
+        self.round
+            .agents
+            .iter()
+            .filter(move |(_, agent)| agent.cluster.is_some_and(|known| known.id == cluster))
     }
 
     /// The clusters of the agents that answered.
@@ -156,6 +179,16 @@ impl<'a> View<'a> {
     }
 
     fn verdict(self, cluster: ClusterId) -> Verdict {
+        if twins::tie(self, cluster) == Tie::None {
+            return Verdict::Strangers;
+        }
+        match self.verdict_by_names(cluster) {
+            Verdict::Ours if self.round.possible_twins.contains(&cluster) => Verdict::Unconfirmed,
+            verdict => verdict,
+        }
+    }
+
+    fn verdict_by_names(self, cluster: ClusterId) -> Verdict {
         let agents = self.round.agents.values().chain(&self.round.witnesses);
         let members = agents.filter(|agent| agent.cluster.is_some_and(|it| it.id == cluster));
         let name = cluster_name(self.own);

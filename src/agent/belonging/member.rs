@@ -26,8 +26,6 @@ use crate::{
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
 pub(super) const SILENT_ELECTIONS: u32 = 4;
-/// A report keeps a provisional cluster waiting for at least this many pauses between two rounds.
-const PROVISIONAL_ROUNDS: u32 = 5;
 /// A conflict is over when no round has shown it for this long.
 const CONFLICT_MEMORY: Duration = Duration::from_secs(8);
 /// How often a conflict is logged.
@@ -89,40 +87,29 @@ impl Membership {
         let cluster =
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
         self.note_conflict(context, view, &node);
-        // A cluster that is in use and has no token yet will start above the present time, so none is newer.
-        let is_newest = cluster.last_token.is_none() && (node.has_leader || node.has_commands);
-        let mut newer = if is_newest { Vec::new() } else { succession::newer_clusters(view, cluster) };
+
+        // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
+        let newer = newer_clusters(view, cluster, &node);
         let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
-        // A cluster that goes on beside another one may have only the wrong address of a member. It tells one that may be its successor.
-        if loss.is_none() && node.has_leader {
-            newer.retain(|it| {
-                it.verdict == Verdict::Unconfirmed || it.verdict == Verdict::Ours && it.is_provisional
-            });
-        }
-        let report = |newer: &SeenCluster<'_>| {
-            let rounds = if newer.is_provisional && node.has_leader { PROVISIONAL_ROUNDS } else { 0 };
-            Report {
-                hosts: newer.addresses(),
-                granted_after: None,
-                ttl_min: context.rules.timing.reachable_within() * rounds,
-            }
+
+        // Each cluster that may follow this one must wait for its leases.
+        let mut reports = if loss.is_none() && node.has_leader {
+            reports_to_possible_successors(context, &newer)
+        } else {
+            newer.iter().map(succession::report_to).collect()
         };
-        let mut reports: Vec<Report> = newer.iter().map(report).collect();
-        match self.recovery.judge(context, view, cluster, &node.voters) {
-            Recovery::Follow(recovered, report) if !context.rules.fixed_membership => {
-                loss = loss.or(Some(recovered));
-                reports.push(report);
-            }
-            _ if node.has_leader => {
-                reports.extend(
-                    succession::later_generations(view, cluster)
-                        .iter()
-                        .filter(|it| it.known.tokens_above.is_some())
-                        .map(succession::report_to_generation),
-                );
-            }
-            _ => {}
+        if node.has_leader {
+            reports.extend(reports_to_later_generations(context, view, cluster));
         }
+
+        // A recovery comes last, because it replaces only a cluster that has long had no leader.
+        if let Recovery::Follow(recovered, report) = self.recovery.judge(context, view, cluster, &node.voters)
+            && !context.rules.fixed_membership
+        {
+            loss = loss.or(Some(recovered));
+            reports.push(report);
+        }
+
         if let Some(loss) = loss {
             context.contacts.remember(None, node.members);
             return context.give_up(loss, reports);
@@ -213,6 +200,38 @@ impl Membership {
         context.contacts.remember(Some(self.cluster), node.members);
         context.give_up(Loss::MajorityEnded, Vec::new())
     }
+}
+
+/// A cluster that is in use and has no token yet will start above the present time, so none is newer.
+fn newer_clusters<'a>(view: View<'a>, own: OwnCluster, node: &RunningNode) -> Vec<SeenCluster<'a>> {
+    if own.last_token.is_none() && (node.has_leader || node.has_commands) {
+        return Vec::new();
+    }
+    succession::newer_clusters(view, own)
+}
+
+/// The reports of a cluster that goes on beside newer ones.
+fn reports_to_possible_successors(context: &Context, newer: &[SeenCluster<'_>]) -> Vec<Report> {
+    let interval = succession::report_interval(context);
+    let mut reports = Vec::new();
+    for seen in newer {
+        // It may only have the former address of a member.
+        if seen.verdict == Verdict::Plausible {
+            continue;
+        }
+        // A cluster without a leader may get one before the next report, and this one may grant its first lease until then.
+        let ttl_min = if seen.known.has_leader { Duration::ZERO } else { interval };
+        reports.push(Report { renews_for: Some(interval), ttl_min, ..succession::report_to(seen) });
+    }
+    reports
+}
+
+/// A cluster with a leader still renews its leases from before a recovery, whatever the operator has vouched for.
+fn reports_to_later_generations(context: &Context, view: View<'_>, own: OwnCluster) -> Vec<Report> {
+    let renews_for = Some(succession::report_interval(context));
+    let mut later = succession::later_generations(view, own);
+    later.retain(|seen| seen.known.tokens_above.is_some());
+    later.iter().map(|seen| Report { renews_for, ..succession::report_to(seen) }).collect()
 }
 
 fn begin_questions(context: &mut Context) {

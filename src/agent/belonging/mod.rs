@@ -11,7 +11,7 @@
 //! | `joining.rs` | the same with fixed addresses; the agreement of founders |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
-//! | `round.rs`, `contacts.rs`, `kinship.rs` | the evidence: what a list proves, whom to ask beyond it, and who is of this fleet |
+//! | `round.rs`, `contacts.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, whom to ask beyond it, and who is of this fleet |
 //!
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
 //! cluster two leaders.
@@ -27,6 +27,7 @@ pub(super) mod protocol;
 pub(super) mod round;
 mod seeking;
 pub(super) mod succession;
+mod twins;
 pub(super) mod voters;
 
 use std::time::Duration;
@@ -40,6 +41,7 @@ use self::{
     protocol::{Action, Event, Loss, Pause, Question, Report},
     round::ListKind,
     seeking::Seeking,
+    twins::TwinWatch,
     voters::Voters,
 };
 use crate::{
@@ -129,6 +131,7 @@ struct Context {
 pub(crate) struct Belonging {
     state: State,
     context: Context,
+    twins: TwinWatch,
 }
 
 impl Belonging {
@@ -142,13 +145,17 @@ impl Belonging {
             now: Moment::ZERO,
             actions: Vec::new(),
         };
-        Self { state: State::Idle, context }
+        Self { state: State::Idle, context, twins: TwinWatch::default() }
     }
 
     /// The one step of the machine. A state ignores the answers to the questions of an earlier one.
-    pub(crate) fn handle(&mut self, now: Moment, event: Event) -> Vec<Action> {
+    pub(crate) fn handle(&mut self, now: Moment, mut event: Event) -> Vec<Action> {
         let context = &mut self.context;
         context.now = now;
+        if let Event::Met(meeting) = &mut event {
+            self.twins.handle_round(context, meeting);
+        }
+
         let next = match (&mut self.state, event) {
             (_, Event::Opened { directory, stored }) => Opening::enter(context, directory, stored),
             (State::GivenUp(loss), _) => {

@@ -3,11 +3,12 @@
 //! 1. **It knows its address.** A complete list must have it. If agents that the list hides could vote, the listed ones could form a second
 //!    cluster beside them. Hints form no cluster, so they needn't.
 //! 2. **The cluster in its data directory is still that of the fleet** (`succession.rs`). With a majority of old directories, a replaced
-//!    cluster would grant again. So hints must have settled, unless a member of the stored cluster hears a leader.
+//!    cluster would grant again. So hints must have settled, unless a member of the stored cluster hears a leader. A recovery that has
+//!    never led is not the fleet's cluster while an earlier generation has a leader.
 //! 3. **The directory is no old copy** (`copy_check.rs`).
 //!
 //! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list needs no round
-//! unless a later generation has refused the check.
+//! unless the directory is such a recovery, or a later generation has refused the check.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::{
     Context, Stance, State, Streak, Transition,
     copy_check::{COPIED, CheckAnswers, CopyCheck, Directory, Judgement},
     forming::Founding,
-    kinship::{Verdict, View},
+    kinship::{SeenCluster, Verdict, View},
+    member::SILENT_ELECTIONS,
     protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster, Wait},
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
@@ -42,6 +44,8 @@ enum Step {
 enum Obstacle {
     Wait(Wait),
     Lost(Loss, Vec<Report>),
+    /// An operator has to decide.
+    Refused(StartError),
 }
 
 #[derive(Default)]
@@ -53,6 +57,8 @@ pub(super) struct Opening {
     check: Option<CopyCheck>,
     unsettled: Streak,
     recovery: RecoveryWatch,
+    /// Since an unused recovery has first met a running member of an earlier generation.
+    earlier_election: Streak,
     /// Since a cluster that may have replaced the stored one has answered.
     successor_silence: Option<Streak>,
 }
@@ -85,7 +91,7 @@ impl Opening {
         if let Some(stored) = stored {
             state.set_stored(context, stored);
         }
-        if has_discovery {
+        if has_discovery || state.is_unused_recovery() {
             context.ask(Pause::None, Question::Meet);
             return Some(State::Opening(state));
         }
@@ -103,6 +109,10 @@ impl Opening {
         }
     }
 
+    fn is_unused_recovery(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.directory.is_unused_recovery)
+    }
+
     fn set_stored(&mut self, context: &mut Context, StoredCluster { cluster, members }: StoredCluster) {
         self.stored = Some(cluster);
         context.contacts.remember(None, members);
@@ -111,24 +121,29 @@ impl Opening {
     }
 
     fn handle_round(&mut self, context: &mut Context, view: View<'_>) -> Transition {
+        // A successor may have been silent only because its link is slow.
         if self.stored.is_some() && view.round.was_too_short {
             context.ask(Pause::None, Question::Meet);
             return None;
         }
-        let wait_for_cluster = match self.stored.and_then(|stored| self.find_obstacle(context, view, stored))
-        {
-            Some(Obstacle::Lost(loss @ Loss::Recovered { cluster, .. }, _))
-                if context.rules.fixed_membership =>
-            {
-                let detail = format!("{loss}, and an agent with a fixed membership can't join that one");
-                return context.fail(StartError::MembershipRefused { cluster, detail });
+
+        // A directory that can't go on needs no address.
+        let mut wait = None;
+        if let Some(stored) = self.stored {
+            match self.find_obstacle(context, view, stored) {
+                Some(Obstacle::Refused(error)) => return context.fail(error),
+                Some(Obstacle::Lost(loss, reports)) => return context.give_up(loss, reports),
+                Some(Obstacle::Wait(for_cluster)) => wait = Some(for_cluster),
+                None => {}
             }
-            Some(Obstacle::Lost(loss, reports)) => return context.give_up(loss, reports),
-            Some(Obstacle::Wait(wait)) => Some(wait),
-            None => None,
-        };
-        let wait_for_address = wait_for_address(context, view).filter(|_| !self.has_address);
-        if let Some(wait) = wait_for_address.or(wait_for_cluster) {
+            await_reports(context, view, stored);
+        }
+
+        // Of two waits, that for the address is told first: without one, the agent may not reach the others.
+        if !self.has_address {
+            wait = wait_for_address(context, view).or(wait);
+        }
+        if let Some(wait) = wait {
             self.step = Step::Looking;
             context.act(Action::CancelQuestions);
             context.act(Action::Wait(wait));
@@ -136,65 +151,129 @@ impl Opening {
             return None;
         }
         self.has_address = true;
+
         if self.step == Step::Checked {
             return context.proceed();
         }
+
+        // The check for an old copy may take any time, so the rounds go on beside it.
         if let Some((check, stored)) = self.check.as_mut().zip(self.stored) {
-            let members =
-                view.round.agents.iter().filter(|(_, it)| it.cluster.is_some_and(|it| it.id == stored.id));
-            check.add_addresses(members.map(|(host, _)| host).chain(&view.round.clones));
+            let members = view.members_of(stored.id).map(|(host, _)| host);
+            check.add_addresses(members.chain(&view.round.clones));
         }
         context.ask(Pause::For(context.rules.timing.reachable_within()), Question::Meet);
         if self.step == Step::Looking { self.begin_check(context) } else { None }
     }
 
+    /// The first rule that applies decides.
     fn find_obstacle(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Obstacle> {
         injected!(OlderClusterGoesOn => return None);
-        let View { round, .. } = view;
-        let has_leader = succession::has_leader(view, stored.id);
-        let wait_for_hints =
-            round.wait_for_hints().filter(|_| context.rules.list == ListKind::Hints && !has_leader);
-        let unsettled_for = self.unsettled.update(context.now, wait_for_hints.is_some());
-        let recovery = self.recovery.judge(context, view, stored, &self.check.as_ref()?.directory.voters);
-        let mut newer = succession::newer_clusters(view, stored);
-        newer.retain(|it| it.verdict != Verdict::Plausible && !(it.is_provisional && has_leader));
 
-        if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|it| !it.is_provisional) {
+        // These measure time, so they see every round.
+        let wait_for_hints = self.wait_for_hints(context, view, stored);
+        let recovery = self.recovery.judge(context, view, stored, &self.check.as_ref()?.directory.voters);
+        let newer = possible_successors(view, stored);
+        if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|seen| !seen.is_provisional) {
             self.successor_silence = Some(Streak::since(context.now));
         }
 
+        // A rehearsal must have no effect, so it doesn't join another cluster either.
+        if let Some(obstacle) = self.refuse_rehearsal(context, view, stored) {
+            return Some(obstacle);
+        }
+
+        // The larger tokens win, whatever further hints show.
         if let Some(loss) = succession::replacement(&newer) {
             return Some(Obstacle::Lost(loss, Vec::new()));
         }
-        if let Some(wait) = wait_for_hints.filter(|_| unsettled_for < SETTLING_MAX) {
+
+        // The rules below rely on what no agent has said, and a further hint may lead to one that says it.
+        if let Some(wait) = wait_for_hints {
             return Some(Obstacle::Wait(wait));
         }
-        match recovery {
-            Recovery::Follow(loss, report) => return Some(Obstacle::Lost(loss, vec![report])),
-            Recovery::Undecided(wait) => return Some(Obstacle::Wait(wait)),
-            Recovery::Irrelevant => {}
+
+        // An old majority must not elect a leader beside the generation that has replaced it.
+        if let Some(obstacle) = follow_recovery(context, recovery) {
+            return Some(obstacle);
         }
-        let is_known = round.agents.values().any(|agent| agent.cluster.is_some_and(|it| it.id == stored.id));
-        let have_all_started_over = !is_known && round.silent.is_empty() && !round.agents.is_empty();
-        let has_waited = matches!(self.step, Step::Checking | Step::WaitingForMembers);
-        if has_waited && stored.last_token.is_none() && have_all_started_over && context.rules.has_discovery()
-        {
+
+        // No member would ever answer the check of this directory.
+        if self.was_never_formed(context, view, stored) {
             return Some(Obstacle::Lost(Loss::NeverFormed, Vec::new()));
         }
-        if newer.is_empty() {
-            let silence = self.successor_silence.as_mut()?.length(context.now);
-            let what = "waiting for another answer of a cluster that may have replaced the one in this data directory";
-            return (!has_leader
-                && silence < context.rules.timing.election_timeout_max * SUCCESSOR_ELECTIONS)
-                .then(|| Obstacle::Wait(Wait::passing(what, round.silent.clone())));
+
+        // A newer cluster without a leader may only be restarting, and storage may have seen its tokens.
+        if !newer.is_empty() {
+            return Some(Obstacle::Wait(wait_for_newer(view, &newer)));
         }
-        Some(Obstacle::Wait(succession::wait_for_provisional(&newer).unwrap_or_else(|| {
-            Wait::new(
-                "waiting for a leader of a cluster that is newer than the one in this data directory",
-                "start a majority of its voters",
-                succession::members_of(&newer),
-            )
-        })))
+
+        // One missed answer doesn't show that such a cluster has ended.
+        self.wait_for_silent_successor(context, view, stored).map(Obstacle::Wait)
+    }
+
+    fn refuse_rehearsal(
+        &mut self,
+        context: &Context,
+        view: View<'_>,
+        stored: OwnCluster,
+    ) -> Option<Obstacle> {
+        if !self.is_unused_recovery() {
+            return None;
+        }
+        let earlier = succession::earlier_generations(view, stored.id);
+
+        if let Some(working) = earlier.iter().find(|seen| seen.known.has_leader) {
+            let detail = format!(
+                "its data directory is a disaster recovery of that cluster, which still has a leader | that cluster answers at {:?}; \
+                 rehearse a recovery only with another secret; if the recovery is meant, stop all agents of the earlier generation and \
+                 the holders of its leases, and then start this agent again",
+                working.hosts
+            );
+            return Some(Obstacle::Refused(StartError::MembershipRefused {
+                cluster: working.known.id,
+                detail,
+            }));
+        }
+
+        // A service manager repeats a refused start, until one falls into an election.
+        let may_be_electing = earlier.iter().any(|seen| succession::has_running_member(view, seen.known.id));
+        let election_time = context.rules.timing.election_timeout_max * SILENT_ELECTIONS;
+        if may_be_electing && self.earlier_election.length(context.now) < election_time {
+            let what = "waiting whether the generation from before the disaster recovery elects a leader";
+            return Some(Obstacle::Wait(Wait::passing(what, succession::members_of(&earlier))));
+        }
+        None
+    }
+
+    fn wait_for_hints(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {
+        let needs_hints = context.rules.list == ListKind::Hints && !succession::has_leader(view, stored.id);
+        let wait = if needs_hints { view.round.wait_for_hints() } else { None };
+        if self.unsettled.update(context.now, wait.is_some()) < SETTLING_MAX { wait } else { None }
+    }
+
+    /// Whether the stored cluster has granted nothing, and all other agents have started over.
+    fn was_never_formed(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> bool {
+        let is_known = view.members_of(stored.id).next().is_some();
+        let have_all_started_over =
+            !is_known && view.round.silent.is_empty() && !view.round.agents.is_empty();
+        let has_waited = matches!(self.step, Step::Checking | Step::WaitingForMembers);
+        has_waited && stored.last_token.is_none() && have_all_started_over && context.rules.has_discovery()
+    }
+
+    fn wait_for_silent_successor(
+        &mut self,
+        context: &Context,
+        view: View<'_>,
+        stored: OwnCluster,
+    ) -> Option<Wait> {
+        let silence = self.successor_silence.as_mut()?.length(context.now);
+        let has_ended = silence >= context.rules.timing.election_timeout_max * SUCCESSOR_ELECTIONS;
+        if has_ended || succession::has_leader(view, stored.id) {
+            return None;
+        }
+        let what =
+            "waiting for another answer of a cluster that may have replaced the one in this data directory";
+        Some(Wait::passing(what, view.round.silent.clone()))
     }
 
     fn begin_check(&mut self, context: &mut Context) -> Transition {
@@ -233,6 +312,57 @@ impl Opening {
         }
         None
     }
+}
+
+/// An older cluster that works needs some rounds to notice the stored one, which has no bootstrap wait. A stored cluster with a leader
+/// grants already, and a restart must not interrupt that.
+fn await_reports(context: &mut Context, view: View<'_>, stored: OwnCluster) {
+    if succession::has_leader(view, stored.id) {
+        return;
+    }
+    let within = succession::report_interval(context);
+    for seen in succession::other_clusters(view, stored.id) {
+        if seen.known.has_leader
+            && seen.verdict != Verdict::Plausible
+            && !succession::is_newer(&seen.known, stored)
+        {
+            context.act(Action::AwaitReport { older: seen.known.id, within });
+        }
+    }
+}
+
+/// The newer clusters that may replace the stored one. A provisional one gives way if the stored one has a leader.
+fn possible_successors(view: View<'_>, stored: OwnCluster) -> Vec<SeenCluster<'_>> {
+    let has_leader = succession::has_leader(view, stored.id);
+    let mut newer = succession::newer_clusters(view, stored);
+    newer.retain(|seen| seen.verdict != Verdict::Plausible && !(seen.is_provisional && has_leader));
+    newer
+}
+
+fn follow_recovery(context: &Context, recovery: Recovery) -> Option<Obstacle> {
+    match recovery {
+        Recovery::Follow(loss @ Loss::Recovered { cluster, .. }, _) if context.rules.fixed_membership => {
+            let detail = format!("{loss}, and an agent with a fixed membership can't join that one");
+            Some(Obstacle::Refused(StartError::MembershipRefused { cluster, detail }))
+        }
+        Recovery::Follow(loss, report) => Some(Obstacle::Lost(loss, vec![report])),
+        Recovery::Undecided(wait) => Some(Obstacle::Wait(wait)),
+        Recovery::Irrelevant => None,
+    }
+}
+
+fn wait_for_newer(view: View<'_>, newer: &[SeenCluster<'_>]) -> Wait {
+    let members = succession::members_of(newer);
+    if newer.iter().all(|seen| view.round.possible_twins.contains(&seen.known.id)) {
+        return Wait::passing("waiting whether a newer cluster is that of another fleet", members);
+    }
+    succession::wait_for_provisional(newer).unwrap_or_else(|| {
+        Wait::new(
+            "waiting for a leader of a cluster that is newer than the one in this data directory",
+            succession::stop_strays(view, newer),
+            members,
+        )
+    })
 }
 
 fn give_up_copy(context: &mut Context, reason: String) -> Transition {

@@ -22,7 +22,8 @@ pub(crate) enum Event {
     Opened {
         /// `None` in memory.
         directory: Option<Directory>,
-        /// With a fixed list, it is read only [when it is needed](CheckAnswers::outdated).
+        /// With a fixed list, it is read only for an [unused recovery](Directory::is_unused_recovery), or
+        /// [when it is needed](CheckAnswers::outdated).
         stored: Option<StoredCluster>,
     },
     /// Its Raft node exists, and is silent.
@@ -145,6 +146,11 @@ pub(crate) enum Action {
     AnswerCommands(Option<InitReply>),
     /// The next cluster of this agent must start above this token.
     NoteToken(Option<Token>),
+    /// The cluster of this agent grants nothing for this long, so that an older one can report its leases.
+    AwaitReport {
+        older: ClusterId,
+        within: Duration,
+    },
     Log(Notice),
     /// The start goes on with its next phase.
     Proceed,
@@ -196,7 +202,10 @@ pub(crate) enum Question {
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) hosts: Vec<String>,
-    /// For a later generation: the time of the recovery, in milliseconds since 1970. The operator has vouched for earlier grants.
+    /// If this cluster has a leader and goes on: for how long it may renew its leases before the next report.
+    pub(crate) renews_for: Option<Duration>,
+    /// If this cluster follows a later generation: the time of the recovery, in milliseconds since 1970. The operator has vouched for
+    /// earlier grants.
     pub(crate) granted_after: Option<u64>,
     pub(crate) ttl_min: Duration,
 }
@@ -210,6 +219,8 @@ pub(crate) enum Notice {
     AlreadyFormed { by: String, cluster: ClusterId },
     /// Both clusters work, and neither gives way.
     Conflict { own: ClusterId, other: ClusterId, hosts: Vec<String> },
+    /// The cluster of another fleet has the secret and a name of this one.
+    Twin { other: ClusterId, hosts: Vec<String> },
 }
 
 /// Why an agent gives up its cluster, or its place in it.

@@ -26,6 +26,8 @@ pub(crate) enum ListKind {
 pub(crate) struct Listing {
     /// Those of this answer, and of earlier ones that still count.
     pub(crate) hosts: BTreeSet<String>,
+    /// Those of them that the last answer lacks, although it looks like the whole list.
+    pub(crate) remembered: BTreeSet<String>,
     /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
     pub(crate) failures: Failures,
     /// Whether each answer has only some of the hosts.
@@ -85,6 +87,8 @@ pub(crate) struct Round {
     pub(crate) witnesses: Vec<Introduction>,
     /// How many voters of each such cluster didn't answer.
     pub(crate) silent_voters: BTreeMap<ClusterId, usize>,
+    /// The clusters that may still turn out to be of another fleet. The machine sets this (`twins.rs`).
+    pub(crate) possible_twins: Vec<ClusterId>,
 }
 
 impl Round {

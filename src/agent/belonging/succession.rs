@@ -1,7 +1,8 @@
 //! Which of two clusters of one fleet goes on (`kinship.rs`). Only a cluster with a leader replaces another one.
 //!
 //! **The larger tokens win.** Storage that has seen a token of the newer cluster rejects all of the older one, so that one is of no use any
-//! more. There are two exceptions.
+//! more. It reports its leases as soon as it sees the newer one, also if that has no leader yet: old directories have no bootstrap
+//! wait. There are two exceptions.
 //!
 //! # A provisional cluster
 //!
@@ -23,7 +24,11 @@
 //! - that generation has a leader, and larger tokens;
 //! - for [`LEADERLESS_ELECTIONS`], no member of its own cluster has heard a leader, and too few voters have run to elect one.
 //!
+//! Clients follow any later generation. So a recovered directory that has never led doesn't start while an earlier generation answers
+//! with a leader (`opening.rs`). Once it has led, storage may have seen its tokens, and it always starts.
+//!
 //! Two generations that both have a leader are *rivals*, and so are two recoveries with the same number. Only an operator can choose.
+//! The earlier one reports all of its leases meanwhile, because it also renews those from before the recovery.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -41,6 +46,15 @@ use crate::{
 
 /// In multiples of the longest election timeout.
 pub(super) const LEADERLESS_ELECTIONS: u32 = 10;
+/// A working cluster reports its leases within this many pauses between two rounds.
+const REPORT_ROUNDS: u32 = 5;
+/// The most stray agents that a remedy names. The details of the wait have all of their hosts.
+const NAMED_STRAYS_MAX: usize = 3;
+
+/// Why an agent of a later generation doesn't help a member of the earlier one. Only the machine decides whether that one follows.
+pub(crate) const OF_LATER_GENERATION: &str = "it belongs to a later generation of this cluster, which a disaster recovery has made; if that was \
+    a rehearsal or a mistake, stop it, and start a majority of the real voters; otherwise add its address to this agent's \
+    AgentBuilder::join or AgentBuilder::discover";
 
 /// What an operator does about rivals.
 pub(crate) const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier \
@@ -83,6 +97,13 @@ pub(super) fn later_generations(view: View<'_>, own: OwnCluster) -> Vec<SeenClus
     clusters
 }
 
+/// The earlier generations of the own cluster. Their ids prove it, whichever names their members have.
+pub(super) fn earlier_generations(view: View<'_>, own: ClusterId) -> Vec<SeenCluster<'_>> {
+    let mut clusters = view.clusters();
+    clusters.retain(|seen| seen.known.id.is_earlier_generation(own));
+    clusters
+}
+
 /// The loss of the own cluster, if one of these newer ones replaces it.
 pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
     injected!(OlderClusterGoesOn => return None);
@@ -102,6 +123,11 @@ fn members(view: View<'_>, cluster: ClusterId) -> impl Iterator<Item = &Introduc
 /// Whether one of them hears a leader.
 pub(super) fn has_leader(view: View<'_>, cluster: ClusterId) -> bool {
     members(view, cluster).any(|member| member.cluster.is_some_and(|it| it.has_leader))
+}
+
+/// Whether one of them takes part in elections. An older release doesn't say it.
+pub(super) fn has_running_member(view: View<'_>, cluster: ClusterId) -> bool {
+    members(view, cluster).any(|member| member.standing.is_none_or(|standing| standing.is_running))
 }
 
 /// What a later generation means for an agent.
@@ -167,8 +193,35 @@ fn recovered_at(later: &SeenCluster<'_>) -> u64 {
 }
 
 /// Tells a later generation of the leases that were granted after its recovery.
-pub(super) fn report_to_generation(later: &SeenCluster<'_>) -> Report {
-    Report { hosts: later.addresses(), granted_after: Some(recovered_at(later)), ttl_min: Duration::ZERO }
+fn report_to_generation(later: &SeenCluster<'_>) -> Report {
+    Report { granted_after: Some(recovered_at(later)), ..report_to(later) }
+}
+
+/// Tells a newer cluster of all leases.
+pub(super) fn report_to(newer: &SeenCluster<'_>) -> Report {
+    Report { hosts: newer.addresses(), renews_for: None, granted_after: None, ttl_min: Duration::ZERO }
+}
+
+/// The longest time until the next report of a working cluster.
+pub(super) fn report_interval(context: &Context) -> Duration {
+    context.rules.timing.reachable_within() * REPORT_ROUNDS
+}
+
+/// The remedy for newer clusters without a leader. Starting their voters would end the older cluster, which may be the real one.
+pub(super) fn stop_strays(view: View<'_>, newer: &[SeenCluster<'_>]) -> String {
+    let hosts = newer.iter().flat_map(|seen| &seen.hosts);
+    let strays: Vec<String> = hosts
+        .filter_map(|host| Some(format!("{:?} at {host:?}", view.round.agents.get(*host)?.member.agent)))
+        .collect();
+
+    let mut named = strays[..strays.len().min(NAMED_STRAYS_MAX)].join(", ");
+    if strays.len() > NAMED_STRAYS_MAX {
+        named.push_str(" and its other agents");
+    }
+    format!(
+        "if the newer cluster is left over from a trial, stop {named}; only if it is meant to replace the older cluster with all of its \
+         leases, start a majority of its voters"
+    )
 }
 
 pub(super) fn wait_for_rivals(rivals: &[SeenCluster<'_>]) -> Wait {

@@ -41,6 +41,13 @@ impl Driver {
                 "a second cluster shares an address with this one; if the founders have formed it after a loss of their data, a name can have \
                  two holders: stop the agents of the older cluster, and start them without their data"
             ),
+            Notice::Twin { other, hosts } => tracing::warn!(
+                %agent,
+                %other,
+                ?hosts,
+                "a second cluster has the secret and the name of this fleet, and neither lists an agent of the other, so both go on | one \
+                 stale address in a list would end the older one; give each fleet its own secret or AgentBuilder::cluster_name"
+            ),
         }
     }
 

@@ -113,6 +113,7 @@ impl Driver {
                             self.init_requests.answer(reply.ok_or_else(waiting));
                         }
                         Action::NoteToken(token) => self.settings.seen_token.note(token),
+                        Action::AwaitReport { older, within } => self.await_report(older, within),
                         Action::Log(notice) => self.log_notice(&notice),
                         Action::Proceed => return Ok(()),
                         Action::Fail(error) => return Err(error.into()),

@@ -17,6 +17,7 @@ use crate::{
     runtime::clock,
     state_machine::LeaseTable,
     storage::RecoveredState,
+    types::ClusterId,
 };
 
 /// Where a node has the state of its cluster.
@@ -56,7 +57,9 @@ impl Driver {
     pub(in crate::agent) fn opened(&self, data: Data<'_>) -> Result<Event, StartError> {
         let Self { settings, bootstrapper, check, .. } = self;
         let directory = settings.backends.is_durable().then(|| check.describe(settings, bootstrapper));
-        let stored = if settings.discovery().is_some() { self.read_stored(data)? } else { None };
+        let is_unused_recovery = directory.as_ref().is_some_and(|directory| directory.is_unused_recovery);
+        let stored =
+            if settings.discovery().is_some() || is_unused_recovery { self.read_stored(data)? } else { None };
         Ok(Event::Opened { directory, stored })
     }
 
@@ -108,12 +111,26 @@ impl Driver {
     }
 
     pub(super) async fn report(&self, data: Data<'_>, reports: Vec<Report>) -> Event {
-        for Report { hosts, granted_after, ttl_min } in reports {
-            if let Some(leases) = self.leases(data, granted_after) {
-                self.meetings.report(&hosts, OlderLeases { ttl: leases.ttl.max(ttl_min), ..leases }).await;
+        for Report { hosts, renews_for, granted_after, ttl_min } in reports {
+            let Some(mut leases) = self.leases(data, granted_after) else { continue };
+
+            // This report may be the last one, and a lease may be renewed after it.
+            if let Some(span) = renews_for {
+                leases.since = LeasesSince::Now;
+                if !leases.ttl.is_zero() {
+                    leases.ttl += span;
+                }
             }
+            self.meetings.report(&hosts, OlderLeases { ttl: leases.ttl.max(ttl_min), ..leases }).await;
         }
         Event::Reported
+    }
+
+    /// Acts as if the older cluster had reported leases of this length.
+    pub(super) fn await_report(&self, older: ClusterId, within: Duration) {
+        let leases =
+            OlderLeases { cluster: older, ttl: within, since: LeasesSince::Now, is_forwarded: false };
+        self.settings.older_leases.note(&self.settings, leases);
     }
 
     /// The agent brings the length of its leases into its next cluster, because a report can get lost.

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A host is gone when whole lists have lacked it for this time, and there were [`LISTS_MIN`] of them.
-const MISSING_FROM_LISTS: Duration = Duration::from_secs(5);
+pub(crate) const MISSING_FROM_LISTS: Duration = Duration::from_secs(5);
 const LISTS_MIN: u32 = 3;
 /// A host is gone when samples have lacked it for this time, and the chance of that is below [`CHANCE_PPM_MAX`]. Caches keep an
 /// answer for so long.

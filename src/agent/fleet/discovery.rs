@@ -167,7 +167,9 @@ impl Discovery {
         self.warn_of_samples(is_sample, answer.len());
         let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
-        Listing { hosts, failures, is_sample, list: self.list_kind(), kind }
+        let answers = lock(&self.answers);
+        let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
+        Listing { hosts, remembered, failures, is_sample, list: self.list_kind(), kind }
     }
 
     fn warn_of_samples(&self, is_sample: bool, addresses: usize) {

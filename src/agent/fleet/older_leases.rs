@@ -52,7 +52,8 @@ struct State {
     waits: Vec<(OlderLeases, Moment)>,
 }
 
-/// Whether this cluster waits for these leases. The operator of a disaster recovery has vouched for those from before it.
+/// Whether this cluster waits for these leases. The operator of a disaster recovery has vouched for those from before it, unless
+/// the earlier generation has gone on.
 fn holds_back(leases: &OlderLeases, cluster: ClusterId) -> bool {
     !leases.cluster.has_same_origin(cluster)
         || leases.cluster.is_earlier_generation(cluster) && leases.since == LeasesSince::Now

@@ -39,7 +39,10 @@ use std::{
 use super::bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT};
 use crate::{
     agent::{
-        belonging::copy_check::{CheckAnswers, Directory},
+        belonging::{
+            copy_check::{CheckAnswers, Directory},
+            succession::OF_LATER_GENERATION,
+        },
         settings::{AgentSettings, OwnAddress},
     },
     config::Timing,
@@ -193,6 +196,7 @@ impl DirectoryCheck {
             has_promised: bootstrapper.plan().is_some(),
             has_started: self.last_start.number > 0,
             is_copy: self.last_start.is_copy,
+            is_unused_recovery: self.journal.is_unused_recovery,
             has_log: self.has_log(),
             has_commands: self.journal.has_commands,
             has_others: if self.has_log() {
@@ -231,18 +235,20 @@ impl DirectoryCheck {
             let (answers, is_outdated) = &mut *lock(found);
             match answer {
                 Ok(Ok(evidence)) => answers.evidence.push(evidence),
-                // For a copy, this is the reason that an operator must know. Otherwise the registration reports it.
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
                     *is_outdated = true;
-                    answers.evidence.push(DirectoryEvidence {
-                        forgotten: state
-                            .is_copy
-                            .then(|| format!("the cluster at {address} was recovered by force since")),
-                        has_quorum: false,
-                        seen_at: None,
-                        node: self.node,
-                        voters: BTreeSet::new(),
-                    });
+                    // For a copy, this is the reason that an operator must know. Any other directory still needs its own members,
+                    // because the recovery may be a rehearsal.
+                    if state.is_copy {
+                        answers.evidence.push(DirectoryEvidence {
+                            forgotten: Some(format!("the cluster at {address} was recovered by force since")),
+                            has_quorum: false,
+                            seen_at: None,
+                            node: self.node,
+                            voters: BTreeSet::new(),
+                        });
+                    }
+                    answers.failures.insert(address, OF_LATER_GENERATION.to_owned());
                 }
                 Ok(Err(reason)) => drop(answers.failures.insert(address, reason)),
                 Err(error) => drop(answers.failures.insert(address, error.reason())),

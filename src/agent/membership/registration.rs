@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     agent::{
+        belonging::succession::OF_LATER_GENERATION,
         context::NodeContext,
         lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog, Wait},
@@ -135,7 +136,6 @@ impl Registration {
         let silence_max = self.settings.timing.election_timeout_max * SILENT_ELECTIONS;
         let (mut start, last_message) = (self.settings.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
-        let mut outdated_since = None;
         loop {
             let membership = self.consensus.membership();
             if membership.has_start_after(self.node_id, self.start_number()) {
@@ -159,18 +159,10 @@ impl Registration {
             let is_silent = now.since(start) >= silence_max;
             let is_accepted = accepted_at.is_some_and(|at| at <= now && now.since(at) < ENTRY_TIMEOUT);
             if (!can_wait || is_silent) && !is_accepted {
-                let (mut failures, mut outdated) = (Failures::new(), None);
-                let has_answer =
-                    self.request_registration(&membership, is_silent, &mut failures, &mut outdated).await?;
+                let mut failures = Failures::new();
+                let has_answer = self.request_registration(&membership, is_silent, &mut failures).await?;
                 if has_answer {
                     accepted_at = Some(now);
-                }
-                // If the majority of this generation still exists, the generation continues. It may be starting. Otherwise the agent
-                // follows the later generation meanwhile, if its settings lead there (`belonging/succession.rs`).
-                if let Some(detail) = outdated
-                    && now.since(*outdated_since.get_or_insert(now)) >= 2 * silence_max
-                {
-                    return Err(RegistrationError::Refused(detail));
                 }
                 let (wait, remedy) = if is_registered {
                     (
@@ -232,10 +224,8 @@ impl Registration {
         // Asking the agents in turn takes long if one is silent, so it is only for a node that knows no leader yet.
         while self.consensus.leadership().leader.is_none() {
             let membership = self.consensus.membership();
-            if !matches!(
-                self.request_registration(&membership, false, &mut Failures::new(), &mut None).await,
-                Ok(false)
-            ) {
+            if !matches!(self.request_registration(&membership, false, &mut Failures::new()).await, Ok(false))
+            {
                 return;
             }
             sleep_between(RETRY_PAUSE).await;
@@ -246,7 +236,6 @@ impl Registration {
     }
 
     /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.
-    /// `outdated` is set if one of them belongs to a later generation of the cluster.
     ///
     /// With `seeks_members`, it also asks the members that these agents know.
     async fn request_registration(
@@ -254,7 +243,6 @@ impl Registration {
         membership: &Membership,
         seeks_members: bool,
         failures: &mut Failures,
-        outdated: &mut Option<String>,
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
@@ -283,10 +271,7 @@ impl Registration {
                     return Err(RegistrationError::Refused(detail));
                 }
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    *outdated = Some(format!(
-                        "the agent at {address} belongs to a later generation of the cluster: {reason}"
-                    ));
-                    reason.to_string()
+                    OF_LATER_GENERATION.to_owned()
                 }
                 Ok(Err(error)) if seeks_members => {
                     for member in self.members_known_at(&address).await {

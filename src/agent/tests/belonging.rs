@@ -263,6 +263,14 @@ fn cluster_forms_when_the_hosts_of_all_agents_have_stopped_growing() {
 }
 
 #[test]
+fn data_directories_get_the_first_votes() {
+    let mut scene = Scene::drawn("k k k");
+    scene.round.agents.get_mut("d").unwrap().member.in_memory = false;
+    let Decision::Form(founders) = scene.newcomer().decide() else { panic!("{scene:?}") };
+    assert!(founders.voters.iter().map(|node| founders.members[node].addr.as_str()).eq(["a", "b", "d"]));
+}
+
+#[test]
 fn founder_needs_an_address_that_the_others_reach() {
     let mut scene = Scene::drawn("k k");
     scene.round.agents.get_mut("b").unwrap().member.addr = "127.0.1.1:7100".to_owned();
@@ -484,6 +492,51 @@ fn agent_at_an_unlisted_address_needs_more_than_a_common_name() {
     scene.round.former_cluster = Some(cluster(2));
     assert!(scene.view().is_kin(&stranger));
     assert_eq!(step(scene.newcomer()), "join 2");
+}
+
+/// The agents have one cluster name. That at `c` has a newer cluster and lists these hosts, and the own list lacks it.
+fn with_twin(listed: &str) -> Scene {
+    let mut scene = Scene::drawn("k1 k2");
+    for agent in scene.round.agents.values_mut().chain([&mut scene.own]) {
+        agent.discover = fleet_names(&agent.discover, Some(&ClusterName::new("shop").unwrap()));
+    }
+    scene.own.cluster = scene.round.agents["b"].cluster;
+    scene.round.agents.get_mut("c").unwrap().listed = Some(listed.chars().map(String::from).collect());
+    scene.round.listing.hosts.remove("c");
+    scene.round.hosts.remove("c");
+    scene.round.beyond_source.insert("c".to_owned());
+    scene
+}
+
+#[test]
+fn twin_gets_a_warning_and_neither_a_member_nor_a_report() {
+    let mut scene = with_twin("cyz");
+    let mut machine = running_machine(Rules::default(), cluster(1));
+    let mut round = || describe_actions(&mut machine, Moment::ZERO, scene.meeting(RunningNode::default()));
+    assert!(round().starts_with("Log(Twin"));
+    assert_eq!(round(), "Meet");
+
+    assert_eq!(scene.with_directory(own_cluster(1), false), "continue");
+    scene.own.cluster = None;
+    assert_eq!(step(scene.newcomer()), "join 1");
+}
+
+#[test]
+fn address_that_a_list_may_only_remember_ties_two_clusters_if_it_stays() {
+    let mut remembered = with_twin("cyz");
+    remembered.round.hosts.insert("c".to_owned());
+    remembered.round.listing.hosts.insert("c".to_owned());
+    assert_eq!(remembered.as_member_of(1), "give up for 2", "the last answer has it");
+    remembered.round.listing.remembered.insert("c".to_owned());
+
+    for scene in [remembered, with_twin("acz"), with_twin("bcz")] {
+        let mut machine = running_machine(Rules::default(), cluster(1));
+        for (seconds, gives_up) in [(0, false), (9, false), (12, true)] {
+            let now = Moment::ZERO + Duration::from_secs(seconds);
+            let found = describe_actions(&mut machine, now, scene.meeting(RunningNode::default()));
+            assert_eq!(found.contains("give up"), gives_up, "at {seconds} s: {found}");
+        }
+    }
 }
 
 /// The words of a [`Scene`]. Strangers have the cluster 9.

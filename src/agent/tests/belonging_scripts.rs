@@ -100,6 +100,17 @@ impl Script {
         self.expect(host, opened(host, Some(stored)), "Meet");
     }
 
+    /// The same with a recovered directory that has never led.
+    fn start_recovered(&mut self, host: char, stored: OwnCluster) {
+        let mut event = opened(host, Some(stored));
+        if let Event::Opened { directory: Some(directory), .. } = &mut event {
+            directory.is_unused_recovery = true;
+            directory.has_others = false;
+        }
+        self.add(host, Belonging::new(self.rules(), Contacts::default()), Some(stored));
+        self.expect(host, event, "Meet");
+    }
+
     /// Adds a member that hears a leader.
     fn run(&mut self, host: char, own: OwnCluster) {
         self.add(host, running_machine(self.rules(), own.id), Some(own));
@@ -303,6 +314,50 @@ fn recovery_that_only_calls_or_has_smaller_tokens_or_a_rival_is_not_followed() {
         script.meet('a', others, "Meet");
         script.meet('x', "z", "Conflict");
     }
+}
+
+#[test]
+fn unused_recovery_is_refused_only_by_a_leader_of_the_earlier_generation() {
+    for list in [ListKind::Complete, ListKind::Hints, ListKind::Fixed] {
+        let mut script = Script::new(list);
+        script.run('a', old());
+        script.start_recovered('x', recovery(1, 20));
+        script.meet('x', "a", "Fail(");
+        script.start_recovered('x', recovery(1, 20));
+        script.meet('x', "", "proceed");
+
+        script.peer('a').has_leader = false;
+        for host in ['x', 'y'] {
+            script.start_recovered(host, recovery(1, 20));
+            script.meet(host, "a", "elects a leader");
+        }
+        script.pass(3);
+        script.meet('x', "a", "proceed");
+        script.peer('a').has_leader = true;
+        script.meet('y', "a", "Fail(");
+    }
+}
+
+#[test]
+fn later_cluster_waits_for_the_leases_of_a_working_one_before_it_has_a_leader() {
+    for later in [granting(cluster(2), 20), recovery(1, 20)] {
+        let mut script = Script::new(ListKind::Hints);
+        script.run('a', old());
+        script.restart('x', later);
+        script.meet('x', "a", "AwaitReport");
+        script.meet('a', "x", "renews_for: Some(5.5s), granted_after: None");
+    }
+}
+
+#[test]
+fn advice_names_the_stray_agent_of_a_later_cluster() {
+    let mut script = Script::new(ListKind::Hints);
+    script.restart('x', granting(cluster(2), 20));
+    script.restart('a', old());
+    script.start('n', Founding::WithoutFounders);
+    let advice = r#"stop \"agent-x\" at \"x\"; only if"#;
+    script.meet('a', "x", advice);
+    script.meet('n', "ax", advice);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use leasehold::{
-    Agent, ChangeKind, Client, LossReason, MemberRole, RecoverError, Token,
+    Agent, ChangeKind, Client, LossReason, MemberRole, RecoverError, StartError, Token,
     disaster_recovery::{self, Holders, Recovery},
 };
 
@@ -142,12 +142,35 @@ async fn recovered_agent_keeps_its_leases_and_other_agents_join_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovered_directory_is_refused_until_the_old_majority_stops() {
+    let cluster = Cluster::start_durable(3).await;
+    let survivor = cluster.followers().await[0];
+    cluster.agents[survivor].shutdown().await;
+    let recovered = recover(&cluster.data_dir(survivor).unwrap()).await;
+
+    for _ in 0..2 {
+        let refused = with_timeout("the refusal", cluster.builder(survivor).start()).await.unwrap_err();
+        assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
+        assert!(refused.to_string().contains(&cluster.addresses[(survivor + 1) % 3]), "{refused}");
+    }
+
+    for agent in &cluster.agents {
+        agent.shutdown().await;
+    }
+    let agent = with_timeout("the recovered agent", cluster.builder(survivor).start()).await.unwrap();
+    assert_eq!(agent.status().cluster, recovered.cluster);
+    agent.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_cluster_and_old_majority_stay_separate_while_both_have_a_quorum() {
     let StoppedCluster { cluster, survivor, .. } = stop_survivor_first().await;
     let dir = cluster.data_dir(survivor).unwrap();
     let recovered = recover(&dir).await;
     let old: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
-    // Two old members are a majority of the old cluster. They continue it, because the recovered agent doesn't run yet.
+    // Only a recovered directory that has led starts beside the old cluster.
+    with_timeout("the first start", cluster.builder(survivor).start()).await.unwrap().shutdown().await;
+    // Two old members are a majority of the old cluster. They continue it, because the recovered agent doesn't run.
     let starts = old.iter().map(|n| cluster.builder(*n).start());
     let again =
         with_timeout("the old majority to start", futures_util::future::try_join_all(starts)).await.unwrap();

@@ -134,7 +134,12 @@ impl Meetings {
             round.own_hosts = round.listing.hosts_of(&*self.transport, &settings.address.get()).await;
         }
         let turn = self.choose_hosts(discovery, &mut members, &mut round);
-        let answers = join_all(turn.addresses.iter().map(|host| self.meet(host))).await;
+        // A call back names no cluster. Otherwise the agents of two fleets would call each other back for ever.
+        let calls = turn.addresses.iter().map(|host| {
+            let cluster = if turn.callers.contains(host) { None } else { self.bootstrapper.cluster() };
+            self.meet_as(host, cluster)
+        });
+        let answers = join_all(calls).await;
         let own = self.introduction(None);
         let mut silent = BTreeSet::new();
         for (host, answer) in turn.addresses.into_iter().zip(answers) {

@@ -39,6 +39,9 @@ jobs:
       # Ubuntu 24.04 forbids them by default. Without root, `chaos exec` and its tests need them.
       - name: Allow user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Install the servers for the tests of fences
+        if: matrix.command == '.ci/run'
+        run: sudo apt-get update && sudo apt-get install -y mariadb-server-core nftables pgbouncer postgresql redis-server
       # With the name of the shell, a failure in a pipe fails the step.
       - run: ${{ matrix.command }} 2>&1 | tee "$RUNNER_TEMP/log"
         shell: bash

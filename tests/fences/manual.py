@@ -1,0 +1,17 @@
+"""The statements of docs/fencing.md. The tests have no copy of them."""
+
+import re
+from pathlib import Path
+
+PAGE = (Path(__file__).resolve().parents[2] / "docs/fencing.md").read_text()
+
+
+def block(start):
+    """The one block of code that begins with this text."""
+    (found,) = [code for code in re.findall(r"```\w+\n(.*?)```", PAGE, re.DOTALL) if code.startswith(start)]
+    return found
+
+
+def statements(start):
+    code = re.sub(r"(?m)^--.*", "", block(start))
+    return [statement.strip() for statement in code.split(";") if statement.strip()]

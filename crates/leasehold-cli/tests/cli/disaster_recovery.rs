@@ -95,6 +95,9 @@ fn status_fails_if_the_lost_majority_comes_back() {
     let args = ["--data-dir", dir, "--holders-gone", "--yes", "--cluster", &id];
     let recovered = output(&[&["disaster-recovery", "recover"], &args[..]].concat());
     assert_eq!(recovered.code, 0, "{recovered:?}");
+    // Only a recovered directory that has led starts beside the old cluster.
+    cluster.restart(0);
+    cluster.kill(0);
     // The old majority gets its quorum before it can find the recovered agent.
     cluster.spawn_agent(1);
     cluster.restart(2);

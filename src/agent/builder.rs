@@ -48,7 +48,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
 /// | [`voters_max`](Self::voters_max) | 5 | the largest number of voters |
 /// | [`voters_min`](Self::voters_min) | at a stop: `expect`, or 3 | the number below which the voters don't shrink |
-/// | [`dead_after`](Self::dead_after) | 30 s; about 3 s if a learner is ready | when an unreachable voter loses its vote |
+/// | [`dead_after`](Self::dead_after) | 30 s; usually about 3 s if a learner is ready | when an unreachable voter loses its vote |
 /// | [`forget_after`](Self::forget_after) | 5 min | when an unreachable learner is removed |
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
 /// | [`ttl`](Self::ttl) | 10 s | the default ttl of leases |
@@ -343,7 +343,12 @@ impl AgentBuilder {
     /// Without this setting the time is 30 s, but a learner that has caught up replaces a silent voter sooner: after six of the longest
     /// election timeouts (3.3 s), and at least 3 s. That takes twelve of them if both have had several brief outages lately. A voter that still
     /// answers, as with a hung disk, has the full 30 s. So by default the cluster survives the loss of one voter every 10 s, as long as
-    /// learners are left.
+    /// learners are left. With [`founders`](Self::founders) or [`join`](Self::join) and no discovery, the shorter time applies only if
+    /// both the voter and the learner have data directories.
+    ///
+    /// A learner with a data directory must answer throughout this time before it takes the vote of a healthy voter in memory. It does
+    /// so only if that leads to a majority of votes on disks, and never takes the vote of a founder. Each time that the same learner
+    /// does so, its next wait doubles, until it has answered for 10 minutes.
     ///
     /// In a fleet, two cases don't wait for this time. A silent voter in memory is replaced as soon as discovery no longer lists it.
     /// And an agent that returns without its data directory, under its old name and at another address, replaces its old node within

@@ -73,6 +73,7 @@ impl AgentBuilder {
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
         let warnings = self.warnings(self.founders.contains(&address));
         let belonging = self.belonging(&start_mode, &address, timing).into();
+        let has_fixed_list = !self.has_discovery();
         let lan = lan_hints.zip(self.cluster_name.as_deref());
         let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.backends.security, cluster_name, hints));
         Ok(AgentSettings {
@@ -94,6 +95,7 @@ impl AgentBuilder {
                 replace_after: self
                     .dead_after
                     .unwrap_or(timing.election_timeout_max * REPLACE_AFTER_ELECTION_TIMEOUTS),
+                has_fixed_list,
                 dead_after: self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER),
                 forget_after: self.forget_after,
             },

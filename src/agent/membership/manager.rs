@@ -15,6 +15,7 @@
 //! moment, nor while the leader has no contact to a quorum. The silence of a member counts from the start of the
 //! observation, or from the moment when the leader first saw this member.
 
+mod founders;
 mod outages;
 mod stops;
 mod view;
@@ -34,7 +35,7 @@ use self::{
     stops::Stopping,
     view::{MembershipView, Observation},
 };
-use super::planner::{MembershipChange, MembershipPolicy};
+use super::planner::{ChangeReason, MemberKind, MembershipChange, MembershipPolicy};
 use crate::{
     agent::{context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, settings::AgentSettings},
     codec::OutdatedProgram,
@@ -69,6 +70,8 @@ pub(crate) struct MembershipManager {
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
     outages: Mutex<BTreeMap<NodeId, Outages>>,
+    /// The members in memory that have said whether they are founders, or are being asked.
+    asked_kinds: Mutex<BTreeMap<NodeId, MemberKind>>,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// The addresses of those of them that discovery no longer lists.
@@ -98,6 +101,7 @@ impl MembershipManager {
             change_lock: Arc::default(),
             observation: Mutex::default(),
             outages: Mutex::default(),
+            asked_kinds: Mutex::default(),
             unreachable: Mutex::default(),
             unlisted: Mutex::default(),
             stopping: Mutex::default(),
@@ -158,6 +162,7 @@ impl MembershipManager {
                 false => self.policy.reachable_within / 2,
             };
             runtime::select2(self.member_joined.notified(), runtime::sleep(interval)).await;
+            self.ask_for_founders();
             self.find_unlisted().await;
             let result =
                 self.run_change(|manager, view| async move { manager.execute_next(&view).await }).await;
@@ -187,8 +192,8 @@ impl MembershipManager {
 
     async fn execute_next(&self, view: &MembershipView) -> Result<(), RequestError> {
         if !view.membership.members.get(&self.node).is_some_and(|(_, is_voter)| *is_voter) {
-            // An earlier leader began a change that removed this node's vote. This node could still lead, but it could
-            // not change the membership.
+            // This node's vote went to a data directory, or an earlier leader began a change that removed it. This node could
+            // still lead, but it could not change the membership.
             tracing::info!("this leader is not a voter any more, and transfers its leadership");
             self.consensus.transfer_leadership(self.timing.election_timeout_max).await;
             return Ok(());
@@ -249,6 +254,11 @@ impl MembershipManager {
         let MembershipChange { promote, demote, remove, reason } = change;
         if !promote.is_empty() || !demote.is_empty() {
             self.confirm_new_voters(view, &promote, &demote).await?;
+        }
+        if reason == ChangeReason::RestoreDiskMajority {
+            for node in &promote {
+                lock(&self.outages).entry(*node).or_default().note_vote_taken_back();
+            }
         }
         tracing::info!(
             promoted = ?view.names(&promote),

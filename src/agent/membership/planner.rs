@@ -15,13 +15,18 @@
 //!   enough voters remain.
 //! - **Replacing is quick, shrinking is slow.** A learner takes the vote of a silent voter within seconds, while a majority is left to
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
+//! - **A restart must not move a vote into memory for good,** where a power cut ends it. With a fixed list, a silent voter is more likely
+//!   restarting than asleep, so only a change from one data directory to another is quick. Among equal members, data directories get
+//!   votes first, and lose them last. They also take votes back (`planner/disk_majority.rs`).
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
 //!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
 //!   Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
-//! dead); preferring older members (only health counts, and the smaller id breaks ties).
+//! dead); preferring older members (only health and storage count, and the smaller id breaks ties).
+
+mod disk_majority;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,6 +47,8 @@ pub(crate) struct MembershipPolicy {
     pub(crate) reachable_within: Duration,
     /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
     pub(crate) replace_after: Duration,
+    /// Whether the agent has founders or members to join, and no discovery. Then `replace_after` applies only between data directories.
+    pub(crate) has_fixed_list: bool,
     /// A voter that is silent for this long is dead. It is replaced, or the voters shrink.
     pub(crate) dead_after: Duration,
     /// A learner that is silent for this long is removed.
@@ -61,10 +68,23 @@ impl MembershipPolicy {
     }
 }
 
+/// What a restart does to a member. In the order in which healthy voters give up their votes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MemberKind {
+    /// Its agent joins again, as a new member.
+    InMemory,
+    /// It returns with its data directory.
+    OnDisk,
+    /// It forms a new cluster with the other founders, if they restart too. Without their votes, this cluster would go on beside that
+    /// one. A member in memory counts as a founder until it has said that it is none.
+    FounderInMemory,
+}
+
 /// The leader's view of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberView {
     pub(crate) is_voter: bool,
+    pub(crate) kind: MemberKind,
     /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
     /// Whether its log is nearly as long as the leader's.
@@ -75,6 +95,8 @@ pub(crate) struct MemberView {
     pub(crate) answers: bool,
     /// Whether it has had several brief outages lately.
     pub(crate) is_flapping: bool,
+    /// Whether it has answered for long enough to replace a healthy voter: at least throughout `dead_after`.
+    pub(crate) is_proven: bool,
     /// Whether a newer member with its name answers at its address. Then its agent lost the data directory and came back
     /// under a new id; the old id never returns. The address alone proves nothing, because members can swap theirs. Also
     /// if it is in memory and unreachable, and discovery no longer lists it.
@@ -109,6 +131,8 @@ pub(crate) enum ChangeReason {
     RemoveDeadVoters,
     /// The cluster has more voters than the policy allows.
     RemoveExtraVoters,
+    /// A learner with a data directory replaces a voter in memory.
+    RestoreDiskMajority,
     /// A learner has been silent for too long.
     RemoveLostLearner,
     /// The member's agent came back under another id.
@@ -128,6 +152,9 @@ impl fmt::Display for ChangeReason {
                 "voters were silent for too long; the others tolerate more failures without them"
             }
             Self::RemoveExtraVoters => "the cluster has more voters than the setting voters_max",
+            Self::RestoreDiskMajority => {
+                "most voters need data directories, so that the cluster survives a power cut"
+            }
             Self::RemoveLostLearner => "a learner was silent for too long",
             Self::RemoveReplaced => "its agent came back as a new member",
             Self::Requested => "requested",
@@ -156,6 +183,7 @@ impl ClusterView<'_> {
             .or_else(|| self.remove_dead_voters())
             .or_else(|| self.add_voters())
             .or_else(|| self.remove_extra_voters())
+            .or_else(|| self.restore_disk_majority())
             .or_else(|| self.remove_lost_learner())
     }
 
@@ -206,8 +234,13 @@ impl ClusterView<'_> {
         let mut others: Vec<NodeId> =
             self.voters().into_iter().filter(|it| ![node, self.leader].contains(it)).collect();
         let may_vote = |node: &NodeId| self.members.get(node).is_some_and(|member| member.may_vote);
-        sort_by_key(&mut others, |it| {
-            (self.is_reachable(it), may_vote(it), std::cmp::Reverse(self.silence(it)))
+        sort_by_key(&mut others, |voter| {
+            (
+                self.is_reachable(voter),
+                may_vote(voter),
+                self.claim_to_vote(voter),
+                std::cmp::Reverse(self.silence(voter)),
+            )
         });
         let unreachable = others.iter().filter(|it| !self.is_reachable(it)).count();
         (more..=more.max(unreachable)).find_map(|count| {
@@ -265,15 +298,28 @@ impl ClusterView<'_> {
         dead
     }
 
-    /// Learners that can become voters: the steady ones first, then by id.
+    /// Learners that can become voters: the steady ones first, then those with data directories, then by id.
     fn candidates(&self) -> impl Iterator<Item = NodeId> + '_ {
         let fits = |(node, member): &(&NodeId, &MemberView)| {
             let can_vote = member.may_vote && member.caught_up && !member.is_replaced;
             !member.is_voter && can_vote && self.is_reachable(node)
         };
-        let learners = self.members.iter().filter(fits).map(|(node, _)| *node);
-        let steady = learners.clone().filter(|node| !self.is_flapping(node));
-        steady.chain(learners.filter(|node| self.is_flapping(node)))
+        let mut learners: Vec<NodeId> = self.members.iter().filter(fits).map(|(node, _)| *node).collect();
+        sort_by_key(&mut learners, |node| (self.is_flapping(node), !self.has_disk(node), *node));
+        learners.into_iter()
+    }
+
+    fn kind(&self, node: &NodeId) -> Option<MemberKind> {
+        self.members.get(node).map(|member| member.kind)
+    }
+
+    fn has_disk(&self, node: &NodeId) -> bool {
+        self.kind(node) == Some(MemberKind::OnDisk)
+    }
+
+    /// When the voters shrink, the smallest claim goes first. An unreachable voter has none.
+    fn claim_to_vote(&self, voter: &NodeId) -> Option<MemberKind> {
+        if self.is_reachable(voter) { self.kind(voter) } else { None }
     }
 
     fn is_flapping(&self, node: &NodeId) -> bool {
@@ -294,8 +340,22 @@ impl ClusterView<'_> {
         self.count_reachable(voters).saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// The change of voters, if both the old and the new majority are reachable.
+    /// The change of voters, if the leader votes after it, and it can't cost the quorum.
     fn change_voters(
+        &self,
+        promote: BTreeSet<NodeId>,
+        demote: BTreeSet<NodeId>,
+        reason: ChangeReason,
+    ) -> Option<MembershipChange> {
+        let keeps_vote = self.voters().contains(&self.leader) && !demote.contains(&self.leader);
+        if !keeps_vote && !promote.contains(&self.leader) {
+            return None;
+        }
+        self.change_with_both_quorums(promote, demote, reason)
+    }
+
+    /// The change of voters, if both the old and the new majority are reachable.
+    fn change_with_both_quorums(
         &self,
         promote: BTreeSet<NodeId>,
         demote: BTreeSet<NodeId>,
@@ -303,7 +363,7 @@ impl ClusterView<'_> {
     ) -> Option<MembershipChange> {
         let old = self.voters();
         let new: BTreeSet<NodeId> = old.difference(&demote).chain(&promote).copied().collect();
-        let safe = new.contains(&self.leader) && self.has_quorum(&old) && self.has_quorum(&new);
+        let safe = self.has_quorum(&old) && self.has_quorum(&new);
         safe.then_some(MembershipChange { promote, demote, remove: BTreeSet::new(), reason })
     }
 
@@ -330,21 +390,36 @@ impl ClusterView<'_> {
 
     /// Replaces a voter that is not dead yet.
     fn replace_silent_voter(&self) -> Option<MembershipChange> {
-        let candidate = self.candidates().next()?;
+        let first_choice = self.candidates().next()?;
+        let learner_for = |voter: &MemberView| {
+            self.candidates().find(|node| Some(*node) == voter.namesake).unwrap_or(first_choice)
+        };
         let is_due = |(node, member): &(&NodeId, &MemberView)| {
-            let patience = match member.is_flapping && self.is_flapping(&candidate) {
-                true => self.policy.replace_flapping_after(),
-                false => self.policy.replace_after,
-            };
             member.is_voter
                 && !member.answers
-                && self.silence(node) >= patience
+                && self.silence(node) >= self.patience(node, &learner_for(member))
                 && !self.awaits_successor(node)
         };
+
         let (voter, member) =
             self.members.iter().filter(is_due).max_by_key(|(node, _)| self.silence(node))?;
-        let candidate = self.candidates().find(|node| Some(*node) == member.namesake).unwrap_or(candidate);
-        self.change_voters([candidate].into(), [*voter].into(), ChangeReason::ReplaceDeadVoter)
+        self.change_voters([learner_for(member)].into(), [*voter].into(), ChangeReason::ReplaceDeadVoter)
+    }
+
+    /// For how long a silent voter keeps its vote from this learner.
+    fn patience(&self, voter: &NodeId, learner: &NodeId) -> Duration {
+        // A restart must neither move a vote into memory, nor cost a founder in memory its vote.
+        let stays_on_disk = self.has_disk(voter) && self.has_disk(learner);
+        if self.policy.has_fixed_list && !stays_on_disk {
+            return self.policy.dead_after;
+        }
+
+        // Two flapping members must not pass a vote back and forth.
+        if self.is_flapping(voter) && self.is_flapping(learner) {
+            return self.policy.replace_flapping_after();
+        }
+
+        self.policy.replace_after
     }
 
     fn remove_dead_voters(&self) -> Option<MembershipChange> {
@@ -381,9 +456,11 @@ impl ClusterView<'_> {
         if extra == 0 {
             return None;
         }
-        // The longest silent first, then the larger id; never the leader.
+        // Among equal claims the longest silent first, then the larger id; never the leader.
         let mut order: Vec<NodeId> = voters.into_iter().filter(|node| *node != self.leader).collect();
-        sort_by_key(&mut order, |node| std::cmp::Reverse((self.silence(node), *node)));
+        sort_by_key(&mut order, |node| {
+            (self.claim_to_vote(node), std::cmp::Reverse((self.silence(node), *node)))
+        });
         self.change_voters(
             BTreeSet::new(),
             order.into_iter().take(extra).collect(),

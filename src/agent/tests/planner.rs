@@ -1,5 +1,7 @@
 //! The planner on small drawn clusters, and on thousands of random ones.
 
+mod mixed_storage;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -8,7 +10,9 @@ use std::{
 use proptest::prelude::*;
 
 use crate::{
-    agent::membership::planner::{ChangeReason, ClusterView, MemberView, MembershipChange, MembershipPolicy},
+    agent::membership::planner::{
+        ChangeReason, ClusterView, MemberKind, MemberView, MembershipChange, MembershipPolicy,
+    },
     types::{Moment, NodeId},
 };
 
@@ -17,6 +21,7 @@ pub(in crate::agent) const POLICY: MembershipPolicy = MembershipPolicy {
     voters_min: None,
     reachable_within: Duration::from_secs(1),
     replace_after: Duration::from_secs(3),
+    has_fixed_list: false,
     dead_after: Duration::from_secs(30),
     forget_after: Duration::from_secs(300),
 };
@@ -36,11 +41,13 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 fn silent(is_voter: bool, seconds: u64) -> MemberView {
     MemberView {
         is_voter,
+        kind: MemberKind::OnDisk,
         may_vote: true,
         caught_up: true,
         last_heard: NOW - Duration::from_secs(seconds),
         answers: seconds == 0,
         is_flapping: false,
+        is_proven: false,
         is_replaced: false,
         successor: None,
         namesake: None,

@@ -13,6 +13,7 @@
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
 //! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
 //! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
+//! | `mixed_storage.rs` | the votes of data directories beside agents in memory |
 //! | `name_services.rs` | capped DNS answers, and addresses that have gone to another fleet |
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
@@ -29,6 +30,7 @@ mod all_modes;
 mod forming;
 mod harness;
 mod hints;
+mod mixed_storage;
 mod name_services;
 mod observer;
 mod older_clusters;

@@ -307,7 +307,8 @@ pub(crate) struct AgentArgs {
     /// Take the vote of a voter that is silent for this long
     ///
     /// The leader's setting applies, and replaces both default times. A voter that is only slow, or whose disk hangs, has the longer
-    /// time [default: 30s; if a learner can take the vote, about 3s, or more with --profile wan]
+    /// time. With only --founder or --join, so has every voter, unless both it and the learner have data directories
+    /// [default: 30s; if a learner can take the vote, about 3s, or more with --profile wan]
     #[arg(
         long,
         value_parser = parse_duration,

@@ -1,4 +1,5 @@
-//! [`Outages`]: tells a member with a flapping link from one that has gone to sleep. Pure: `now` is a parameter.
+//! [`Outages`]: tells a member with a flapping link from one that has gone to sleep, and from one that is back for good.
+//! Pure: `now` is a parameter.
 //!
 //! The record outlasts terms and gaps in the leader's observation, because the faults that make members flap cause those, too.
 
@@ -11,14 +12,19 @@ const FLAPPING_OUTAGES: u32 = 2;
 /// A member is steady again after this time without a brief outage.
 const STEADY_AFTER: Duration = Duration::from_secs(10 * 60);
 
-/// The brief outages of one member that were long enough to cost a vote.
+/// The outages of one member.
 #[derive(Default)]
 pub(super) struct Outages {
     /// When the present outage began.
     began: Option<Moment>,
+    /// The brief outages that were long enough to cost a vote.
     count: u32,
     /// When the last brief outage ended.
     last_end: Option<Moment>,
+    /// Since when the member was reachable at every look.
+    reachable_since: Option<Moment>,
+    /// How often it has replaced a healthy voter, since it last was reachable throughout [`STEADY_AFTER`].
+    votes_taken_back: u32,
 }
 
 impl Outages {
@@ -36,6 +42,24 @@ impl Outages {
             self.count = self.count.saturating_add(1);
             self.last_end = Some(now);
         }
+
+        if silence >= policy.reachable_within {
+            self.reachable_since = None;
+        } else if now.since(*self.reachable_since.get_or_insert(now)) >= STEADY_AFTER {
+            self.votes_taken_back = 0;
+        }
+    }
+
+    pub(super) fn note_vote_taken_back(&mut self) {
+        self.votes_taken_back = self.votes_taken_back.saturating_add(1);
+    }
+
+    /// Whether the member has answered for long enough to replace a healthy voter. The leader knows nothing of the time before
+    /// `observed_since`.
+    pub(super) fn is_proven(&self, policy: &MembershipPolicy, now: Moment, observed_since: Moment) -> bool {
+        // A member that fails once a minute would lose a vote and take it back for ever (rule L11). So the time doubles with each vote.
+        let needed = policy.dead_after.saturating_mul(2_u32.saturating_pow(self.votes_taken_back));
+        self.reachable_since.is_some_and(|since| now.since(since.max(observed_since)) >= needed)
     }
 
     pub(super) fn is_flapping(&self) -> bool {
@@ -47,6 +71,30 @@ impl Outages {
 mod tests {
     use super::*;
     use crate::agent::tests::planner::POLICY;
+
+    /// Lets the member miss its answers for a moment, and returns after how many seconds of answers it is proven.
+    fn seconds_until_proven(outages: &mut Outages, now: &mut Moment) -> u64 {
+        outages.note(&POLICY, *now, *now - POLICY.reachable_within);
+        let back = *now;
+        loop {
+            outages.note(&POLICY, *now, *now);
+            if outages.is_proven(&POLICY, *now, Moment::ZERO) {
+                return now.since(back).as_secs();
+            }
+            *now = *now + Duration::from_secs(1);
+        }
+    }
+
+    #[test]
+    fn each_vote_that_a_member_takes_back_doubles_its_next_wait_until_it_is_steady() {
+        let mut outages = Outages::default();
+        let mut now = Moment::ZERO + STEADY_AFTER;
+        for seconds in [30, 60, 120, 240, 480, 600, 60] {
+            assert_eq!(seconds_until_proven(&mut outages, &mut now), seconds);
+            assert!(!outages.is_proven(&POLICY, now, now - POLICY.dead_after / 2), "the leader had a gap");
+            outages.note_vote_taken_back();
+        }
+    }
 
     #[test]
     fn only_repeated_brief_outages_make_a_member_flap_and_only_for_a_while() {

@@ -177,10 +177,14 @@ impl MembershipManager {
                     );
                 }
             }
+            let is_proven = lock(&self.outages)
+                .get(node)
+                .is_some_and(|outages| outages.is_proven(&self.policy, now, first_seen));
             members.insert(
                 *node,
                 MemberView {
                     is_voter: *is_voter,
+                    kind: self.kind_of(*node, member),
                     may_vote: !member.learner_only && !stopping.contains(node),
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
@@ -188,6 +192,7 @@ impl MembershipManager {
                     last_heard,
                     answers: self.consensus.peer_delay(*node).is_some(),
                     is_flapping: lock(&self.outages).get(node).is_some_and(Outages::is_flapping),
+                    is_proven,
                     is_replaced: find_newer(&|other| {
                         other.addr == member.addr && other.agent == member.agent
                     })

@@ -1,0 +1,150 @@
+//! The planner on clusters that have both data directories and members in memory.
+
+use super::*;
+
+const THREE_VOTERS: MembershipPolicy = MembershipPolicy { voters_max: 3, ..POLICY };
+const FIXED_LIST: MembershipPolicy = MembershipPolicy { has_fixed_list: true, ..THREE_VOTERS };
+
+/// Gives each member a kind. `m`: in memory, `f`: a founder in memory, `d`: on a disk, `D`: on a disk, and proven.
+fn with_kinds(mut members: BTreeMap<NodeId, MemberView>, kinds: &str) -> BTreeMap<NodeId, MemberView> {
+    for (member, letter) in members.values_mut().zip(kinds.chars()) {
+        member.is_proven = letter != 'd';
+        member.kind = match letter {
+            'm' => MemberKind::InMemory,
+            'f' => MemberKind::FounderInMemory,
+            _ => MemberKind::OnDisk,
+        };
+    }
+    members
+}
+
+/// `expected` has the learner that gets a vote, and the voter that loses it.
+#[track_caller]
+fn assert_swap(
+    members: &BTreeMap<NodeId, MemberView>,
+    policy: &MembershipPolicy,
+    expected: Option<(u64, u64)>,
+) {
+    let expected = expected.map(|(learner, voter)| (nodes(&[learner]), nodes(&[voter])));
+    assert_eq!(votes(next_change_of(members, policy)), expected, "{members:#?}");
+}
+
+#[test]
+fn fixed_list_replaces_a_silent_voter_early_only_between_disks() {
+    for (kinds, early) in
+        [("dddd", Some((4, 3))), ("dddm", None), ("ddmd", None), ("fffm", None), ("fffD", None)]
+    {
+        let mut silent = with_kinds(members("vvso"), kinds);
+        assert_swap(&silent, &FIXED_LIST, early);
+        assert_swap(&silent, &THREE_VOTERS, Some((4, 3)));
+        assert_swap(&with_kinds(members("vvVo"), kinds), &FIXED_LIST, Some((4, 3)));
+
+        silent.get_mut(&node(3)).unwrap().successor = Some(node(4));
+        assert_swap(&silent, &FIXED_LIST, Some((4, 3)));
+    }
+}
+
+#[test]
+fn namesake_in_memory_gets_no_early_vote_because_another_learner_has_a_disk() {
+    let mut members = with_kinds(members("vvsoo"), "ddddm");
+    members.get_mut(&node(3)).unwrap().namesake = Some(node(5));
+    assert_swap(&members, &FIXED_LIST, None);
+}
+
+#[test]
+fn disk_comes_after_successors_and_steady_learners_and_before_the_smaller_id() {
+    let equals = with_kinds(members("vvVoo"), "dddmd");
+    assert_swap(&equals, &THREE_VOTERS, Some((5, 3)));
+
+    let mut flapping = equals.clone();
+    flapping.get_mut(&node(5)).unwrap().is_flapping = true;
+    assert_swap(&flapping, &THREE_VOTERS, Some((4, 3)));
+
+    let mut succeeded = equals;
+    succeeded.get_mut(&node(3)).unwrap().successor = Some(node(4));
+    assert_swap(&succeeded, &THREE_VOTERS, Some((4, 3)));
+
+    let growing = with_kinds(members("voooo"), "dmmdd");
+    assert_eq!(next_change_of(&growing, &POLICY).unwrap().promote, nodes(&[4, 5]));
+}
+
+#[test]
+fn shrinking_takes_votes_from_memory_first_and_from_founders_in_memory_last() {
+    for (kinds, demoted) in [("dddmd", 4), ("dffdf", 4), ("ddmfd", 3)] {
+        let members = with_kinds(members("vvvvv"), kinds);
+        let policy = MembershipPolicy { voters_max: 4, ..POLICY };
+        let cluster = ClusterView { policy: &policy, now: NOW, leader: node(1), members: &members };
+        assert_eq!(cluster.next_change().unwrap().demote, nodes(&[demoted]), "{kinds}");
+        assert_eq!(cluster.stop_with_data(node(2), 3).unwrap().demote, nodes(&[2, demoted]), "{kinds}");
+    }
+}
+
+#[test]
+fn proven_disk_takes_a_vote_back_only_on_the_way_to_a_majority() {
+    for (drawn, kinds, expected) in [
+        ("vvvo", "dmmD", Some((4, 2))),
+        ("vvqo", "dmmD", Some((4, 3))),
+        ("vvvo", "dmmd", None),
+        ("vvvO", "dmmD", None),
+        ("vvvo", "dmmm", None),
+        ("vqqo", "dmmD", None),
+        // The disks have a majority, or can reach none.
+        ("vvvo", "ddmD", None),
+        ("vvvo", "mmmD", None),
+        ("vvvoo", "mmmDd", None),
+        ("vvvoo", "mmmDD", Some((4, 2))),
+        // Founders keep their votes, and the leader gives its own only if it must.
+        ("vvvo", "dffD", None),
+        ("vvvoo", "ffmDD", None),
+        ("vvvo", "dfmD", Some((4, 3))),
+        ("vvvo", "mfdD", Some((4, 1))),
+        ("vo", "mD", Some((2, 1))),
+        ("vo", "fD", None),
+    ] {
+        for policy in [THREE_VOTERS, FIXED_LIST] {
+            assert_swap(&with_kinds(members(drawn), kinds), &policy, expected);
+        }
+    }
+
+    let mut unwilling = with_kinds(members("vvvo"), "dmmD");
+    unwilling.get_mut(&node(4)).unwrap().may_vote = false;
+    assert_swap(&unwilling, &THREE_VOTERS, None);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 50_000 } else { 3_000 }, ..ProptestConfig::default() })]
+
+    #[test]
+    fn voters_stop_changing_and_a_healthy_voter_is_replaced_only_for_a_majority_on_disks(
+        members in clusters(),
+        kinds in "(m|m|f|d|D|D){10}",
+        voters_max in 1..8usize,
+        has_fixed_list: bool,
+    ) {
+        let policy = MembershipPolicy { voters_max, has_fixed_list, ..POLICY };
+        let mut members = with_kinds(members, &kinds);
+        let mut leader = node(1);
+        members.get_mut(&leader).unwrap().last_heard = NOW;
+        let mut reasons = Vec::new();
+
+        while let Some(change) = (ClusterView { policy: &policy, now: NOW, leader, members: &members }).next_change() {
+            if change.reason == ChangeReason::RestoreDiskMajority {
+                prop_assert!(change.demote.iter().all(|voter| members[voter].kind == MemberKind::InMemory));
+            }
+            if change.demote.contains(&leader) {
+                leader = *change.promote.first().unwrap();
+            }
+            apply(&mut members, &change);
+            let new = voters(&members);
+            prop_assert!(count_reachable(&members, &new) > new.len() / 2);
+            reasons.push(change.reason);
+            prop_assert!(reasons.len() < 30, "the planner does not converge");
+        }
+
+        if reasons.last() == Some(&ChangeReason::RestoreDiskMajority) {
+            let voters = voters(&members);
+            let on_disks = voters.iter().filter(|voter| members[voter].kind == MemberKind::OnDisk).count();
+            prop_assert_eq!(on_disks, voters.len() / 2 + 1);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Clusters with both data directories and agents in memory keep most votes on the disks, so they survive a power cut.
+
+use std::{ops::Range, time::Duration};
+
+use leasehold::{ClusterId, MemberRole, chaos::NemesisOp};
+
+use super::{
+    harness::{Fleet, Setup, Storage, TTL_MAX},
+    hints::create,
+};
+use crate::{
+    S,
+    seeds::{run_seeds, seeds},
+};
+
+const DEAD_AFTER: Duration = Duration::from_secs(30);
+
+fn tell_with_lists(story: impl AsyncFn(&Fleet) + Sync) {
+    run_seeds(seeds(1, 20), |seed| Setup { seed, storage: Storage::Disks, bug: None }.run(&story));
+}
+
+fn tell_with_hints(story: impl AsyncFn(&Fleet) + Sync) {
+    run_seeds(seeds(1, 20), |seed| Setup { seed, storage: Storage::Disks, bug: None }.run_with_hints(&story));
+}
+
+/// One letter for each agent: `m` in memory, and `d` with a data directory. All have the default times.
+fn configure(fleet: &Fleet, drawn: &str, voters: usize) {
+    for (agent, letter) in drawn.chars().enumerate() {
+        fleet.configure(agent, move |builder| {
+            builder.ttl_max(TTL_MAX).default_dead_after().forget_after(300 * S).voters_max(voters)
+        });
+        if letter == 'm' {
+            fleet.keep_in_memory(agent);
+        }
+    }
+}
+
+async fn start_with_founders(fleet: &Fleet, agents: Range<usize>, founders: Range<usize>) -> ClusterId {
+    agents.clone().for_each(|agent| fleet.set_founders(agent, founders.clone()));
+    add(fleet, agents).await
+}
+
+/// Starts agents, and leaves the leader time to promote them.
+async fn add(fleet: &Fleet, agents: Range<usize>) -> ClusterId {
+    fleet.start(agents);
+    let cluster = fleet.settled().await;
+    fleet.sleep(4 * S).await;
+    cluster
+}
+
+async fn assert_voters_stay(fleet: &Fleet, witness: usize, span: Duration) {
+    let voters = fleet.voters(witness);
+    for _ in 0..span.as_secs() {
+        fleet.sleep(S).await;
+        assert_eq!(fleet.voters(witness), voters);
+    }
+}
+
+async fn assert_survives_power_cut(fleet: &Fleet, cluster: ClusterId) {
+    // The last change of voters must have finished.
+    fleet.sleep(2 * S).await;
+    let agents = fleet.running();
+    agents.iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(*agent)));
+    fleet.start(agents);
+    assert_eq!(fleet.settled().await, cluster);
+}
+
+#[test]
+fn founder_keeps_its_vote_in_a_short_restart_and_takes_it_back_after_a_long_one() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "dddmmm", 5);
+        let cluster = start_with_founders(fleet, 0..6, 0..3).await;
+        let founder = fleet.pick(&[0, 1, 2]);
+
+        fleet.apply(NemesisOp::Crash(founder));
+        assert_voters_stay(fleet, 5, DEAD_AFTER - 2 * S).await;
+        fleet.until(10 * S, "the dead founder loses its vote", || !fleet.voters(5).contains(&founder)).await;
+
+        fleet.start([founder]);
+        assert_voters_stay(fleet, 5, DEAD_AFTER - S).await;
+        fleet.until(10 * S, "the vote returns", || fleet.voters(5).contains(&founder)).await;
+        fleet.assert_nothing_lost().await;
+        assert_survives_power_cut(fleet, cluster).await;
+    });
+}
+
+#[test]
+#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+fn disks_that_join_a_fleet_in_memory_get_a_majority_of_the_votes() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "mmmdd", 3);
+        let cluster = add(fleet, 0..3).await;
+        add(fleet, 3..5).await;
+
+        fleet.until(DEAD_AFTER + 5 * S, "both disks vote", || fleet.voters(0).ends_with(&[3, 4])).await;
+        fleet.assert_nothing_lost().await;
+        assert_survives_power_cut(fleet, cluster).await;
+    });
+}
+
+#[test]
+fn leader_in_memory_gives_the_only_vote_to_a_disk() {
+    tell_with_hints(async |fleet| {
+        configure(fleet, "md", 5);
+        let cluster = create(fleet, 1).await;
+        add(fleet, 1..2).await;
+        assert_eq!(fleet.voters(1), [0]);
+
+        let leads = || fleet.agent(1).unwrap().status().role == MemberRole::Leader;
+        fleet.until(DEAD_AFTER + 5 * S, "the disk leads", leads).await;
+        assert_eq!(fleet.voters(1), [1]);
+        fleet.assert_nothing_lost().await;
+        assert_survives_power_cut(fleet, cluster).await;
+    });
+}
+
+#[test]
+fn founders_in_memory_keep_their_votes_also_as_new_members() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "mmmddd", 5);
+        start_with_founders(fleet, 0..6, 0..3).await;
+
+        // Afterwards the plan of the bootstrap has none of them, and an agent that has joined may lead.
+        for founder in 0..3 {
+            add(fleet, founder..founder + 1).await;
+        }
+        assert!(fleet.voters(5).starts_with(&[0, 1, 2]));
+        assert_voters_stay(fleet, 5, DEAD_AFTER + 10 * S).await;
+    });
+}
+
+#[test]
+#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+fn voters_stop_changing_although_a_disk_fails_once_a_minute() {
+    tell_with_hints(async |fleet| {
+        configure(fleet, "ddmm", 3);
+        create(fleet, 3).await;
+        add(fleet, 3..4).await;
+
+        let mut has_vote_back = Vec::new();
+        for _ in 0..3 {
+            fleet.apply(NemesisOp::PowerLoss(1));
+            fleet.until(8 * S, "a learner has the vote", || fleet.voters(0) == [0, 2, 3]).await;
+            fleet.sleep(15 * S).await;
+            fleet.start([1]);
+            fleet.sleep(DEAD_AFTER + 15 * S).await;
+            has_vote_back.push(fleet.voters(0).contains(&1));
+        }
+        assert_eq!(has_vote_back, [true, false, false]);
+    });
+}

@@ -1,12 +1,16 @@
 //! [`Node`]: an agent as one member of one cluster. It owns the parts, runs their tasks, and ends them in the right order: when
 //! it fails, leaves or shuts down. `startup/build.rs` creates the parts. None of them knows the node.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use super::{
     belonging::protocol::Loss,
     belonging_driver::Driver,
     context::NodeContext,
+    earlier_guards::EarlierGuards,
     events::history::HistoryLog,
     fleet::{older_leases, ttl_limit::TtlLimit},
     handover,
@@ -48,6 +52,7 @@ pub(crate) struct Node {
     manager: Arc<MembershipManager>,
     registration: Registration,
     driver: Arc<Driver>,
+    earlier_guards: OnceLock<EarlierGuards>,
 }
 
 /// Reports the end of the shutdown when it is dropped. So callers don't wait forever if the runtime ends before the
@@ -79,6 +84,7 @@ impl Node {
             manager,
             registration,
             driver,
+            earlier_guards: OnceLock::new(),
         })
     }
 
@@ -106,7 +112,10 @@ impl Node {
         &self.router
     }
 
-    #[cfg(any(feature = "http", feature = "test-support"))]
+    pub(super) fn earlier_guards(&self) -> &OnceLock<EarlierGuards> {
+        &self.earlier_guards
+    }
+
     pub(super) fn lessor(&self) -> &Lessor {
         &self.lessor
     }

@@ -101,6 +101,7 @@ struct Deadline {
     has_token: bool,
     /// A waiter whose process has ended.
     is_dead_waiter: bool,
+    is_renewed: bool,
     state: DeadlineState,
 }
 
@@ -207,6 +208,12 @@ impl LeaderExpiry {
         self.deadlines.get(id).map(|deadline| self.moment(deadline.at))
     }
 
+    /// The same, unless the lease id was renewed in this term.
+    pub(crate) fn first_deadline(&self, id: &LeaseId) -> Option<Moment> {
+        let deadline = self.deadlines.get(id)?;
+        if deadline.is_renewed { None } else { Some(self.moment(deadline.at)) }
+    }
+
     /// The time until the first lease expires, if it is not renewed. Looks only at the first deadlines, because many waiters
     /// and lock delays can come before that lease.
     #[cfg(feature = "http")]
@@ -247,6 +254,7 @@ impl LeaderExpiry {
             token: token.map_or(0, Token::get),
             has_token: token.is_some(),
             is_dead_waiter: false,
+            is_renewed: false,
             state: DeadlineState::Renewable,
         };
         self.deadlines.insert(id, deadline);
@@ -278,7 +286,8 @@ impl LeaderExpiry {
         else {
             return false;
         };
-        self.reschedule(*id, deadline, self.stored(from, deadline.span()).max(deadline.at));
+        let at = self.stored(from, deadline.span()).max(deadline.at);
+        self.reschedule(*id, Deadline { is_renewed: true, ..deadline }, at);
         true
     }
 

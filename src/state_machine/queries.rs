@@ -161,6 +161,11 @@ impl LeaseTable {
         leases.chain(waiters).filter(move |(owner, id)| *owner == node && !id.is_guard()).map(|(_, id)| id)
     }
 
+    /// The [guards](LeaseId::is_guard) that a node has acquired. It reads the whole table.
+    pub(crate) fn guards_of(&self, node: NodeId) -> impl Iterator<Item = &LeaseRecord> + '_ {
+        self.all_leases().filter(move |lease| lease.owner.node == node && lease.lease_id.is_guard())
+    }
+
     /// The number of names that the leases and waiters of an agent have.
     pub(crate) fn count_of_agent(&self, agent: &AgentName) -> usize {
         self.usage.count_of_agent(agent)

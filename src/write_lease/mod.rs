@@ -131,7 +131,8 @@ mod sealed {
 /// ```
 #[async_trait]
 pub trait WriteLeaseProvider: Send + Sync {
-    /// Acquires the lease, without waiting for another writer.
+    /// Acquires the lease, without waiting for another writer. In a cluster of one member, [`RaftLease`] may wait up to 30 s for a
+    /// guard from before its agent's restart.
     ///
     /// # Errors
     /// If another writer holds the lease, or the provider can't tell.

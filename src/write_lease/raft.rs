@@ -15,6 +15,7 @@ use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
 use crate::{
     agent::Agent,
     client::Client,
+    error::AcquireError,
     lease::{ClusterHandle, Error, Lease, LeaseRequest, Result},
     runtime::{
         BoxFuture,
@@ -66,6 +67,10 @@ trait FindLease: Deref<Target = ClusterHandle> + Send + Sync {
         name: &'a Name,
         id: LeaseId,
     ) -> BoxFuture<'a, Result<Option<(Token, Duration)>>>;
+
+    /// Waits out the lease with this token, if it is a guard that would otherwise outlast every start of this process. Returns
+    /// whether it is.
+    fn wait_out(&self, token: Token) -> BoxFuture<'_, bool>;
 }
 
 impl FindLease for Agent {
@@ -83,6 +88,10 @@ impl FindLease for Agent {
             Ok(found.map(|(_, holder)| (holder.token, holder.ttl)))
         })
     }
+
+    fn wait_out(&self, token: Token) -> BoxFuture<'_, bool> {
+        Box::pin(self.wait_out_earlier_guard(token))
+    }
 }
 
 impl FindLease for Client {
@@ -99,16 +108,24 @@ impl FindLease for Client {
             async move { Ok(self.holder_with_id(name, id).await?.map(|holder| (holder.token, holder.ttl))) },
         )
     }
+
+    fn wait_out(&self, _: Token) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// The write lease on one name, granted by the cluster of an [`Agent`] or a [`Client`].
 ///
-/// - [`acquire`](WriteLeaseProvider::acquire) fails if another writer holds the name; it doesn't wait.
+/// - [`acquire`](WriteLeaseProvider::acquire) fails if another writer holds the name; it doesn't wait, with one exception below.
 /// - [`heartbeat`](WriteLeaseProvider::heartbeat) renews the lease. There is no renewal in the background, and after
 ///   the expiry a heartbeat fails.
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
 /// - A guard outlives its agent or client, and any other one can send its heartbeats. So a writer that restarts without its guard
 ///   is refused for up to one ttl, and should try again. With [`Access`](crate::Access), it gets the lease at once.
+///
+/// **The exception:** a cluster of one member counts each ttl again from its start, so a writer that exits when it is refused would
+/// never get the lease. There, `acquire` waits out a guard that the same agent has acquired before its restart, if the guard's ttl is at
+/// most 30 s. The wait ends one ttl after the agent's start, or with [`AcquireError::Held`] as soon as anybody renews the guard.
 ///
 /// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::Access) sends the heartbeats for you.
 ///
@@ -145,9 +162,9 @@ impl RaftLease {
     /// The write lease on this name. The first argument is an [`Agent`] or a [`Client`], which this value keeps running.
     ///
     /// # Errors
-    /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
+    /// [`AcquireError::Name`] if the name is invalid.
     pub fn new(agent: &(impl AgentOrClient + ?Sized), name: &str) -> Result<Self> {
-        let name = Name::new(name).map_err(crate::AcquireError::Name)?;
+        let name = Name::new(name).map_err(AcquireError::Name)?;
         let (metadata, granted, adopted) = Default::default();
         Ok(Self { participant: agent.participant(), name, ttl: None, metadata, granted, adopted })
     }
@@ -207,6 +224,17 @@ impl RaftLease {
         }
     }
 
+    async fn acquire_for_guard(&self) -> Result<Lease, AcquireError> {
+        let attempt = || self.request().for_guard().try_acquire();
+        let result = attempt().await;
+        if let Err(AcquireError::Held { holder, .. }) = &result
+            && self.participant.0.wait_out(holder.token).await
+        {
+            return attempt().await;
+        }
+        result
+    }
+
     fn cluster(&self) -> &ClusterHandle {
         &self.participant.0
     }
@@ -223,7 +251,7 @@ impl RaftLease {
 #[async_trait]
 impl WriteLeaseProvider for RaftLease {
     async fn acquire(&self) -> Result<LeaseGuard> {
-        let lease = self.request().for_guard().try_acquire().await?;
+        let lease = self.acquire_for_guard().await?;
         if let Err(error) = self.cluster().record_heartbeat(lease.token()) {
             // If that fails too, the lease expires.
             let _ = lease.release_boxed().await;

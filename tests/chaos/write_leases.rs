@@ -1,13 +1,15 @@
-//! `Access` and its providers run on the simulated clock.
+//! `Access` and its providers run on the simulated clock, and a restarted writer gets past its old guard.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
+use futures_util::future::join;
 use leasehold::{
-    Access, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _,
+    Access, AcquireError, Error, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease,
+    WriteLeaseProvider as _,
     chaos::{NemesisOp, Sim},
 };
 
-use crate::S;
+use crate::{MS, S};
 
 /// A guard stays valid through heartbeats. When its process is paused, it ends before the next writer gets one.
 fn pause_a_writer(provider: impl Fn(&leasehold::Agent) -> WriteLease) {
@@ -50,4 +52,99 @@ async fn each_run_has_its_own_local_leases() {
     };
     assert_eq!(token(), token());
     lease.heartbeat(&outside).await.unwrap();
+}
+
+async fn orders(sim: &Sim, ttl: Duration) -> RaftLease {
+    RaftLease::new(&sim.ready(0).await, "orders").unwrap().ttl(ttl)
+}
+
+/// Agent 0 acquires a guard, loses its power, and starts again.
+async fn restart_with_guard(sim: &Sim, ttl: Duration) -> LeaseGuard {
+    let lease = orders(sim, ttl).await;
+    let guard = sim.spawn_on(0, async move { lease.acquire().await.unwrap() }).await.unwrap();
+    sim.nemesis(NemesisOp::PowerLoss(0));
+    sim.nemesis(NemesisOp::Restart(0));
+    guard
+}
+
+async fn time_until_held(sim: &Sim, lease: &RaftLease) -> Duration {
+    let began = sim.now();
+    let refused = lease.acquire().await;
+    assert!(matches!(refused, Err(Error::Acquire(AcquireError::Held { .. }))), "{refused:?}");
+    sim.now() - began
+}
+
+async fn orders_of_client(sim: &Sim) -> RaftLease {
+    RaftLease::new(&sim.client(1, "writer").connect().await.unwrap(), "orders").unwrap()
+}
+
+#[test]
+fn only_member_waits_out_its_guard_from_before_the_restart_and_no_later_one() {
+    let script = async |sim: Sim| {
+        let old = restart_with_guard(&sim, 30 * S).await;
+        let lease = orders(&sim, 10 * S).await;
+        let started = sim.now();
+
+        sim.sleep(12 * S).await;
+        let _guard = lease.acquire().await.unwrap();
+        let waited = sim.now() - started;
+        assert!(29 * S < waited && waited < 31 * S, "{waited:?}");
+        assert!(lease.heartbeat(&old).await.is_err());
+
+        assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}
+
+#[test]
+fn wait_for_an_earlier_guard_ends_when_anybody_renews_it() {
+    let script = async |sim: Sim| {
+        let guard = restart_with_guard(&sim, 20 * S).await;
+        let lease = orders(&sim, 20 * S).await;
+        let other_process = orders_of_client(&sim).await;
+
+        let heartbeat = async {
+            sim.sleep(5 * S).await;
+            other_process.heartbeat(&guard).await.unwrap();
+        };
+        let (waited, ()) = join(time_until_held(&sim, &lease), heartbeat).await;
+        assert!(5 * S <= waited && waited < 6 * S, "{waited:?}");
+
+        assert!(time_until_held(&sim, &lease).await < S);
+        other_process.heartbeat(&guard).await.unwrap();
+    };
+    Sim::builder().agents(1).spares(1).run(script).unwrap();
+}
+
+#[test]
+fn wait_for_an_earlier_guard_ends_when_a_second_member_joins() {
+    let script = async |sim: Sim| {
+        let _guard = restart_with_guard(&sim, 20 * S).await;
+        let lease = orders(&sim, 20 * S).await;
+        sim.nemesis(NemesisOp::Join { agent: 1, learner_only: true });
+        assert!(time_until_held(&sim, &lease).await < 10 * S);
+    };
+    Sim::builder().agents(1).spares(1).run(script).unwrap();
+}
+
+#[test]
+fn earlier_guard_refuses_at_once_with_a_long_ttl_or_other_members() {
+    for (agents, ttl) in [(1, 30 * S + MS), (3, 20 * S)] {
+        let script = async |sim: Sim| {
+            let _guard = restart_with_guard(&sim, ttl).await;
+            assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
+        };
+        Sim::builder().agents(agents).run(script).unwrap();
+    }
+}
+
+#[test]
+fn earlier_guard_of_a_client_refuses_the_only_member_at_once() {
+    let script = async |sim: Sim| {
+        let other_process = orders_of_client(&sim).await.ttl(20 * S);
+        let _guard = other_process.acquire().await.unwrap();
+        sim.nemesis(NemesisOp::Restart(0));
+        assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
+    };
+    Sim::builder().agents(1).spares(1).run(script).unwrap();
 }

@@ -85,6 +85,17 @@ impl Deadlines {
         Ok(leases.iter().map(|id| Some(expiry.deadline(id)?.since(now))).collect())
     }
 
+    /// The time until a lease expires that nobody has renewed in this term. `None` after a renewal, after the end of the lease, and
+    /// if this node doesn't lead this term.
+    pub(crate) fn time_to_first_deadline(&self, term: u64, lease: &LeaseId) -> Option<Duration> {
+        let state = lock(&self.state);
+        let expiry = state.expiry.as_ref()?;
+        if expiry.term() != term {
+            return None;
+        }
+        Some(expiry.first_deadline(lease)?.since(self.clock.now()))
+    }
+
     /// Waits until an entry of the pending term was applied. Then call [`update_leadership`](super::Lessor::update_leadership)
     /// again. Cancel-safe.
     pub(crate) async fn wait_for_pending_term(&self) {

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
     agent::{
-        belonging::protocol::Event, belonging_driver::Data, membership::registration::RegistrationError,
-        node::Node,
+        belonging::protocol::Event, belonging_driver::Data, earlier_guards::EarlierGuards,
+        membership::registration::RegistrationError, node::Node,
     },
     error::StartError,
     rpc::{Call, RequestError},
@@ -32,6 +32,11 @@ pub(super) async fn run(
         Either::Second(Either::Second(loss)) => return Err(StartFailure::GivenUp(loss)),
     }
     startup.tasks.spawn(node.clone().keep_registered());
+    if startup.identity_store.is_some()
+        && let Err(error) = EarlierGuards::record(node).await
+    {
+        tracing::warn!(%error, "a guard of this agent's last process refuses writers until the end of its ttl");
+    }
     if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {
         injected!(LastStartNotExpired => return Ok(()));
         injected!(LateExpiryOfLastStart => startup.tasks.spawn(crate::agent::simulated::expire_leases_late(node.clone())));

@@ -6,6 +6,7 @@ mod file_locks;
 #[cfg(target_os = "linux")]
 mod guards;
 mod messages;
+mod restarted_writer;
 mod stopped;
 mod streams;
 mod unused_values;

@@ -1,5 +1,6 @@
 //! `status`: how safe a cluster is, its agents, and what is wrong with them.
 
+mod silent_aliases;
 mod summary;
 mod survey;
 mod wait;
@@ -30,7 +31,9 @@ pub(crate) const HELP: &str = "\
 The summary begins with whether the cluster grants, and how many more failures
 it survives. Lines with `!` say what is wrong, and what to do. The summary warns
 if the cluster survives fewer failures than --expect or --voters-min implies,
-and shows the time left of a bootstrap wait; neither changes the exit code.
+or if the answering agents show that it has data directories, but would not
+survive a power cut. It also shows the time left of a bootstrap wait. None of
+these changes the exit code.
 Without a quorum, it names the voters that must return, as far as the answering
 agents know; those agents may only be cut off.
 

@@ -1,6 +1,6 @@
 //! `status` says how safe the cluster is, and `status --wait` waits until it is.
 
-use std::fs;
+use std::{fs, net::SocketAddrV4};
 
 use serde_json::{Value, json};
 
@@ -55,7 +55,9 @@ fn fleet_with_fewer_voters_than_expected_gets_a_warning_and_is_not_ready() {
     });
 
     let _third = start(2, &[]);
-    assert_prints(&status(&WAIT[1..]), 0, "3 of 3 voters");
+    let complete = status(&WAIT[1..]);
+    assert_prints(&complete, 0, "3 of 3 voters");
+    assert!(!complete.stdout.contains("power cut"), "{complete:?}");
 }
 
 #[test]
@@ -159,4 +161,52 @@ fn agent_that_is_joining_is_not_called_cut_off() {
     });
     assert_prints(&status, 0, &format!("! new at {advertise} is joining the cluster"));
     assert!(!status.stdout.contains("network") && !status.stdout.contains("GENERATION"), "{status:?}");
+}
+
+#[test]
+fn data_directory_without_a_majority_of_the_votes_gets_a_warning_and_is_ready() {
+    let addresses = free_addresses::<3>();
+    let founder = &addresses[0];
+    let dir = tempfile::tempdir().unwrap();
+    let start = |n: usize, flags: &[&str]| {
+        let args = ["agent", "--name", ["a", "b", "c"][n], "--ttl-max", "2s", "--listen", &addresses[n]];
+        Process::spawn(leasehold(&args).args(["--founder", founder]).args(flags).current_dir(&dir))
+    };
+    let status =
+        |args: &[&str]| Process::spawn(leasehold(args).args(["--connect", &addresses.join(",")])).wait();
+    let [_a, _b, c] = [start(0, &["--data-dir", "a"]), start(1, &[]), start(2, &[])];
+    wait_for("three voters", || status(&WAIT).stdout.contains("3 of 3 voters").then_some(()));
+
+    let warning = "\n! the cluster would not survive a power cut: it has 2 of 3 votes in memory";
+    assert_prints(&status(&WAIT), 0, warning);
+    assert_prints(&status(&["status"]), 0, warning);
+
+    c.kill();
+    let _c = start(2, &["--data-dir", "c"]);
+    let mended = status(&WAIT);
+    assert!(mended.code == 0 && !mended.stdout.contains("power cut"), "{mended:?}");
+}
+
+#[test]
+fn dead_agent_has_one_row_although_it_is_given_by_its_host_name() {
+    let mut cluster = Cluster::start(LONG_TTL);
+    let [stranger] = free_addresses();
+    // These loopback addresses have no names, but the system's resolver also takes a number. The program can't see that it is loopback.
+    let name = |address: &String| {
+        let socket: SocketAddrV4 = address.parse().unwrap();
+        format!("{:#x}:{}", socket.ip().to_bits(), socket.port())
+    };
+    let names = Vec::from_iter(cluster.addresses().iter().chain([&stranger]).map(name)).join(",");
+    cluster.kill(2);
+
+    let output = wait_for("a leader", || {
+        let output = cluster.output(&["status", "--json", "--danger-plaintext", "--connect", &names]);
+        (output.code == 0).then_some(output)
+    });
+    let rows = json_lines(&output.stdout);
+    let silent = rows.iter().filter(|row| row["reachable"] == false);
+    let mut members: Vec<_> = silent.map(|row| row["member"]["agent"].as_str()).collect();
+    members.sort_unstable();
+    assert_eq!(members, [None, Some("agent-2")], "{output:?}");
+    assert_eq!(rows.len(), 4, "{output:?}");
 }

@@ -74,7 +74,35 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
             "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their data, stop the agents of the older cluster"
         )
     });
-    health.grants_in.map(describe_wait).into_iter().chain(too_few).chain(second).collect()
+    let power_cut = describe_votes_in_memory(survey);
+    health.grants_in.map(describe_wait).into_iter().chain(too_few).chain(power_cut).chain(second).collect()
+}
+
+/// Warns if a power cut would leave data directories without a majority of the votes. Only an agent that answers tells its storage.
+fn describe_votes_in_memory(survey: &Survey) -> Option<String> {
+    let is_durable = |member: &MemberStatus| {
+        let answer = statuses(&survey.results).find(|(_, status)| status.node == member.node);
+        answer.map(|(_, status)| status.durable)
+    };
+
+    // A cluster without any data directory is not meant to survive.
+    if !survey.members().any(|member| is_durable(member) == Some(true)) {
+        return None;
+    }
+
+    let voters = || survey.members().filter(|member| member.voter);
+    let in_memory = voters().filter(|voter| is_durable(voter) == Some(false));
+    let names: Vec<&str> = in_memory.map(|voter| voter.agent.as_str()).collect();
+    if 2 * names.len() < voters().count() {
+        return None;
+    }
+
+    Some(format!(
+        "the cluster would not survive a power cut: it has {} of {} in memory ({}); if this lasts, add agents with --data-dir (founders keep their votes, so they need it themselves)",
+        names.len(),
+        counted(voters().count(), "vote"),
+        escape(&names.join(", "))
+    ))
 }
 
 /// For agents without a majority. During a change, both the old and the new voters are listed as voters.

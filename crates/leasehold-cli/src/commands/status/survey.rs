@@ -11,6 +11,7 @@ use leasehold::{
     members::{ClusterHealth, Slowdown},
 };
 
+use super::silent_aliases;
 use crate::{
     connect::{Connector, NotConnected},
     error::CliError,
@@ -110,11 +111,13 @@ impl Survey {
             client,
             remaining().max(HEALTH_TIME_MIN),
             ask_for_health(client, &latest, &results),
-        )
-        .await
-        .flatten();
+        );
+        let (health, aliases) =
+            join(health, silent_aliases::find(&results, &latest.members, remaining())).await;
+        results.retain(|(address, result)| result.is_ok() || !aliases.contains(address));
         remove_aliases(&mut results, &mut asked);
-        let mut survey = Self { results, asked, latest: Some(latest), health, failure: None };
+        let mut survey =
+            Self { results, asked, latest: Some(latest), health: health.flatten(), failure: None };
         survey.discount_missing_voters();
         Ok(survey)
     }

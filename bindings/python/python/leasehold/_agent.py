@@ -134,7 +134,7 @@ class Agent(Cluster):
     - `voters_min`: with data directories, so many voters stay when agents stop or die. Any majority of them can restart
       the cluster, and fewer grant nothing.
     - `dead_after`: after how many seconds a silent voter loses its vote. The default is 30, or about 3 if a learner can
-      take the vote.
+      take the vote. With only `founders` or `join`, the shorter time needs data directories on both.
     - `forget_after`: after how many seconds a silent learner is removed. The default is 300.
     - `danger_fixed_membership`: fixes the membership to the founders. No agent joins, and no dead voter is replaced.
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.

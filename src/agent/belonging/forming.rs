@@ -58,7 +58,7 @@ use crate::{
     raft::Member,
     rpc::Introduction,
     runtime::injected_bug::injected,
-    types::{ClusterId, NodeId, map_of},
+    types::{ClusterId, NodeId, map_of, user},
 };
 
 /// A cluster forms by itself when no host has been added for this long. That gives each agent several answers.
@@ -398,7 +398,7 @@ impl Newcomer<'_> {
                 "it has the address {address}, which only its own machine can reach; give it AgentBuilder::advertise"
             ))
         } else if everybody.any(|other| other.member.agent == *name && other.node != agent.node) {
-            Some(format!("another agent has its name {name}, too; give each one its own"))
+            Some(format!("another agent has its name {}, too; give each one its own", user(name)))
         } else {
             let difference = timing_difference(&own.timing, &agent.timing)?;
             Some(format!(

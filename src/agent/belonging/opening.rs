@@ -22,7 +22,7 @@ use super::{
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
 };
-use crate::{error::StartError, runtime::injected_bug::injected};
+use crate::{error::StartError, runtime::injected_bug::injected, types::user};
 
 /// A data directory goes on after this time, also if new hints keep coming.
 const SETTLING_MAX: Duration = Duration::from_secs(30);
@@ -385,8 +385,10 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
             round.useless_hints.clone(),
         ));
     }
-    let others =
-        round.agents.iter().map(|(host, agent)| (host.clone(), format!("it is {}", agent.member.agent)));
+    let others = round
+        .agents
+        .iter()
+        .map(|(host, agent)| (host.clone(), format!("it is {}", user(&agent.member.agent))));
     let mut failures = round.listing.failures.clone();
     failures.extend(others.chain(round.silent.clone()));
     Some(Wait::new(

@@ -24,7 +24,7 @@ use crate::{
     },
     runtime::{self, clock, watch},
     transport::{Caller, LocalIdentity, Role, Transport},
-    types::{ClusterId, NodeId, Token},
+    types::{ClusterId, NodeId, Token, user},
 };
 
 /// The shortest time that an agent has for its answer.
@@ -141,7 +141,8 @@ impl Meetings {
         if let (Role::Member, Some(cluster)) = (caller.role, cluster)
             && caller.agent != *self.settings.name
         {
-            let description = format!("{}, a member of cluster {cluster}, calls from there", caller.agent);
+            let description =
+                format!("{}, a member of cluster {cluster}, calls from there", user(&caller.agent));
             let now = self.settings.clock.now();
             self.settings.belonging().contacts().note_call(now, &caller.remote, description);
         }

@@ -14,7 +14,7 @@ use crate::{
     lease::slow_link_allowance,
     runtime::{self, clock},
     transport::{CallError, ConnectionClass, Method, Payload, Peer, Transport},
-    types::Token,
+    types::{Token, user},
 };
 
 /// Asks an agent for its [`ClockReport`], also while it starts. Release 0.1.2 and older ones refuse it, so it needs no format version.
@@ -63,8 +63,10 @@ impl Comparison {
         let (seconds, side) =
             (self.difference.as_secs_f64(), if self.is_ahead { "ahead of" } else { "behind" });
         tracing::warn!(
-            "the wall clock of {other} is {seconds:.0} s {side} that of {own}; leases are safe, but the tokens of a new cluster and the \
-             periods of jobs depend on it; synchronize the clocks, for example with NTP"
+            "the wall clock of {} is {seconds:.0} s {side} that of {}; leases are safe, but the tokens of a new cluster and the \
+             periods of jobs depend on it; synchronize the clocks, for example with NTP",
+            user(other),
+            user(own)
         );
     }
 }

@@ -47,7 +47,7 @@ use crate::{
     types::{
         NodeId,
         limits::{MEMBERS_MAX, RECOVERY_INDEX_GAP},
-        map_of,
+        map_of, user,
     },
 };
 
@@ -386,7 +386,7 @@ impl MembershipManager {
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \
                  because other voters can't be reached; see `members`",
-                view.name(node)
+                user(view.name(node))
             )),
         }
     }
@@ -398,7 +398,7 @@ impl MembershipManager {
             if is_member && view.cluster_view(&manager).is_reachable(&node) {
                 return refused(format!(
                     "{} is reachable, and would join again; tell it to leave instead",
-                    view.name(node)
+                    user(view.name(node))
                 ));
             }
             manager.remove(&view, node).await
@@ -426,7 +426,7 @@ impl MembershipManager {
                 None => refused(format!(
                     "{} can't become a voter yet: it has not caught up or can't be reached, \
                      or a majority of the voters can't be reached",
-                    view.name(node)
+                    user(view.name(node))
                 )),
             }
         })

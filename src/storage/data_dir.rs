@@ -5,10 +5,11 @@
 //! lock            locked while an agent runs
 //! log/            log entries and votes (log_files.rs), and the state before them, in sled's files (sled_store.rs)
 //! snapshots/      the newest snapshot (snapshot_files.rs)
+//! seal            shows a restored backup; not synced (seal.rs)
 //! history         past events, for display; not synced (record_file.rs)
 //! ```
 //!
-//! Disaster recovery and migration replace all of it except the lock in one atomic step (atomic_replace.rs).
+//! Disaster recovery and migration replace identity, log and snapshots in one atomic step (atomic_replace.rs).
 //!
 //! A member that starts under its old id without its vote or its log is dangerous: it can help to elect a second
 //! leader, or lose an entry that a majority was counted to have. So an agent never starts empty under an old id:
@@ -32,6 +33,7 @@ use super::{
     error::StorageError,
     format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
+    seal::{self, SEAL},
 };
 use crate::{
     runtime::KeptLock,
@@ -63,6 +65,8 @@ struct DataDirState {
     identity_file: Option<IdentityFile>,
     /// Set when the identity file is read.
     last_start: LastStart,
+    /// Whether the directory has passed the check for old copies. A node draws its start number only after that.
+    is_checked: bool,
 }
 
 impl DataDir {
@@ -100,7 +104,12 @@ impl DataDir {
         let lock = DirectoryLock::take(lock, &lock_path).map_err(StorageError::io("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| StorageError::Locked { path: path.to_owned() })?;
         let (kept_lock, is_taken_over) = (Arc::downgrade(&lock.kept), lock.is_taken_over);
-        let state = DataDirState { lock: Some(lock), identity_file: None, last_start: LastStart::default() };
+        let state = DataDirState {
+            lock: Some(lock),
+            identity_file: None,
+            last_start: LastStart::default(),
+            is_checked: false,
+        };
         Ok(Self { path: path.to_owned(), kept_lock, is_taken_over, state: Mutex::new(state) })
     }
 
@@ -127,12 +136,12 @@ impl DataDir {
 
     /// The identity in this directory. `None` if it can't be read: opening the directory says why. Takes no lock.
     pub(crate) fn peek_identity(path: &Path) -> Option<StoredIdentity> {
-        read_identity_file(&path.join(IDENTITY)).ok().map(|(file, _)| file.identity)
+        read_identity_file(path).ok().map(|(file, _)| file.identity)
     }
 
     /// Checks that this program can read the identity.
     pub(crate) fn check_identity(&self) -> Result<(), StorageError> {
-        read_identity_file(&self.path.join(IDENTITY)).map(drop)
+        read_identity_file(&self.path).map(drop)
     }
 
     /// Reads the identity of a member that has a log. Creates nothing.
@@ -145,7 +154,7 @@ impl DataDir {
         if !durable_files::exists(&path)? {
             return Err(StorageError::missing(&path, "it says which member the directory belongs to"));
         }
-        let (file, last_start) = read_identity_file(&path)?;
+        let (file, last_start) = read_identity_file(&self.path)?;
         if !file.log_created {
             return Err(StorageError::missing(&self.log_dir(), "this member has never had a log"));
         }
@@ -170,15 +179,13 @@ impl DataDir {
         let mut state = self.lock_state();
         durable_files::remove_file_if_exists(&self.path.join(IDENTITY_TEMPORARY))?;
         let file = if durable_files::exists(&path)? {
-            let (file, last_start) = read_identity_file(&path)?;
+            let (file, last_start) = read_identity_file(&self.path)?;
             state.last_start = last_start;
             // The file may have been renamed just before a power loss. Make the rename durable before relying on it.
             durable_files::sync_dir(&self.path).map_err(StorageError::io("sync", &self.path))?;
             file
         } else {
-            let file = IdentityFile::new(StoredIdentity::new(new_node_id, agent));
-            self.write_identity_file(&file)?;
-            file
+            self.write_identity_file(IdentityFile::new(StoredIdentity::new(new_node_id, agent)))?
         };
         Ok(state.identity_file.insert(file).identity.clone())
     }
@@ -195,8 +202,7 @@ impl DataDir {
             return Ok(false);
         }
         let new = IdentityFile { version, ..old };
-        self.write_identity_file(&new)?;
-        state.identity_file = Some(new);
+        self.store_identity(&mut state, new)?;
         Ok(true)
     }
 
@@ -209,9 +215,8 @@ impl DataDir {
         let mut state = self.lock_state();
         // The lock of a copy says nothing about the process that used the original.
         let new = IdentityFile { boot: None, ..self.writable_identity(&state)? };
-        self.write_identity_file(&new)?;
-        state.identity_file = Some(new);
-        Ok(())
+        self.store_identity(&mut state, new)?;
+        durable_files::remove_file_if_exists(&self.path.join(SEAL))
     }
 
     /// Gives a directory without a cluster, a vote or a log entry to a new member. Blocks on the disk.
@@ -221,8 +226,7 @@ impl DataDir {
     pub(crate) fn replace_unused_identity(&self, identity: StoredIdentity) -> Result<(), StorageError> {
         let mut state = self.lock_state();
         let new = IdentityFile { identity, start_number: 0, boot: None, ..self.writable_identity(&state)? };
-        self.write_identity_file(&new)?;
-        state.identity_file = Some(new);
+        self.store_identity(&mut state, new)?;
         state.last_start = LastStart::default();
         Ok(())
     }
@@ -237,6 +241,11 @@ impl DataDir {
         new.load_or_create_identity(node, agent)?;
         drop(new);
         self.replace_content(&mut |_| Ok(()))
+    }
+
+    /// Renews the seal at a stop. `last_group` is the last group of the log, if that was closed without an error.
+    pub(super) fn seal_closed_log(&self, last_group: Option<u64>) {
+        self.seal_if_checked(&self.lock_state(), last_group);
     }
 
     /// Lets another process use the directory, unless the lock is [kept](KeptLock). The identity can't be saved after this.
@@ -287,9 +296,7 @@ impl DataDir {
         durable_files::create_dir(&self.snapshots_dir())?;
         durable_files::sync_dir(&self.path).map_err(StorageError::io("sync", &self.path))?;
         let new = IdentityFile { log_created: true, ..old };
-        self.write_identity_file(&new)?;
-        state.identity_file = Some(new);
-        Ok(())
+        self.store_identity(&mut state, new)
     }
 
     /// The directory in which new content is prepared for [`replace_content`](Self::replace_content). It is a data
@@ -342,13 +349,31 @@ impl DataDir {
         file.ok_or_else(|| self.write_error("the identity was not read before, or the directory is closed"))
     }
 
-    fn write_identity_file(&self, file: &IdentityFile) -> Result<(), StorageError> {
+    /// Replaces the identity, and the seal that belongs to it.
+    fn store_identity(&self, state: &mut DataDirState, new: IdentityFile) -> Result<(), StorageError> {
+        state.identity_file = Some(self.write_identity_file(new)?);
+        self.seal_if_checked(state, None);
+        Ok(())
+    }
+
+    /// A new seal would hide a restore that the check has yet to judge, or has refused.
+    fn seal_if_checked(&self, state: &DataDirState, last_group: Option<u64>) {
+        if state.is_checked
+            && let Ok(identity) = self.writable_identity(state)
+        {
+            seal::renew(&self.path, &identity, last_group);
+        }
+    }
+
+    /// Returns the content with the id of its new file.
+    fn write_identity_file(&self, mut content: IdentityFile) -> Result<IdentityFile, StorageError> {
         let write = |new: &mut File| {
-            let content = IdentityFile { file: FileId::of(new)?, ..file.clone() };
+            content.file = FileId::of(new)?;
             new.write_all(&content.encode())
         };
         durable_files::replace_file(&self.path, IDENTITY_TEMPORARY, IDENTITY, write)
-            .map_err(StorageError::io("write", &self.path.join(IDENTITY)))
+            .map_err(StorageError::io("write", &self.path.join(IDENTITY)))?;
+        Ok(content)
     }
 
     fn write_error(&self, reason: &'static str) -> StorageError {
@@ -373,9 +398,7 @@ impl IdentityStore for DataDir {
             });
         }
         let new = IdentityFile { identity: identity.clone(), ..old };
-        self.write_identity_file(&new)?;
-        state.identity_file = Some(new);
-        Ok(())
+        self.store_identity(&mut state, new)
     }
 
     fn last_start(&self) -> LastStart {
@@ -390,12 +413,15 @@ impl IdentityStore for DataDir {
     fn next_start_number(&self) -> Result<u64, StorageError> {
         let mut state = self.lock_state();
         let new = self.writable_identity(&state)?.next_start(boot_id());
-        self.write_identity_file(&new)?;
-        Ok(state.identity_file.insert(new).start_number)
+        let number = new.start_number;
+        state.is_checked = true;
+        self.store_identity(&mut state, new)?;
+        Ok(number)
     }
 }
 
-fn read_identity_file(path: &Path) -> Result<(IdentityFile, LastStart), StorageError> {
+fn read_identity_file(dir: &Path) -> Result<(IdentityFile, LastStart), StorageError> {
+    let path = &dir.join(IDENTITY);
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|mut file| {
         file.read_to_end(&mut bytes)?;
@@ -403,7 +429,11 @@ fn read_identity_file(path: &Path) -> Result<(IdentityFile, LastStart), StorageE
     });
     let found = read.map_err(StorageError::io("read", path))?;
     let content = IdentityFile::decode(path, &bytes)?;
-    let last_start = content.last_start(&found, boot_id().as_deref());
+
+    let mut last_start = content.last_start(&found, boot_id().as_deref());
+    if seal::is_broken(dir, &content) {
+        last_start = LastStart { is_copy: true, has_ended: false, ..last_start };
+    }
     Ok((content, last_start))
 }
 

@@ -13,7 +13,7 @@ use std::{
     fs::{File, Metadata},
     io,
     path::Path,
-    time::UNIX_EPOCH,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -60,7 +60,8 @@ impl StoredIdentity {
 pub(crate) struct LastStart {
     /// Each start has a larger number than the one before. 0 if there was none.
     pub(crate) number: u64,
-    /// Whether the directory was copied after it: its identity file is another file than the one that was written.
+    /// Whether the directory was copied or restored after it: its identity file is another file than the one that was
+    /// written, or its seal is broken.
     pub(crate) is_copy: bool,
     /// Whether this machine has not been rebooted since, and the directory is no copy. The directory's lock was free, so
     /// the process of that start has ended, or none of its leases is in use.
@@ -123,9 +124,12 @@ pub(crate) struct FileId {
 impl FileId {
     pub(super) fn of(file: &File) -> io::Result<Self> {
         let metadata = file.metadata()?;
-        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let created_ns = created.and_then(|time| u64::try_from(time.as_nanos()).ok());
+        let created_ns = creation_time(file)?.and_then(|time| u64::try_from(time.as_nanos()).ok());
         Ok(Self { created_ns, inode: inode(&metadata) })
+    }
+
+    pub(super) fn at(path: &Path) -> io::Result<Self> {
+        Self::of(&File::open(path)?)
     }
 
     /// Whether both are the same file.
@@ -141,6 +145,26 @@ impl FileId {
             _ => is_same_inode,
         }
     }
+}
+
+/// The time since 1970, if it is known. Asks the kernel, because std doesn't with musl. The inode alone would miss many copies:
+/// ext4 gives a new file the number of a deleted one.
+#[cfg(target_os = "linux")]
+fn creation_time(file: &File) -> io::Result<Option<Duration>> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+
+    // An old kernel lacks the call, and a sandbox may forbid it.
+    let Ok(found) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME) else { return Ok(None) };
+    if found.stx_mask & StatxFlags::BTIME.bits() == 0 {
+        return Ok(None);
+    }
+    let seconds = u64::try_from(found.stx_btime.tv_sec).ok();
+    Ok(seconds.map(|seconds| Duration::new(seconds, found.stx_btime.tv_nsec)))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn creation_time(file: &File) -> io::Result<Option<Duration>> {
+    Ok(file.metadata()?.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok()))
 }
 
 #[cfg(unix)]
@@ -218,6 +242,15 @@ mod tests {
         assert!(!has_ended(Some("one"), Some("other")));
         assert!(!has_ended(None, None));
         assert!(!has_ended(Some("one"), None) && !has_ended(None, Some("one")));
+    }
+
+    /// Older releases have stored the time from std.
+    #[test]
+    #[cfg(not(target_env = "musl"))]
+    fn time_of_creation_equals_that_of_std() {
+        let file = tempfile::tempfile().unwrap();
+        let created = creation_time(&file).unwrap().map(|time| std::time::UNIX_EPOCH + time);
+        assert_eq!(created, file.metadata().unwrap().created().ok());
     }
 
     #[test]

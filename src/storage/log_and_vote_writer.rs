@@ -145,10 +145,15 @@ impl WriterThread {
             writer.write_group(&before, &group)?;
             writer.log.write_acknowledged(writer.head.group)
         });
-        let Self { store, log, first_failure, data_dir, .. } = self;
+
+        let Self { store, log, head, first_failure, data_dir, .. } = self;
         let closed = [log.close(), store.close()].into_iter().collect::<io::Result<()>>();
         let outcome = closed.map_err(|error| first_failure.record(&error)).and(synced);
+
+        // After a failure, the last group may not be durable.
+        data_dir.seal_closed_log(if outcome.is_ok() { Some(head.group) } else { None });
         data_dir.unlock();
+
         if let Some(callback) = close_callback {
             callback(outcome);
         }

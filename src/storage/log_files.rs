@@ -40,7 +40,7 @@ use crate::{
 };
 
 const NAME_PREFIX: &str = "segment-";
-const ACKNOWLEDGED: &str = "acknowledged";
+pub(super) const ACKNOWLEDGED: &str = "acknowledged";
 /// A file grows by this part of its size at a time.
 const GROWTH_STEPS: usize = 32;
 const PAGE_BYTES: usize = 4096;
@@ -106,12 +106,7 @@ impl LogFiles {
         start: HeadRecord,
         settings: LogSettings,
     ) -> Result<(Self, LogState), StorageError> {
-        let acknowledged_path = dir.join(ACKNOWLEDGED);
-        if !durable_files::exists(&acknowledged_path)? {
-            return Err(StorageError::missing(&acknowledged_path, "it is a part of this member's log"));
-        }
-        let bytes = fs::read(&acknowledged_path).map_err(StorageError::io("read", &acknowledged_path))?;
-        let acknowledged_group = decode_acknowledged(&acknowledged_path, &bytes)?;
+        let acknowledged_group = read_acknowledged(dir)?;
 
         let (mut counting, mut spare) = (Vec::new(), Vec::new());
         for name in file_names(dir).map_err(StorageError::io("list", dir))? {
@@ -155,6 +150,7 @@ impl LogFiles {
             _ => None,
         };
         durable_files::sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        let acknowledged_path = dir.join(ACKNOWLEDGED);
         let acknowledged = open(&acknowledged_path)?;
         let mut log = Self { dir: dir.to_owned(), settings, files, spare, current, acknowledged };
         // The caller continues from this state.
@@ -266,6 +262,16 @@ fn file_names(dir: &Path) -> io::Result<Vec<u64>> {
     }
     names.sort_unstable();
     Ok(names)
+}
+
+/// The number in the file `acknowledged` of the log in `dir`.
+pub(super) fn read_acknowledged(dir: &Path) -> Result<u64, StorageError> {
+    let path = dir.join(ACKNOWLEDGED);
+    if !durable_files::exists(&path)? {
+        return Err(StorageError::missing(&path, "it is a part of this member's log"));
+    }
+    let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
+    decode_acknowledged(&path, &bytes)
 }
 
 /// Decodes the content of the file `acknowledged`. `path` is for the error.

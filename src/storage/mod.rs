@@ -23,6 +23,7 @@
 //! 4. `sled_store.rs` keeps the state at the start of the log, when old parts of it are purged.
 //! 5. `snapshot_files.rs` and `identity_file.rs` write whole files: sync, rename, sync the directory.
 //! 6. `data_dir.rs` lets one process at a time use the directory, and never starts empty under an old id.
+//!    `identity_file.rs` and `seal.rs` notice a copy and a restored backup.
 //! 7. `atomic_replace.rs` replaces everything at once, for disaster recovery, a migration and a new member.
 //!
 //! The log is read only once, on opening ([`RecoveredState`]). The caller keeps it in memory. Snapshots are read and
@@ -55,6 +56,7 @@ mod log_recovery;
 mod memory_journal;
 mod no_journal;
 mod record_file;
+mod seal;
 mod sled_store;
 mod snapshot_files;
 mod stored_snapshot;

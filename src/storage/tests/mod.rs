@@ -4,6 +4,7 @@ mod damaged_files;
 mod golden_files;
 mod journal_contract;
 mod performance;
+mod restores;
 mod torn_writes;
 
 use std::{

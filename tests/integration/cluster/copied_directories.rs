@@ -21,8 +21,9 @@ fn take_disk_snapshot(dir: &Path) -> PathBuf {
     snapshot
 }
 
-/// Puts these parts of a data directory back.
+/// Puts these parts of a data directory back. Removes the seal, which a snapshot of the disk would not break.
 fn restore(from: &Path, dir: &Path, parts: &[&str]) {
+    fs::remove_file(dir.join("seal")).unwrap();
     for part in parts {
         let _ = fs::remove_dir_all(dir.join(part));
         fs::rename(from.join(part), dir.join(part)).unwrap();

@@ -1,12 +1,13 @@
 //! `disaster-recovery`: never recovers by accident, works in scripts, and survives a crash.
 
-use std::{fs, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, free_addresses, leasehold, pause, wait_for,
+    Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, pause,
+    report_skipped, wait_for,
 };
 
 fn output(args: &[&str]) -> Output {
@@ -29,6 +30,51 @@ fn survey(dir: &str) -> Value {
     let output = output(&["disaster-recovery", "survey", "--data-dir", dir, "--json"]);
     assert_eq!(output.code, 0, "{output:?}");
     serde_json::from_str(&output.stdout).unwrap()
+}
+
+/// Runs a shell line in this directory.
+#[track_caller]
+fn shell(dir: &Path, line: &str) -> String {
+    let output = Process::spawn(command("sh").args(["-c", line]).current_dir(dir)).wait();
+    assert_eq!(output.code, 0, "{output:?}");
+    output.stdout
+}
+
+#[test]
+fn backup_that_is_restored_over_the_directory_is_refused() {
+    for (signal, restore) in [
+        (Signal::TERM, "cp -a backup/. a"),
+        (Signal::TERM, "rsync -a --checksum --delete --inplace backup/ a"),
+        (Signal::KILL, "rsync -a --checksum --delete backup/ a"),
+    ] {
+        if restore.starts_with("rsync") && command("rsync").arg("--version").output().is_err() {
+            return report_skipped("a restore with rsync", "it needs rsync");
+        }
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("a");
+        let dir = dir.to_str().unwrap();
+        let [address] = free_addresses();
+        let grant = || output(&["run", "x", "--connect", &address, "--", "true"]).assert(0, &[]);
+
+        // New times and permissions are no restore.
+        let agent = start_agent(dir, &address);
+        agent.signal(signal);
+        agent.wait();
+        shell(parent.path(), "chmod -R g+w a && find a -exec touch {} +");
+        let agent = start_agent(dir, &address);
+
+        grant();
+        agent.signal(Signal::STOP);
+        shell(parent.path(), "cp -a a backup");
+        agent.signal(Signal::CONT);
+        grant();
+        agent.signal(signal);
+        agent.wait();
+
+        shell(parent.path(), restore);
+        output(&["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", dir])
+            .assert(1, &["was copied"]);
+    }
 }
 
 #[test]

@@ -162,7 +162,8 @@ struct StoppedAgent {
     member: StoppedMember,
 }
 
-/// Reads the data directory of a stopped agent, and changes nothing.
+/// Reads the data directory of a stopped agent, and changes nothing. It only finishes or discards an interrupted recovery, as the
+/// agent would.
 ///
 /// Needs a tokio runtime. Cancel-safe.
 ///
@@ -231,7 +232,8 @@ fn accept_copy_boxed(path: PathBuf) -> BoxFuture<'static, Result<(), RecoverErro
 /// **Danger.** Makes the stopped agent of this data directory the only member of a new cluster, which continues the old
 /// one. Read the [module documentation](self) first: it describes the risks.
 ///
-/// After that, start the agent as before, and then the others, which join it.
+/// After that, start the agent as before, and then the others, which join it. If root calls this, the new files belong to the
+/// owner of the old ones.
 ///
 /// Needs a tokio runtime with time enabled. The directory is locked during the recovery. Dropping the future while it
 /// waits for old leases changes nothing. After the wait, the directory then has either its old or its new content.
@@ -304,7 +306,12 @@ async fn recover_in(
         let _ = run_blocking(&path, move || Ok(directory.remove_staging_dir()?)).await;
         return Err(error);
     }
-    let old_content = run_blocking(&path, move || Ok(directory.replace_content(&mut *before_step)?)).await?;
+
+    let replace = move || {
+        directory.give_new_content_to_owner()?;
+        Ok(directory.replace_content(&mut *before_step)?)
+    };
+    let old_content = run_blocking(&path, replace).await?;
     Ok(Recovered { cluster: next_cluster, tokens_above, address, old_content })
 }
 

@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `old_files.rs`, `old_log.rs` | read and verify the files of format 3 |
 //! | `raft_state.rs`, `lease_table.rs` | convert each stored value |
-//! | `owner.rs` | gives the new files to the user of the old ones |
 //! | `renames.md` | the changes to a user's programs, as part of the documentation of [`migrate`] |
 //!
 //! # Why each directory can be converted on its own
@@ -38,8 +37,6 @@
 mod lease_table;
 mod old_files;
 mod old_log;
-#[cfg(unix)]
-mod owner;
 mod raft_state;
 #[cfg(test)]
 mod tests;
@@ -152,9 +149,7 @@ fn prepare(directory: &DataDir) -> Result<(), StorageError> {
     drop(new);
 
     directory.keep_old_content_as(&unused_name(path)?)?;
-    #[cfg(unix)]
-    owner::copy_owner(&path.join(old_files::IDENTITY), &staging)?;
-    Ok(())
+    directory.give_new_content_to_owner()
 }
 
 /// Reads the new content as an agent does. That also checks the invariants of the table in the snapshot.

@@ -29,8 +29,9 @@ use super::{
     durable_files,
     error::StorageError,
     identity_file::IdentityFile,
+    owner::copy_owner,
 };
-use crate::types::ClusterId;
+use crate::{runtime, types::ClusterId};
 
 const STAGING: &str = "replacement.new";
 const COMMITTED: &str = "replacement";
@@ -53,7 +54,17 @@ pub(super) fn is_committed(data_dir: &Path) -> Result<bool, StorageError> {
 
 /// Removes new content that was not committed.
 pub(super) fn remove_staging_dir(data_dir: &Path) -> Result<(), StorageError> {
-    durable_files::remove_dir_if_exists(&staging_dir(data_dir))
+    let staging = staging_dir(data_dir);
+    match durable_files::remove_dir_if_exists(&staging) {
+        // An interrupted command of root has left it. The agent may rename it, but not empty it.
+        Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
+            let abandoned = data_dir.join(format!("abandoned-{:016x}", runtime::random_u64()));
+            durable_files::rename(&staging, &abandoned).map_err(StorageError::io("rename", &staging))?;
+            tracing::warn!(path = ?abandoned, "an interrupted command of another user has left files; delete them");
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Removes new content, whether it was committed or not. No part of the old content may have been moved yet.
@@ -139,7 +150,11 @@ pub(crate) fn move_into_place(
 ) -> Result<(), StorageError> {
     // The commit may have been just before a power loss. Make the rename durable before relying on it.
     durable_files::sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
+
+    // If root is interrupted from here on, the agent finishes the replacement. It can't write to an empty directory that root has left.
+    let _ = fs::remove_dir(old_content);
     durable_files::create_dir(old_content)?;
+    copy_owner(committed, old_content).map_err(StorageError::io("change the owner of", old_content))?;
 
     let mut move_part = |from: PathBuf, to: PathBuf| {
         before_step("rename").map_err(StorageError::io("rename", &from))?;

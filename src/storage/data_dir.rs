@@ -33,6 +33,7 @@ use super::{
     error::StorageError,
     format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
+    owner::copy_owner,
     seal::{self, SEAL},
 };
 use crate::{
@@ -97,10 +98,17 @@ impl DataDir {
         {
             return Err(StorageError::NotADataDir { path: path.to_owned(), found: found.join(", ") });
         }
+
         let lock_path = path.join(LOCK);
+        let has_lock_file = durable_files::exists(&lock_path)?;
         let lock = crate::runtime::file_system::lock_file_options()
             .open(&lock_path)
             .map_err(StorageError::io("open", &lock_path))?;
+        // A backup may lack the file, and root may be the first to open it.
+        if has_identity && !has_lock_file {
+            let _ = copy_owner(&path.join(IDENTITY), &lock_path);
+        }
+
         let lock = DirectoryLock::take(lock, &lock_path).map_err(StorageError::io("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| StorageError::Locked { path: path.to_owned() })?;
         let (kept_lock, is_taken_over) = (Arc::downgrade(&lock.kept), lock.is_taken_over);
@@ -215,7 +223,8 @@ impl DataDir {
         let mut state = self.lock_state();
         // The lock of a copy says nothing about the process that used the original.
         let new = IdentityFile { boot: None, ..self.writable_identity(&state)? };
-        self.store_identity(&mut state, new)?;
+        let keep_owner = |new: &Path| copy_owner(&self.path.join(IDENTITY), new);
+        state.identity_file = Some(self.write_identity_file_with(new, keep_owner)?);
         durable_files::remove_file_if_exists(&self.path.join(SEAL))
     }
 
@@ -305,6 +314,13 @@ impl DataDir {
         atomic_replace::staging_dir(&self.path)
     }
 
+    /// Gives everything in [`staging_dir`](Self::staging_dir) to the user of the agent.
+    pub(crate) fn give_new_content_to_owner(&self) -> Result<(), StorageError> {
+        let staging = self.staging_dir();
+        copy_owner(&self.path.join(IDENTITY), &staging)
+            .map_err(StorageError::io("change the owner of", &staging))
+    }
+
     /// Removes new content that was not put in place.
     pub(crate) fn remove_staging_dir(&self) -> Result<(), StorageError> {
         atomic_replace::remove_staging_dir(&self.path)
@@ -366,8 +382,18 @@ impl DataDir {
     }
 
     /// Returns the content with the id of its new file.
-    fn write_identity_file(&self, mut content: IdentityFile) -> Result<IdentityFile, StorageError> {
+    fn write_identity_file(&self, content: IdentityFile) -> Result<IdentityFile, StorageError> {
+        self.write_identity_file_with(content, |_| Ok(()))
+    }
+
+    /// `prepare` gets the new file before it replaces the old one.
+    fn write_identity_file_with(
+        &self,
+        mut content: IdentityFile,
+        prepare: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<IdentityFile, StorageError> {
         let write = |new: &mut File| {
+            prepare(&self.path.join(IDENTITY_TEMPORARY))?;
             content.file = FileId::of(new)?;
             new.write_all(&content.encode())
         };

@@ -1,6 +1,6 @@
 //! The journal on disk. It queues writes for the writer thread (`log_and_vote_writer.rs`).
 
-use std::{io, sync::Arc, thread};
+use std::{env, fs, io, path::Path, sync::Arc, thread};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use super::{
     log_and_vote_writer::{PendingCommitted, QueuedWrite, WriterMessage, WriterThread},
     log_files::{LogFiles, LogSettings},
     log_format,
-    sled_store::SledStore,
+    sled_store::{self, SledStore},
     snapshot_files::SnapshotFiles,
 };
 use crate::{runtime, types::limits::STORAGE_QUEUE_MAX};
@@ -101,15 +101,40 @@ fn result_callback() -> (WriteCallback, oneshot::Receiver<io::Result<()>>) {
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
-/// Reads the whole journal of a directory whose identity was loaded, and closes it again. The directory stays locked.
+/// Reads the whole journal of a directory whose identity was loaded, and changes none of its files. The directory stays locked.
 /// Blocks on the disk.
 ///
 /// # Errors
 /// As [`DiskJournal::open`].
 pub(crate) fn read_journal(data_dir: &DataDir) -> Result<RecoveredState, StorageError> {
-    let OpenFiles { store, log, state, .. } = OpenFiles::open(data_dir, LogSettings::default())?;
-    store.close().and(log.close()).map_err(StorageError::io("close", &data_dir.log_dir()))?;
-    Ok(state)
+    // A container may have no room for temporary files but the data directory.
+    let log_dir = data_dir.log_dir();
+    let start = match read_start(&log_dir, &env::temp_dir()) {
+        Err(StorageError::Io { .. }) => read_start(&log_dir, data_dir.path())?,
+        start => start?,
+    };
+
+    let log = LogFiles::read(&log_dir, start)?;
+    let snapshots = SnapshotFiles::find(data_dir.snapshots_dir(), log.head.snapshot_number)?;
+    recovered_state(log, &snapshots)
+}
+
+/// Reads the state at the start of the log, from a copy that exists in `parent` for a moment.
+fn read_start(log_dir: &Path, parent: &Path) -> Result<HeadRecord, StorageError> {
+    let scratch = parent.join(format!("leasehold-{:016x}", runtime::random_u64()));
+    let builder = &mut fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
+    builder.create(&scratch).map_err(StorageError::io("create the directory", &scratch))?;
+
+    let start = sled_store::read_head_from_copy(log_dir, &scratch);
+    let _ = fs::remove_dir_all(&scratch);
+    start
+}
+
+fn recovered_state(log: LogState, snapshots: &SnapshotFiles) -> Result<RecoveredState, StorageError> {
+    let HeadRecord { vote, committed, purged, .. } = log.head;
+    Ok(RecoveredState { vote, committed, purged, entries: log.entries.into(), snapshot: snapshots.newest()? })
 }
 
 /// Creates the journal of a new directory with this content, and closes it. `snapshot` is the description and the content
@@ -163,15 +188,10 @@ impl OpenFiles {
         let log_dir = data_dir.log_dir();
         let store = SledStore::open(&log_dir, settings.sled_segment_bytes)?;
         let recover = || {
-            let (log, LogState { head, entries }) = LogFiles::open(&log_dir, store.read_head()?, settings)?;
+            let (log, content) = LogFiles::open(&log_dir, store.read_head()?, settings)?;
+            let head = content.head.clone();
             let snapshots = SnapshotFiles::open(data_dir.snapshots_dir(), head.snapshot_number)?;
-            let state = RecoveredState {
-                vote: head.vote.clone(),
-                committed: head.committed.clone(),
-                purged: head.purged.clone(),
-                entries: entries.into(),
-                snapshot: snapshots.newest()?,
-            };
+            let state = recovered_state(content, &snapshots)?;
             Ok((log, head, snapshots, state))
         };
         match recover() {

@@ -93,22 +93,21 @@ struct CurrentFile {
     size: usize,
 }
 
-impl LogFiles {
-    /// Creates an empty log. The caller syncs the directory. The first write creates the first file.
-    pub(super) fn create(dir: &Path) -> Result<(), StorageError> {
-        let path = dir.join(ACKNOWLEDGED);
-        fs::write(&path, encode_acknowledged(0)).map_err(StorageError::io("write", &path))
-    }
+/// The files of a log, and what is in them.
+struct FoundLog {
+    /// The numbers of the files that count, oldest first.
+    names: Vec<u64>,
+    contents: Vec<LogFileContent>,
+    spare: Vec<u64>,
+    recovered: RecoveredLog,
+}
 
-    /// Reads the log, whose first file begins with the state `start`. All that it returns is durable.
-    pub(super) fn open(
-        dir: &Path,
-        start: HeadRecord,
-        settings: LogSettings,
-    ) -> Result<(Self, LogState), StorageError> {
+impl FoundLog {
+    fn read(dir: &Path, start: HeadRecord) -> Result<Self, StorageError> {
         let acknowledged_group = read_acknowledged(dir)?;
 
-        let (mut counting, mut spare) = (Vec::new(), Vec::new());
+        let mut counting = Vec::new();
+        let mut spare = Vec::new();
         for name in file_names(dir).map_err(StorageError::io("list", dir))? {
             let path = file_path(dir, name);
             let failed = || StorageError::io("read", &path);
@@ -124,11 +123,30 @@ impl LogFiles {
                 _ => spare.push(name),
             }
         }
+
         sort_by_key(&mut counting, |(_, content)| content.header.first_group);
         let (names, contents): (Vec<_>, Vec<_>) = counting.into_iter().unzip();
-        let RecoveredLog { state, before_files, last_group } =
-            log_recovery::recover_log(start, &contents, acknowledged_group)
-                .map_err(|detail| StorageError::corrupted(dir, detail))?;
+        let recovered = log_recovery::recover_log(start, &contents, acknowledged_group)
+            .map_err(|detail| StorageError::corrupted(dir, detail))?;
+        Ok(Self { names, contents, spare, recovered })
+    }
+}
+
+impl LogFiles {
+    /// Creates an empty log. The caller syncs the directory. The first write creates the first file.
+    pub(super) fn create(dir: &Path) -> Result<(), StorageError> {
+        let path = dir.join(ACKNOWLEDGED);
+        fs::write(&path, encode_acknowledged(0)).map_err(StorageError::io("write", &path))
+    }
+
+    /// Reads the log, whose first file begins with the state `start`. All that it returns is durable.
+    pub(super) fn open(
+        dir: &Path,
+        start: HeadRecord,
+        settings: LogSettings,
+    ) -> Result<(Self, LogState), StorageError> {
+        let FoundLog { names, contents, spare, recovered } = FoundLog::read(dir, start)?;
+        let RecoveredLog { state, before_files, last_group } = recovered;
 
         let files = names.iter().zip(before_files).map(|(name, before)| LogFile { name: *name, before });
         let files: VecDeque<_> = files.collect();
@@ -156,6 +174,11 @@ impl LogFiles {
         // The caller continues from this state.
         log.write_acknowledged(state.head.group).map_err(StorageError::io("write", &acknowledged_path))?;
         Ok((log, state))
+    }
+
+    /// Reads the log as [`open`](Self::open) does, and writes nothing.
+    pub(super) fn read(dir: &Path, start: HeadRecord) -> Result<LogState, StorageError> {
+        Ok(FoundLog::read(dir, start)?.recovered.state)
     }
 
     /// Writes the next group of encoded changes. `before` is the state without them. The group is durable when this

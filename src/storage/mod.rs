@@ -55,6 +55,7 @@ mod log_recovery;
 #[path = "tests/memory_journal.rs"]
 mod memory_journal;
 mod no_journal;
+mod owner;
 mod record_file;
 mod seal;
 mod sled_store;

@@ -81,11 +81,7 @@ impl SledStore {
         let found = catch_panic(|| self.db.get(HEAD_KEY)).map_err(|error| {
             StorageError::corrupted(&db_path, format!("its head record can't be read ({error})"))
         })?;
-        let bytes = found.ok_or_else(|| StorageError::corrupted(&db_path, "its head record is missing"))?;
-        HeadRecord::decode(&bytes).map_err(|error| match error {
-            CodecError::Version { found } => StorageError::format_version(&db_path, found),
-            other => StorageError::corrupted(&db_path, other.to_string()),
-        })
+        decode_head(&db_path, found.as_deref())
     }
 
     /// Replaces the head record, durably.
@@ -107,6 +103,20 @@ impl SledStore {
     }
 }
 
+fn decode_head(db_path: &Path, found: Option<&[u8]>) -> Result<HeadRecord, StorageError> {
+    let bytes = found.ok_or_else(|| StorageError::corrupted(db_path, "its head record is missing"))?;
+    HeadRecord::decode(bytes).map_err(|error| match error {
+        CodecError::Version { found } => StorageError::format_version(db_path, found),
+        other => StorageError::corrupted(db_path, other.to_string()),
+    })
+}
+
+/// Reads the head record of the database in `dir`, and changes nothing there. The caller removes what this leaves in `scratch`.
+pub(super) fn read_head_from_copy(dir: &Path, scratch: &Path) -> Result<HeadRecord, StorageError> {
+    let found = read_copy(dir, &scratch.join(COPY), |db| db.get(HEAD_KEY))?;
+    decode_head(&dir.join(DB), found.as_deref())
+}
+
 /// The keys and values of a tree, in the order of the keys.
 pub(crate) type TreeContent = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -117,6 +127,22 @@ pub(crate) fn read_trees<const N: usize>(
     copy: &Path,
     names: [&str; N],
 ) -> Result<[TreeContent; N], StorageError> {
+    read_copy(dir, copy, |db| {
+        let mut trees = names.map(|_| TreeContent::new());
+        for (name, content) in names.iter().zip(&mut trees) {
+            for pair in &db.open_tree(name)? {
+                content.push(pair.map(|(key, value)| (key.to_vec(), value.to_vec()))?);
+            }
+        }
+        Ok(trees)
+    })
+}
+
+fn read_copy<T>(
+    dir: &Path,
+    copy: &Path,
+    read: impl FnOnce(&sled::Db) -> sled::Result<T>,
+) -> Result<T, StorageError> {
     check_files_exist(dir)?;
     let copy_files = || {
         fs::create_dir(copy)?;
@@ -129,23 +155,15 @@ pub(crate) fn read_trees<const N: usize>(
     copy_files().map_err(StorageError::io("copy the log in", dir))?;
     let db_path = dir.join(DB);
     let db = catch_panic(|| config(copy, SLED_SEGMENT_BYTES).open()).map_err(open_error(&db_path))?;
-    let trees = catch_panic(|| {
-        let mut trees = names.map(|_| TreeContent::new());
-        for (name, content) in names.iter().zip(&mut trees) {
-            for pair in &db.open_tree(name)? {
-                content.push(pair.map(|(key, value)| (key.to_vec(), value.to_vec()))?);
-            }
-        }
-        Ok(trees)
-    });
+    let found = catch_panic(|| read(&db));
     let closed = catch_panic(|| {
         drop(db);
         Ok(())
     });
-    let trees = trees.map_err(open_error(&db_path))?;
+    let found = found.map_err(open_error(&db_path))?;
     closed.map_err(StorageError::io("close the copy of the log in", dir))?;
     wait_until_closed(&copy.join(DB))?;
-    Ok(trees)
+    Ok(found)
 }
 
 /// sled would create missing files.

@@ -38,7 +38,17 @@ impl SnapshotFiles {
     pub(super) fn open(dir: PathBuf, acknowledged: u64) -> Result<Self, StorageError> {
         durable_files::create_dir(&dir)?;
         durable_files::remove_file_if_exists(&dir.join(TEMPORARY_NAME))?;
-        let newest = snapshot_numbers(&dir)?.into_iter().max().unwrap_or(0);
+        let snapshots = Self::find(dir, acknowledged)?;
+        // An earlier process may have ended before the name of the newest one was durable.
+        durable_files::sync_dir(&snapshots.dir).map_err(StorageError::io("sync", &snapshots.dir))?;
+        snapshots.remove_older()?;
+        Ok(snapshots)
+    }
+
+    /// As [`open`](Self::open), but writes nothing.
+    pub(super) fn find(dir: PathBuf, acknowledged: u64) -> Result<Self, StorageError> {
+        let numbers = if durable_files::exists(&dir)? { snapshot_numbers(&dir)? } else { Vec::new() };
+        let newest = numbers.into_iter().max().unwrap_or(0);
         let snapshots = Self { dir, newest };
         if newest < acknowledged {
             return Err(StorageError::missing(
@@ -46,9 +56,6 @@ impl SnapshotFiles {
                 "it contained the effect of the purged log entries",
             ));
         }
-        // An earlier process may have ended before the name of the newest one was durable.
-        durable_files::sync_dir(&snapshots.dir).map_err(StorageError::io("sync", &snapshots.dir))?;
-        snapshots.remove_older()?;
         Ok(snapshots)
     }
 

@@ -1,6 +1,6 @@
 //! `disaster-recovery`: never recovers by accident, works in scripts, and survives a crash.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, os::unix::process::CommandExt as _, path::Path, time::Duration};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -75,6 +75,61 @@ fn backup_that_is_restored_over_the_directory_is_refused() {
         output(&["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", dir])
             .assert(1, &["was copied"]);
     }
+}
+
+#[test]
+fn survey_changes_no_file() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("a");
+    let dir = dir.to_str().unwrap();
+    let [address] = free_addresses();
+    start_agent(dir, &address).kill();
+    let list = || shell(parent.path(), "find a -mindepth 1 -printf '%p %i %s %C@\\n' | sort");
+
+    let before = list();
+    for temporary in [parent.path(), &parent.path().join("missing")] {
+        let mut survey = leasehold(&["disaster-recovery", "survey", "--data-dir", dir]);
+        Process::spawn(survey.env("TMPDIR", temporary)).wait().assert(0, &[]);
+        assert_eq!(list(), before);
+        assert_eq!(shell(parent.path(), "ls"), "a\n");
+    }
+}
+
+#[test]
+fn agent_starts_after_root_has_worked_on_its_directory() {
+    const USER: u32 = 54_321;
+    if command("true").uid(USER).status().is_err() {
+        return report_skipped("a recovery by root", "it needs root");
+    }
+    let parent = tempfile::tempdir().unwrap();
+    let as_root = |line: &str| shell(parent.path(), &format!("umask 077 && {line}"));
+    let program = parent.path().join("leasehold");
+    as_root(&format!(
+        "install {:?} . && chmod 755 . && install -d -o {USER} a",
+        env!("CARGO_BIN_EXE_leasehold")
+    ));
+
+    let [address] = free_addresses();
+    let start_and_stop = || {
+        let mut agent = command(&program);
+        agent.args(["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", "a"]);
+        let agent = Process::spawn(agent.args(NO_EARLIER_CLUSTER).current_dir(&parent).uid(USER).gid(USER));
+        wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
+        stop(agent);
+    };
+    start_and_stop();
+
+    let cluster = &survey(parent.path().join("a").to_str().unwrap())["cluster"];
+    for subcommand in ["survey", "accept-copy", &format!("recover --holders-gone --yes --cluster {cluster}")]
+    {
+        as_root(&format!("rm a/lock && ./leasehold disaster-recovery {subcommand} --data-dir a"));
+        assert_eq!(as_root("find a -user root"), "", "{subcommand}");
+        start_and_stop();
+    }
+
+    // A recovery that was killed early leaves this.
+    as_root("mkdir -p a/replacement.new/log");
+    start_and_stop();
 }
 
 #[test]

@@ -47,6 +47,9 @@
 //! ended. This check needs a lock on the home directory, or on the parent of any other directory, so don't delete that parent.
 //! The check can miss the command of a `leasehold run` that was just killed, and on macOS a process can lose the lock.
 //!
+//! A cleaner of old files, as many systems have for `/var/tmp`, deletes only a cluster that was not used for that long: the agent
+//! renews the times of all its files.
+//!
 //! # Sandboxes
 //!
 //! A sandbox can share the directory and have a network of its own, as with bubblewrap or systemd's `PrivateNetwork`. There is still

@@ -79,6 +79,8 @@ pub use self::error::StorageError;
 pub(crate) use self::identity_file::{FileId, IdentityFile};
 #[cfg(any(test, feature = "chaos", feature = "test-support"))]
 pub(crate) use self::journal_state::JournalState;
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+pub(crate) use self::sled_store::restore_log_settings;
 pub(crate) use self::{
     atomic_replace::move_into_place,
     checksum::verify_checksum,

@@ -166,6 +166,26 @@ fn read_copy<T>(
     Ok(found)
 }
 
+/// Writes `log/conf` again, if this data directory has lost it. Blocks on the disk.
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+pub(crate) fn restore_log_settings(data_dir: &Path) -> Result<(), StorageError> {
+    let dir = &data_dir.join(super::data_dir::LOG);
+    if durable_files::exists(&dir.join(CONF))? || !durable_files::exists(&dir.join(DB))? {
+        return Ok(());
+    }
+    let _locked = super::DataDir::open_existing(data_dir)?;
+
+    // The file contains only constants, so that of a new database will do.
+    let new = dir.join(COPY);
+    durable_files::remove_dir_if_exists(&new)?;
+    SledStore::create(&new, SLED_SEGMENT_BYTES)?;
+
+    let copy = |file: &mut File| durable_files::copy_content(&new.join(CONF), file);
+    durable_files::replace_file(dir, "conf.new", CONF, copy)
+        .map_err(StorageError::io("write", &dir.join(CONF)))?;
+    durable_files::remove_dir_if_exists(&new)
+}
+
 /// sled would create missing files.
 fn check_files_exist(dir: &Path) -> Result<(), StorageError> {
     for path in [dir.join(DB), dir.join(CONF)] {

@@ -149,3 +149,61 @@ async fn wrong_names_directories_and_programs_are_errors() {
     fs::write(dir.path().join("file"), "").unwrap();
     assert!(matches!(connect(&dir.path().join("file"), "a").await, Err(LocalError::Directory { .. })));
 }
+
+/// Runs `find` on the files of the cluster.
+fn find(dir: &Path, arguments: &str) -> String {
+    let mut find = std::process::Command::new("find");
+    let output =
+        find.arg(dir.join("local")).args(["-type", "f"]).args(arguments.split(' ')).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn token_of_one_start(dir: &Path) -> u64 {
+    let client = connect(dir, "a").await.unwrap();
+    let token = client.acquire("a").await.unwrap().token();
+    client.close().await;
+    token.get()
+}
+
+/// On macOS, the test would also change the times of creation.
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn cluster_in_use_has_no_old_files() {
+    let dir = tempfile::tempdir().unwrap();
+    token_of_one_start(dir.path()).await;
+    let foreign = dir.path().join("local/notes");
+    fs::write(&foreign, "").unwrap();
+    let age_all_files = || find(dir.path(), "-exec touch -c -t 200101010000 {} +");
+    let old_files = || find(dir.path(), "-mtime +30");
+    let only_foreign = format!("{}\n", foreign.display());
+
+    age_all_files();
+    let client = connect(dir.path(), "a").await.unwrap();
+    assert_eq!(old_files(), only_foreign, "after the start");
+
+    age_all_files();
+    let begin = Instant::now();
+    while old_files() != only_foreign {
+        assert!(begin.elapsed() < Duration::from_secs(60), "while it runs: {}", old_files());
+        client.acquire("a").await.unwrap().release().await.unwrap();
+    }
+
+    age_all_files();
+    client.close().await;
+    assert_eq!(old_files(), only_foreign, "after the stop");
+}
+
+#[tokio::test]
+async fn cluster_starts_if_a_cleaner_has_taken_no_data_or_all_of_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = token_of_one_start(dir.path()).await;
+    fs::remove_file(dir.path().join("local/data/log/conf")).unwrap();
+    assert_eq!(token_of_one_start(dir.path()).await, first + 1);
+
+    fs::remove_file(dir.path().join("local/data/log/db")).unwrap();
+    let refused = connect(dir.path(), "a").await.unwrap_err().to_string();
+    assert!(refused.contains("log/db") && refused.contains("delete the directory"), "{refused}");
+
+    find(dir.path(), "-delete");
+    assert!(token_of_one_start(dir.path()).await > first + 1);
+}

@@ -37,7 +37,10 @@ const IN_HOME: &str = ".local/state/leasehold";
 /// The place of the directory if the user has no home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
 const COMMANDS_MARK: &str = "commands";
+pub(super) const DATA: &str = "data";
+const ENDPOINT: &str = "endpoint";
 const HEARTBEATS: &str = "heartbeats";
+pub(super) const SERVER_LOCK: &str = "server.lock";
 const WAITING_LOCK: &str = "waiting.lock";
 /// No more than this is read of a file.
 const READ_BYTES_MAX: u64 = 4_096;
@@ -110,6 +113,12 @@ impl Directory {
         &self.path
     }
 
+    /// The entries that the cluster needs. A directory that the user has chosen may have others, too.
+    pub(super) fn entries(&self) -> impl Iterator<Item = PathBuf> {
+        let names = [COMMANDS_MARK, DATA, ENDPOINT, HEARTBEATS, SERVER_LOCK, WAITING_LOCK];
+        names.map(|name| self.path.join(name)).into_iter().chain(reserve::parts(&self.path))
+    }
+
     pub(super) fn claims(&self) -> &Claims {
         &self.claims
     }
@@ -134,7 +143,7 @@ impl Directory {
     }
 
     pub(super) fn server_lock(&self) -> io::Result<File> {
-        self.open_to_write("server.lock", false)
+        self.open_to_write(SERVER_LOCK, false)
     }
 
     /// Whether a process has locked `server.lock`.
@@ -174,7 +183,7 @@ impl Directory {
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.path.join("data")
+        self.path.join(DATA)
     }
 
     pub(super) fn create_log(&self) -> io::Result<File> {
@@ -187,7 +196,7 @@ impl Directory {
 
     /// `None` if no server has written it yet, or a power failure has damaged it.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
-        let text = self.read("endpoint")?;
+        let text = self.read(ENDPOINT)?;
         let mut words = text.split_whitespace();
         let (port, cluster, secret) = (words.next()?, words.next()?, words.next()?);
         Some(Endpoint {
@@ -203,7 +212,7 @@ impl Directory {
         let network = network.map_or_else(String::new, |network| format!(" {network}"));
         self.create("endpoint.new")?
             .write_all(format!("{port} {cluster} {}{network}\n", secret.reveal()).as_bytes())?;
-        fs::rename(self.path.join("endpoint.new"), self.path.join("endpoint"))
+        fs::rename(self.path.join("endpoint.new"), self.path.join(ENDPOINT))
     }
 
     fn create(&self, name: &str) -> io::Result<File> {

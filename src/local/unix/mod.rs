@@ -9,6 +9,7 @@
 //! | `heartbeats.rs` | tells a start which guards of write leases have expired |
 //! | `network.rs` | a server that a sandbox has started in a network of its own |
 //! | `reserve.rs` | space for a start on a full disk |
+//! | `cleaners.rs` | keeps cleaners of old files from taking a part of the directory |
 //! | `session.rs` | a client that follows the server, and starts it again |
 //! | `per_host/` | the agent that the workers of one host share; it has only the launching in common with the rest |
 //!
@@ -25,6 +26,7 @@
 //! the agent on a port that has become free.
 
 mod claims;
+mod cleaners;
 mod directory;
 mod heartbeats;
 mod launcher;

@@ -31,6 +31,11 @@ fn part(directory: &Path, number: usize) -> PathBuf {
     directory.join(format!("reserve-{number}"))
 }
 
+/// The files of a full reserve.
+pub(super) fn parts(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    (0..PARTS).map(move |number| part(directory, number))
+}
+
 /// Deletes one part, for a file that a client must create. Returns whether there was one.
 pub(super) fn free_one_part(directory: &Path) -> bool {
     (0..PARTS).rev().any(|number| fs::remove_file(part(directory, number)).is_ok())

@@ -1,11 +1,16 @@
 //! [`Server`]: the agent of the local cluster, in a process of its own or in that of a client.
 
-use std::{fs::File, path::PathBuf, time::Duration};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use fs2::FileExt;
 
 use super::{
     claims::Claim,
+    cleaners::{self, Refresher},
     directory::{Directory, Endpoint, is_granted},
     network::own_network,
     reserve::Reserve,
@@ -32,6 +37,7 @@ pub(super) struct Server {
     agent: Agent,
     endpoint: Endpoint,
     reserve: Reserve,
+    refresher: Refresher,
     _claim: Claim,
     _lock: File,
 }
@@ -66,7 +72,12 @@ impl Server {
             .timing(Timing::fast_lan())
             .memory_ttl_max(Duration::ZERO)
             .secret(secret.clone());
-        let agent = match builder.start().await {
+
+        let started = match cleaners::prepare_start(directory) {
+            Ok(()) => builder.start().await,
+            Err(error) => Err(StartError::Storage(error)),
+        };
+        let agent = match started {
             Ok(agent) => agent,
             // The last server is still closing its files.
             Err(StartError::Storage(StorageError::Locked { .. })) => return Ok(None),
@@ -76,11 +87,20 @@ impl Server {
                     directory.fault("it was copied or restored, and may lack later tokens; delete it")
                 );
             }
+            // The agent's own advice needs other members.
+            Err(StartError::Storage(StorageError::Missing { path, .. })) => {
+                return Err(lost_file(directory, &path));
+            }
+            Err(StartError::Storage(StorageError::NotADataDir { path, .. })) => {
+                return Err(lost_file(directory, &path.join("identity")));
+            }
             Err(error) => return Err(directory.agent_error(error)),
         };
+
         let port = agent.listen_address().ok_or_else(|| directory.agent_error("it has no port"))?.port();
         let endpoint = Endpoint { port, cluster: agent.status().cluster, secret, network: own_network() };
-        Ok(Some(Self { agent, endpoint, reserve, _claim: claim, _lock: lock }))
+        let refresher = Refresher::start(directory, &agent);
+        Ok(Some(Self { agent, endpoint, reserve, refresher, _claim: claim, _lock: lock }))
     }
 
     pub(super) fn publish(&mut self, directory: &Directory) -> Result<(), LocalError> {
@@ -100,7 +120,9 @@ impl Server {
                 let server = self;
                 server.agent.wait_until_down().await;
             });
+            return;
         }
+        self.refresher.finish().await;
     }
 
     /// Returns with an exclusive lock on `users`, so that no client connects to a server that is ending.
@@ -133,6 +155,10 @@ impl Server {
             let _ = FileExt::unlock(users);
         }
     }
+}
+
+fn lost_file(directory: &Directory, path: &Path) -> LocalError {
+    directory.fault(format!("{path:?} is missing | a cleaner of old files may have taken it; delete the directory, or choose another one"))
 }
 
 /// See [`crate::local::serve`].

@@ -178,8 +178,11 @@ fn survey_boxed(path: PathBuf) -> BoxFuture<'static, Result<Survey, RecoverError
 }
 
 async fn survey_in(path: PathBuf) -> Result<Survey, RecoverError> {
-    let agent = run_blocking(&path.clone(), move || open_stopped(&path)).await?;
-    let StoppedAgent { identity, cluster, last_token, member, .. } = agent;
+    run_blocking(&path.clone(), move || survey_blocking(&path)).await
+}
+
+pub(crate) fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
+    let StoppedAgent { identity, cluster, last_token, member, .. } = open_stopped(path)?;
     let counts = member.table.counts();
     let status = |(node, (member, voter)): (NodeId, (Member, bool))| MemberStatus {
         node,

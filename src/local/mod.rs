@@ -28,8 +28,12 @@
 //!
 //! | the user has | directory |
 //! | --- | --- |
-//! | a home directory that belongs to them | `~/.local/state/leasehold/MACHINE`; `MACHINE` is the content of `/etc/machine-id`, or else made from the host name |
+//! | a home directory that belongs to them | `~/.local/state/leasehold/MACHINE`; `MACHINE` is the content of `/etc/machine-id`, or else begins with `host-` |
 //! | none | `/var/tmp/leasehold-UID` |
+//!
+//! On Linux without that file, each host name has its own cluster. A Mac keeps one cluster when its host name changes: the link
+//! `machine-UUID` leads to its directory. If releases up to 0.1.4 have left several directories, it continues the one with the
+//! largest tokens, as soon as no other is in use. In a home on the network, it continues only the directory of its present host name.
 //!
 //! The home directory comes from the user database. `HOME`, `TMPDIR` and `XDG_*` don't count, so cron, a login shell and an MCP
 //! client find the same cluster. A container or a sandbox that hides the directory, as systemd's `ProtectHome` and `PrivateTmp` do,

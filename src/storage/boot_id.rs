@@ -18,16 +18,16 @@ pub(super) fn boot_id() -> Option<String> {
     if cfg!(target_os = "macos") {
         return OF_MACOS.get_or_init(|| printed_by(MACOS_COMMAND)).clone();
     }
-    parse(&fs::read_to_string(LINUX_FILE).ok()?)
+    parse_uuid(&fs::read_to_string(LINUX_FILE).ok()?)
 }
 
 fn printed_by([program, arguments @ ..]: [&str; 3]) -> Option<String> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().ok()?;
-    parse(str::from_utf8(&output.stdout).ok()?).filter(|_| output.status.success())
+    parse_uuid(str::from_utf8(&output.stdout).ok()?).filter(|_| output.status.success())
 }
 
 /// Accepts only a UUID that isn't zero. Any other text could be the same on two machines.
-fn parse(text: &str) -> Option<String> {
+pub(crate) fn parse_uuid(text: &str) -> Option<String> {
     let id = text.trim();
     let number = u128::from_str_radix(&id.replace('-', ""), 16).ok()?;
     (id.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && number != 0).then(|| id.to_owned())

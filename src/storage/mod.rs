@@ -79,8 +79,6 @@ pub use self::error::StorageError;
 pub(crate) use self::identity_file::{FileId, IdentityFile};
 #[cfg(any(test, feature = "chaos", feature = "test-support"))]
 pub(crate) use self::journal_state::JournalState;
-#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
-pub(crate) use self::sled_store::restore_log_settings;
 pub(crate) use self::{
     atomic_replace::move_into_place,
     checksum::verify_checksum,
@@ -94,6 +92,8 @@ pub(crate) use self::{
     sled_store::{TreeContent, read_trees},
     stored_snapshot::StoredSnapshot,
 };
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+pub(crate) use self::{boot_id::parse_uuid, durable_files::lock_within, sled_store::restore_log_settings};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use self::{log_files::LogSettings, memory_journal::MemoryJournal};
 

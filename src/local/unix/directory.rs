@@ -29,7 +29,7 @@ use std::{
 use fs2::FileExt;
 use nix::unistd::{Uid, User, geteuid};
 
-use super::{claims::Claims, reserve};
+use super::{claims::Claims, machine, reserve};
 use crate::{Secret, local::LocalError, runtime, types::ClusterId};
 
 /// The directories of a user's machines, below the home directory. Several machines may share that.
@@ -86,7 +86,12 @@ impl Directory {
         let home = home_of(uid);
         let path = match (path, &home) {
             (Some(path), _) => path,
-            (None, Ok(Some(home))) => home.join(IN_HOME).join(machine()),
+            (None, Ok(Some(home))) => {
+                let parent = home.join(IN_HOME);
+                create_with_parents(&parent)
+                    .and_then(|()| machine::directory_in(&parent))
+                    .map_err(|error| fault(&parent, error))?
+            }
             (None, Ok(None)) => Path::new(WITHOUT_HOME).join(format!("leasehold-{uid}")),
             (None, Err(error)) => {
                 return Err(fault(
@@ -247,9 +252,13 @@ fn fault(path: &Path, detail: impl Display) -> LocalError {
     LocalError::Directory { path: path.to_owned(), detail: detail.to_string() }
 }
 
+fn create_with_parents(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
 /// Creates the directory if it is missing, and keeps other users out.
 fn make_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    create_with_parents(path)?;
     // Another user's link could lead to any directory of this one.
     check_owner(&fs::symlink_metadata(path)?)?;
     let found = fs::metadata(path)?;
@@ -271,17 +280,6 @@ fn check_owner(found: &fs::Metadata) -> io::Result<()> {
     Err(io::Error::other(format!(
         "it belongs to user {owner}, and this is user {own}; have it deleted, or choose another directory"
     )))
-}
-
-/// A name for this machine that is safe in a path: its id, or else its host name.
-fn machine() -> String {
-    let safe =
-        |name: &str| name.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect::<String>();
-    let id = safe(&fs::read_to_string("/etc/machine-id").unwrap_or_default());
-    if !id.is_empty() {
-        return id;
-    }
-    format!("host-{}", safe(&rustix::system::uname().nodename().to_string_lossy()))
 }
 
 /// Whether a lock was granted. False if another one is in the way.

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `directory.rs` | where the cluster is, who may enter, and its files |
+//! | `machine.rs`, `host_directories.rs` | which directory in a home is this machine's |
 //! | `claims.rs` | locks that survive the deletion of the directory |
 //! | `server.rs` | runs the agent |
 //! | `launcher.rs` | finds the server, or starts one |
@@ -29,7 +30,9 @@ mod claims;
 mod cleaners;
 mod directory;
 mod heartbeats;
+mod host_directories;
 mod launcher;
+mod machine;
 mod network;
 mod per_host;
 mod reserve;

@@ -94,9 +94,9 @@ impl Membership {
 
         // Each cluster that may follow this one must wait for its leases.
         let mut reports = if loss.is_none() && node.has_leader {
-            reports_to_possible_successors(context, &newer)
+            reports_to_possible_successors(context, view, &newer)
         } else {
-            newer.iter().map(succession::report_to).collect()
+            newer.iter().map(|seen| report_to_newer(context, view, seen)).collect()
         };
         if node.has_leader {
             reports.extend(reports_to_later_generations(context, view, cluster));
@@ -210,8 +210,20 @@ fn newer_clusters<'a>(view: View<'a>, own: OwnCluster, node: &RunningNode) -> Ve
     succession::newer_clusters(view, own)
 }
 
+fn report_to_newer(context: &Context, view: View<'_>, newer: &SeenCluster<'_>) -> Report {
+    let mut report = succession::report_to(newer);
+    if view.round.possible_twins.contains(&newer.known.id) {
+        report.ttl_max = Some(succession::report_interval(context));
+    }
+    report
+}
+
 /// The reports of a cluster that goes on beside newer ones.
-fn reports_to_possible_successors(context: &Context, newer: &[SeenCluster<'_>]) -> Vec<Report> {
+fn reports_to_possible_successors(
+    context: &Context,
+    view: View<'_>,
+    newer: &[SeenCluster<'_>],
+) -> Vec<Report> {
     let interval = succession::report_interval(context);
     let mut reports = Vec::new();
     for seen in newer {
@@ -221,7 +233,7 @@ fn reports_to_possible_successors(context: &Context, newer: &[SeenCluster<'_>]) 
         }
         // A cluster without a leader may get one before the next report, and this one may grant its first lease until then.
         let ttl_min = if seen.known.has_leader { Duration::ZERO } else { interval };
-        reports.push(Report { renews_for: Some(interval), ttl_min, ..succession::report_to(seen) });
+        reports.push(Report { renews_for: Some(interval), ttl_min, ..report_to_newer(context, view, seen) });
     }
     reports
 }

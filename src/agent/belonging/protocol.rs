@@ -202,6 +202,8 @@ pub(crate) enum Question {
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) hosts: Vec<String>,
+    /// For a cluster that may be of another fleet, which a long lease must not hold back beyond the next report.
+    pub(crate) ttl_max: Option<Duration>,
     /// If this cluster has a leader and goes on: for how long it may renew its leases before the next report.
     pub(crate) renews_for: Option<Duration>,
     /// If this cluster follows a later generation: the time of the recovery, in milliseconds since 1970. The operator has vouched for

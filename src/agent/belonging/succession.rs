@@ -199,7 +199,13 @@ fn report_to_generation(later: &SeenCluster<'_>) -> Report {
 
 /// Tells a newer cluster of all leases.
 pub(super) fn report_to(newer: &SeenCluster<'_>) -> Report {
-    Report { hosts: newer.addresses(), renews_for: None, granted_after: None, ttl_min: Duration::ZERO }
+    Report {
+        hosts: newer.addresses(),
+        ttl_max: None,
+        renews_for: None,
+        granted_after: None,
+        ttl_min: Duration::ZERO,
+    }
 }
 
 /// The longest time until the next report of a working cluster.

@@ -8,7 +8,8 @@
 //! An agent knows which of its own hosts are only remembered, but not which of another agent's. So such a [`Tie::Weak`] counts only
 //! when it has outlasted that memory.
 //!
-//! Hints lead to twins as to any other peer, and so does a stale list. Then twins look like one fleet.
+//! Hints lead to twins as to any other peer, and so does a stale list, or one of samples, which keeps a host for minutes. Then twins
+//! look like one fleet.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -87,13 +88,13 @@ impl TwinWatch {
         let view = View { own, round };
         let memory = MISSING_FROM_LISTS + context.rules.timing.reachable_within() * FORGETTING_ROUNDS;
         let mut earlier_ties = std::mem::take(&mut self.weak_ties);
-        let mut has_firm_cluster = own.cluster.is_some();
+        let mut has_other_choice = own.cluster.is_some() || round.listing.hosts.len() > round.own_hosts.len();
         let mut possible_twins = Vec::new();
 
         for seen in view.clusters() {
             let cluster = seen.known.id;
             match tie(view, cluster) {
-                Tie::Firm => has_firm_cluster = true,
+                Tie::Firm => has_other_choice = true,
                 Tie::Weak => {
                     let mut streak = earlier_ties.remove(&cluster).unwrap_or_default();
                     if streak.length(context.now) < memory {
@@ -105,8 +106,8 @@ impl TwinWatch {
             }
         }
 
-        // An agent that knows no other cluster returns at once through the leader that calls it.
-        if has_firm_cluster {
+        // An agent that knows no other cluster and lists only itself returns at once through the leader that calls it.
+        if has_other_choice {
             round.possible_twins = possible_twins;
         }
     }

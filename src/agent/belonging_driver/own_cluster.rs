@@ -111,7 +111,7 @@ impl Driver {
     }
 
     pub(super) async fn report(&self, data: Data<'_>, reports: Vec<Report>) -> Event {
-        for Report { hosts, renews_for, granted_after, ttl_min } in reports {
+        for Report { hosts, ttl_max, renews_for, granted_after, ttl_min } in reports {
             let Some(mut leases) = self.leases(data, granted_after) else { continue };
 
             // This report may be the last one, and a lease may be renewed after it.
@@ -121,7 +121,8 @@ impl Driver {
                     leases.ttl += span;
                 }
             }
-            self.meetings.report(&hosts, OlderLeases { ttl: leases.ttl.max(ttl_min), ..leases }).await;
+            leases.ttl = leases.ttl.max(ttl_min).min(ttl_max.unwrap_or(Duration::MAX));
+            self.meetings.report(&hosts, leases).await;
         }
         Event::Reported
     }

@@ -11,7 +11,9 @@ use crate::{
         copy_check::Directory,
         forming::{Decision, Founding, Newcomer},
         kinship::{View, fleet_names},
-        protocol::{Action, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster},
+        protocol::{
+            Action, Commitment, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster,
+        },
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
         voters::{Sightings, Voters},
@@ -535,8 +537,22 @@ fn address_that_a_list_may_only_remember_ties_two_clusters_if_it_stays() {
             let now = Moment::ZERO + Duration::from_secs(seconds);
             let found = describe_actions(&mut machine, now, scene.meeting(RunningNode::default()));
             assert_eq!(found.contains("give up"), gives_up, "at {seconds} s: {found}");
+            assert_eq!(found.contains("ttl_max: None"), gives_up, "at {seconds} s: {found}");
         }
     }
+}
+
+#[test]
+fn newcomer_whose_fleet_is_silent_does_not_join_a_cluster_that_may_only_remember_its_address() {
+    let mut scene = with_twin("acz");
+    scene.own.cluster = None;
+    scene.round.agents.remove("b");
+    scene.round.silent.insert("b".to_owned(), "silent".to_owned());
+
+    let mut machine = Belonging::new(Rules::default(), Contacts::default());
+    machine.handle(Moment::ZERO, Event::Recovered(Commitment::None));
+    let found = outcome(&mut machine, scene.meeting(RunningNode::default()));
+    assert!(found.contains("which cluster is that of this fleet"), "{found}");
 }
 
 /// The words of a [`Scene`]. Strangers have the cluster 9.

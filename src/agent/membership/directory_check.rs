@@ -5,7 +5,7 @@
 //! lease again with the same token. There are five kinds of evidence:
 //!
 //! 1. **Another file.** The file `identity` says on which file it was written. A copy is another file, which
-//!    `src/storage/identity_file.rs` notices.
+//!    `src/storage/identity_file.rs` notices. `src/storage/seal.rs` does the same for a backup that leaves that file in place.
 //! 2. **A later start.** Each start gets a larger number, which the directory and the membership contain. A directory
 //!    that has a smaller number than the membership is older than that start. A running voter gets a new number from
 //!    time to time ([`START_NUMBER_INTERVAL`]), because a disk can be copied while the agent runs.

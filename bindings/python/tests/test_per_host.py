@@ -193,6 +193,13 @@ def test_agent_that_cannot_start_says_why(fleet: Fleet, monkeypatch: pytest.Monk
         leasehold.per_host()
 
 
+def test_taken_port_points_to_another_user(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEASEHOLD_DISCOVER", fleet.addresses[0])
+    with fleet.other_host(0), pytest.raises(leasehold.Rejected, match=r"another\s+user") as refused:
+        leasehold.per_host()
+    assert "per_host()" not in str(refused.value)
+
+
 def test_program_says_what_the_agent_of_a_host_is() -> None:
     program = Path(sys.executable).with_name("leasehold")
     result = subprocess.run([program, "host-agent", "--help"], capture_output=True, text=True)

@@ -26,12 +26,17 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
         tracing::warn!("{warning}");
     }
     let is_json = matches!(args.log_format, LogFormat::Json);
-    let result = serve_until(args, async |_| std::future::pending().await).await;
+    let result = serve_until(args, CliError::from, async |_| std::future::pending().await).await;
     result.map_err(|error| if is_json { error.for_log() } else { error })
 }
 
-/// The same with a further reason to end. `end` is called as soon as the agent listens.
-pub(super) async fn serve_until(args: AgentArgs, end: impl AsyncFnOnce(&Agent)) -> Result<(), CliError> {
+/// The same with a further reason to end. `end` is called as soon as the agent listens, and `explain` gets an error from
+/// before that.
+pub(super) async fn serve_until(
+    args: AgentArgs,
+    explain: fn(leasehold::StartError) -> CliError,
+    end: impl AsyncFnOnce(&Agent),
+) -> Result<(), CliError> {
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
     let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);
@@ -41,7 +46,7 @@ pub(super) async fn serve_until(args: AgentArgs, end: impl AsyncFnOnce(&Agent)) 
     // Also after `nohup`, which ignores the signal.
     let mut hangups = Signals::listen_always([Signal::HUP])?;
     let agent = match select2(builder.start_in_background(), signals.next()).await {
-        Either::First(started) => started?,
+        Either::First(started) => started.map_err(explain)?,
         Either::Second(_) => return Ok(()),
     };
     // HTTP also answers while the agent starts, so that probes see the reason if it isn't ready.

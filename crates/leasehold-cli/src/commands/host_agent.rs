@@ -3,7 +3,11 @@
 
 use std::ffi::OsString;
 
-use leasehold::{diagnostics::Diagnose as _, local::HostAgent};
+use leasehold::{
+    BindError, StartError,
+    diagnostics::{Diagnose as _, Diagnostic},
+    local::HostAgent,
+};
 
 use super::agent;
 use crate::{args::Command, config_file, error::CliError, log};
@@ -30,10 +34,22 @@ pub(crate) async fn host_agent() -> Result<(), CliError> {
     // Another worker has started one at the same moment.
     let Some(host) = claimed else { return Ok(()) };
     log::init_with(host.logger());
-    let result = agent::serve_until(*args, async |agent| host.serve(agent).await).await;
+    let result = agent::serve_until(*args, explain, async |agent| host.serve(agent).await).await;
     if let Err(error) = &result {
         tracing::error!("{}", error.diagnostic());
     }
     host.close().await;
     result
+}
+
+/// For a port that is taken, the library advises `per_host()`, which this caller uses already.
+fn explain(error: StartError) -> CliError {
+    let StartError::Bind(BindError::AddressInUse { address }) = error else { return error.into() };
+    let user = rustix::process::geteuid().as_raw();
+    let message = Diagnostic::of(format!("can't listen on {address}"))
+        .because("another process does")
+        .detail(format!("it may be the agent of another user, and this is user {user}"))
+        .detail("processes share an agent only if they have the same user and LEASEHOLD_DISCOVER")
+        .help("run this program as the user of that agent, connect to it as a client, or stop that process");
+    CliError::new(message)
 }

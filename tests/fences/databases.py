@@ -69,7 +69,8 @@ class Server:
 
     def connect(self):
         connection = self.open(self.name)
-        for statement in manual.statements(f"-- {type(self).__name__}"):
+        # Most drivers begin a transaction by themselves, and a pool rolls it back.
+        for statement in ["BEGIN", *manual.statements(f"-- {type(self).__name__}"), "ROLLBACK"]:
             self.execute(connection, statement)
         return connection
 

@@ -51,8 +51,10 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
 }
 
 fn read_file(path: &Path) -> Result<Permissions, CliError> {
+    // The error may go into the log, whose lines are parsed.
+    let quoted_path = Diagnostic::quote_if_needed(path.display());
     let error = |detail: Diagnostic| {
-        CliError::usage(format!("{}, given by --permissions", path.display())).because(detail)
+        CliError::usage(format!("{quoted_path}, given by --permissions")).because(detail)
     };
     let text = file::read_text(path, file::PERMISSIONS_BYTES_MAX).map_err(error)?;
     // This would shut out every client at a SIGHUP.
@@ -110,7 +112,7 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         let token = token.map_err(|cause| {
             error(Diagnostic::of(format!("[token.{name}]")).because("`file` can't be used").because(cause))
         })?;
-        let token = read_token(&token, &format!("[token.{name}] in {}", path.display()))?;
+        let token = read_token(&token, &format!("[token.{name}] in {quoted_path}"))?;
         let leases = entry
             .leases()
             .map_err(|cause| error(Diagnostic::of(format!("[token.{name}]")).because(cause)))?;

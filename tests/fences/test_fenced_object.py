@@ -354,6 +354,17 @@ def test_store_that_ignores_a_condition_is_refused(site: Site, condition: str) -
     assert site.keys() == [site.key]
 
 
+def test_probe_survives_a_lost_answer_to_each_write(site: Site) -> None:
+    def lose_every_other_answer(request: Request) -> Answer | None:
+        answer = request.forward()
+        return None if request.method == "PUT" and len(site.proxy.requests) % 2 else answer
+
+    site.proxy.default = lose_every_other_answer
+    site.user.open(7)
+    assert site.keys() == [site.key]
+
+
+@pytest.mark.parametrize("server", ["minio"])
 def test_failed_probe_is_no_verdict(site: Site) -> None:
     for fault, error in [(drop, Unavailable), (refuse(403, "AccessDenied"), Rejected)]:
         site.proxy.default = fault

@@ -129,14 +129,23 @@ impl Location {
 
     async fn admits(&self, probe: &Path, mode: PutMode) -> Result<bool, ObjectError> {
         let is_update = matches!(mode, PutMode::Update(_));
-        match self.store.put_opts(probe, "probe\n".into(), mode.into()).await {
-            Ok(_) => Ok(true),
-            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(false),
-            Err(Error::NotFound { .. }) if is_update => Ok(false),
-            Err(Error::NotImplemented { .. } | Error::NotSupported { .. }) => {
-                Err(self.unsupported("its conditional writes are missing or turned off"))
+        let mut pauses_ms = PAUSES_MS.into_iter();
+        loop {
+            let error = match self.store.put_opts(probe, "probe\n".into(), mode.clone().into()).await {
+                Ok(_) => return Ok(true),
+                Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => return Ok(false),
+                Err(Error::NotFound { .. }) if is_update => return Ok(false),
+                Err(Error::NotImplemented { .. } | Error::NotSupported { .. }) => {
+                    return Err(self.unsupported("its conditional writes are missing or turned off"));
+                }
+                Err(error) => error,
+            };
+
+            // A server may close the connection after a refusal, and the SDK repeats no conditional write after a reset.
+            match pauses_ms.next() {
+                Some(pause_ms) if may_pass(&error) => sleep(Duration::from_millis(pause_ms)).await,
+                _ => return Err(failed(probe, "write", error)),
             }
-            Err(error) => Err(failed(probe, "write", error)),
         }
     }
 

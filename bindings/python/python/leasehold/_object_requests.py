@@ -154,16 +154,23 @@ class Location:
         return str(answer["ETag"])
 
     def _admits(self, probe: Location, etag: str | None) -> bool:
-        try:
-            probe._put(etag, b"probe\n")
-        except Exception as error:
-            failure = _Failure(error)
+        # A server may close the connection after a refusal, so even a healthy one can need a second attempt.
+        for pause in _PAUSES:
+            time.sleep(pause)
+            try:
+                probe._put(etag, b"probe\n")
+                return True
+            except Exception as error:
+                cause = error
+
+            failure = _Failure(cause)
             if failure.is_failed_condition:
                 return False
             if failure.is_unsupported:
-                raise self._unsupported(str(error)) from error
-            raise probe._failed("write", error) from error
-        return True
+                raise self._unsupported(str(cause)) from cause
+            if failure.is_permanent:
+                break
+        raise probe._failed("write", cause) from cause
 
     def _unsupported(self, detail: str) -> Rejected:
         return Rejected(f"the store can't fence the object {self}: {detail}; use a store with conditional writes")

@@ -287,6 +287,8 @@ fn shell_line_as_the_command() {
     let (_, advice) = failed.stderr.split_once("write: -- ").unwrap();
     assert_eq!(cluster.output(&["run", "x", "--", "sh", "-c", advice]).stdout, "c;  b\n");
 
+    cluster.output(&["run", "x", "--", "true\ntrue"]).assert(127, &["\nhelp: ", "sh -c '…'"]);
+
     let script = cluster.path("not executable");
     fs::write(&script, "").unwrap();
     for program in ["no-such-program", script.to_str().unwrap()] {

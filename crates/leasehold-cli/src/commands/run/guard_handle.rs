@@ -270,7 +270,9 @@ fn start_error(args: &RunArgs, errno: i32) -> CliError {
     // A shell line that ends in a path can fail with another error than "not found".
     let is_shell_line = program.contains(|char: char| char.is_whitespace() || "|&;<>$`".contains(char));
     if is_shell_line && args.command.len() == 1 && !std::path::Path::new(&*program).exists() {
-        let quoted = program.replace('\'', r"'\''");
+        // A line break or an escape sequence would garble the message.
+        let line: &str = if program.contains(char::is_control) { "…" } else { &program };
+        let quoted = line.replace('\'', r"'\''");
         return failure
             .detail("`run` starts no shell, so it takes the whole text for the name of a program")
             .help(format!("check the command after --; for a shell line, write: -- sh -c '{quoted}'"));

@@ -7,7 +7,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -40,7 +40,9 @@ class Request:
             headers = {**signed.headers, "Content-Length": str(len(self.body))}
             connection.request(self.method, self.path, self.body[:-1], headers)
             before_last_byte()
-            connection.send(self.body[-1:])
+            # A server may refuse the request without reading its body.
+            with suppress(ConnectionError):
+                connection.send(self.body[-1:])
 
             answer = connection.getresponse()
             kept = {name: answer.headers[name] for name in ("ETag", "Last-Modified") if name in answer.headers}

@@ -374,6 +374,14 @@ def test_failed_probe_is_no_verdict(site: Site) -> None:
             site.user.read()
 
 
+# MinIO closes the connection after a refusal.
+@pytest.mark.parametrize("server", ["minio"])
+def test_many_openings_succeed_and_leave_no_probe(site: Site) -> None:
+    for token in range(50):
+        site.other.open(token)
+    assert site.keys() == [site.key]
+
+
 def test_opening_needs_no_right_to_delete(site: Site) -> None:
     deny = refuse(403, "AccessDenied")
     site.proxy.default = lambda request: request.forward() if request.method in ("GET", "PUT") else deny(request)

@@ -90,7 +90,12 @@ impl Location {
             .map_err(|error| failed(&self.path, "open", error.into()))?;
         let verdict = self.try_false_conditions(&probe).await;
 
-        match self.store.delete(&probe).await {
+        // This request follows a refusal, so its connection may break.
+        let mut deletion = self.store.delete(&probe).await;
+        if deletion.as_ref().is_err_and(may_pass) {
+            deletion = self.store.delete(&probe).await;
+        }
+        match deletion {
             Ok(()) | Err(Error::NotFound { .. }) => {}
             Err(error) => tracing::warn!(key = %probe, %error, "a probe may be left in the store"),
         }

@@ -79,7 +79,7 @@ class FencedObject:
     def write(self, content: bytes | bytearray | memoryview) -> None:
         """Replaces the content, with one request unless that fails. The write is applied at most once.
 
-        - `StaleToken`: the lease has ended.
+        - `StaleToken`: a larger token has opened the object, so the lease is lost.
         - `WriteConflict`: another handle has opened the object with the same token, or the outcome of this handle's
           last write isn't known. That includes a write that was interrupted, or that runs in another thread.
         - `UnknownEffect`: the write may be applied, even later. Open the object again, which settles that.

@@ -132,7 +132,8 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
             escape(&indirect.join(", "))
         ))?;
     }
-    let of_agents = find_problems(survey).into_iter().map(|problem| SettingNames::Flags.translate(&problem));
+    let of_agents =
+        find_problems(survey).into_iter().map(|problem| problem.with_names(SettingNames::Flags).to_string());
     let mut problems = summary::find_problems(survey).into_iter().chain(of_agents);
     problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))
 }
@@ -338,36 +339,41 @@ fn describe_cluster(survey: &Survey) -> Option<String> {
 }
 
 /// The problems of single agents, and their remedies.
-fn find_problems(survey: &Survey) -> Vec<String> {
+fn find_problems(survey: &Survey) -> Vec<Diagnostic> {
     let results = &survey.results;
     let mut problems = Vec::new();
     for (address, result) in results {
         if let Some(wait) = result.as_ref().err().and_then(ReadError::waiting_for) {
-            problems.push(format!("{address} is starting: {wait}"));
+            problems.push(Diagnostic::of(format!("{address} is starting")).because(Diagnostic::new(wait)));
             continue;
         }
         match result {
             Err(ReadError::Unavailable { detail }) => {
-                let silence = Diagnostic::new(format!("{address} doesn't answer: {detail}"));
-                problems
-                    .push(silence.or_remedy("check that the agent runs, and the network to it").to_string());
+                let silence =
+                    Diagnostic::of(format!("{address} doesn't answer")).because(Diagnostic::new(detail));
+                problems.push(silence.or_help("check that the agent runs, and the network to it"));
             }
-            Err(error) => problems.push(format!("{address}: {error}")),
+            Err(error) => problems.push(Diagnostic::of(address).because(error)),
             Ok(Answer { status, expiry, .. }) => {
                 let agent = Diagnostic::quote_if_needed(&status.agent);
-                problems.extend(is_cut_off(status, results).then(|| describe_cut_off(status).to_string()));
+                if is_cut_off(status, results) {
+                    problems.push(describe_cut_off(status));
+                }
                 if let Some(reason) = &status.stopped {
-                    problems
-                        .push(format!("{agent} has stopped ({reason}); fix the cause, and start it again"));
+                    let reason = SettingNames::Flags.translate(reason);
+                    let stop = Diagnostic::of(format!("{agent} has stopped ({reason})"));
+                    problems.push(stop.help("fix the cause, and start it again"));
                 }
                 let remaining =
                     expiry.map(|expiry| (expiry - runtime::wall_clock()).to_std().unwrap_or_default());
                 if let Some(remaining) = remaining.filter(|remaining| *remaining < TLS_EXPIRY_WARNING) {
-                    problems.push(format!(
-                        "the certificate of {agent} expires in {}; issue a new one with `leasehold certs issue {agent} \
-                         --dir DIR --replace`, and copy it to the agent",
-                        output::format_span(remaining)
-                    ));
+                    let span = output::format_span(remaining);
+                    let remedy = format!(
+                        "issue a new one with `leasehold certs issue {agent} --dir DIR --replace`, and copy it to the agent"
+                    );
+                    problems.push(
+                        Diagnostic::of(format!("the certificate of {agent} expires in {span}")).help(remedy),
+                    );
                 }
             }
         }
@@ -379,7 +385,7 @@ fn find_problems(survey: &Survey) -> Vec<String> {
             slow.push(slowdown);
         }
     }
-    problems.extend(slow.iter().map(|slowdown| escape(&slowdown.to_string()).to_string()));
+    problems.extend(slow.iter().map(|slowdown| Diagnostic::of(escape(&slowdown.to_string()).to_string())));
     problems
 }
 
@@ -398,7 +404,7 @@ fn status_json(survey: &Survey, address: &str, result: &StatusResult) -> Value {
             json!({
                 "address": address,
                 "reachable": false,
-                "detail": SettingNames::Flags.translate(&error.to_string()),
+                "detail": Diagnostic::of(error).with_names(SettingNames::Flags).to_string(),
                 "waiting_for": error.waiting_for().map(|wait| SettingNames::Flags.translate(wait)),
                 "member": survey.member_at(address).map(json::member_status),
             })

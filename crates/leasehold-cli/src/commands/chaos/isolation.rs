@@ -20,7 +20,6 @@ use std::{
     process::{Child, Command, ExitCode, Stdio},
 };
 
-use leasehold::diagnostics::Diagnostic;
 use nix::sched::{CloneFlags, unshare};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -90,9 +89,7 @@ pub(crate) async fn run(args: &[OsString]) -> Result<ExitCode, CliError> {
 
 /// The error for a system that can't have hosts.
 pub(super) fn unavailable(error: io::Error) -> CliError {
-    // An `io::Error` carries its remedy in its text.
-    CliError::with_exit_code(UNAVAILABLE, "`chaos exec` can't create its hosts")
-        .because(Diagnostic::new(error))
+    CliError::with_exit_code(UNAVAILABLE, "`chaos exec` can't create its hosts").because(error)
 }
 
 fn start_init(command: &[OsString]) -> io::Result<Child> {

@@ -68,7 +68,7 @@ use crate::{
     expiry::holder::RENEWALS_PER_TTL,
     lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
-    state_machine::{Acquire, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
+    state_machine::{Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
     types::{
         AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
     },
@@ -186,6 +186,18 @@ struct ReleaseBody {
     /// As in a renewal.
     #[serde(default, rename = "agent")]
     _agent: Option<String>,
+}
+
+/// The cluster checks the ranges of these fields, and doesn't know their names.
+fn refusal(error: &CommandError) -> Problem {
+    let field = match error {
+        CommandError::Metadata { .. } => "metadata",
+        CommandError::Permits { .. } => "permits",
+        CommandError::LockDelay { .. } => "lock_delay_ms",
+        CommandError::Period { .. } => "once_per_ms",
+        _ => return Problem::refused(error),
+    };
+    Problem::refused(format!("`{field}` is not valid: {error}"))
 }
 
 /// The state of a lease id after its renewal.
@@ -326,7 +338,7 @@ impl Shared {
             Ok(Outcome::TooOld { .. }) => {
                 Problem::ended("the request is too old; draw a new lease id, and read `seen` before")
             }
-            Ok(Outcome::Refused(error)) => Problem::refused(error),
+            Ok(Outcome::Refused(error)) => refusal(&error),
             Ok(other) => Problem::unknown(format!("unexpected outcome: {other:?}")),
             Err(failure) => failure.into(),
         };

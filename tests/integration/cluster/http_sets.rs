@@ -233,6 +233,13 @@ async fn largest_set_fits_into_a_body_and_mistakes_are_explained() {
     ] {
         assert_detail(&http.acquire(0, &request("bob", fields), 400).await, expected);
     }
+    for (fields, field) in [
+        (json!({ "name": "a", "mode": "permits", "permits": 0 }), "`permits`"),
+        (json!({ "name": "a", "mode": "shared", "lock_delay_ms": 1 }), "`lock_delay_ms`"),
+        (json!({ "name": "a", "once_per_ms": u64::MAX }), "`once_per_ms`"),
+    ] {
+        assert_detail(&http.acquire(0, &request("bob", fields), 422).await, field);
+    }
     // One plain name is an ordinary request, and any one of several can be a permit.
     for fields in [
         json!({ "names": ["job", "job"], "once_per_ms": 60_000 }),

@@ -144,9 +144,8 @@ impl Diagnose for AcquireError {
             Self::Held { name, holder } => describe_held(name, holder),
             Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
             Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
-            Self::TimedOut { name, within } => {
-                text!["{name:?} was not granted within {within:?}"].help("wait longer, or check who holds it")
-            }
+            Self::TimedOut { name, within } => text!["{name:?} was not granted within {within:?}"]
+                .help("check who holds it, and wait longer unless it is a permit with another total"),
             Self::Unavailable { name, detail } => {
                 text!["could not request {name:?}"].because(Diagnostic::new(detail))
             }

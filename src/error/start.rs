@@ -140,7 +140,7 @@ impl Diagnose for StartError {
                 " was copied or moved since its agent last used it, or restored from a backup"
             ]
             .detail("an old copy can grant a lease twice")
-            .detail("never confirm a backup: see `leasehold disaster-recovery --help`")
+            .detail("never use `accept-copy` on a backup: see `leasehold disaster-recovery recover --help`")
             .detail(
                 "no majority of the other members answers: with one, this agent would come back as \
                          a new member",

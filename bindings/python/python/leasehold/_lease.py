@@ -35,6 +35,8 @@ class Lease:
         self._native = native
         self._guards: list[TaskGuard] = []
         self._users = LeaseUsers(handle, native)
+        # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.
+        self._was_released = False
 
     @property
     def name(self) -> str:
@@ -118,7 +120,9 @@ class Lease:
 
     def _reporting_loss_once(self) -> AbstractContextManager[None]:
         """Only the first release of a lost lease raises `LeaseLost`."""
-        return suppress(LeaseLost) if self._native.is_given_up else nullcontext()
+        is_repeated = self._was_released and self._native.is_given_up
+        self._was_released = True
+        return suppress(LeaseLost) if is_repeated else nullcontext()
 
     def transfer(self, to: str | None = None) -> None:
         """Hands the lease over to the agent or client with this name, or to the first one that waits for the name.
@@ -214,6 +218,7 @@ class Lease:
 
     def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:
         """`kind` is the type of the block's exception, and `release` the release if it has begun."""
+        self._was_released = True
         _held_leases.forget(self)
         try:
             _events.wait(release or self._native.release(0 if kind is None else 1))
@@ -227,6 +232,7 @@ class Lease:
     async def _aend_block(
         self, guard: TaskGuard | None, kind: type[BaseException] | None, release: _native.Call[None] | None
     ) -> None:
+        self._was_released = True
         _held_leases.forget(self)
         was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
         try:

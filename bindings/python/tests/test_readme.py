@@ -136,6 +136,7 @@ from typing_extensions import assert_type
 client: leasehold.Client
 lease: leasehold.Lease
 app: Any
+boto3: Any
 process: Any
 record: Any
 scheduler: Any

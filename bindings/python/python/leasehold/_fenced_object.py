@@ -22,7 +22,7 @@ _OPENING_ATTEMPTS = 100
 class FencedObject:
     """An object in S3 that refuses a write once a larger fencing token has opened it.
 
-        with agent.lock("counter") as lease:
+        with client.lock("counter") as lease:
             counter = leasehold.FencedObject.open(boto3.client("s3"), "bucket", "counter", lease.token)
             counter.write(b"%d" % (int(counter.content or 0) + 1))
 

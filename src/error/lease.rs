@@ -145,7 +145,7 @@ impl Diagnose for AcquireError {
             Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
             Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
             Self::TimedOut { name, within } => text!["{name:?} was not granted within {within:?}"]
-                .help("check who holds it, and wait longer unless it is a permit with another total"),
+                .help("wait longer, or check who holds it: a permit also needs the total of its holders"),
             Self::Unavailable { name, detail } => {
                 text!["could not request {name:?}"].because(Diagnostic::new(detail))
             }

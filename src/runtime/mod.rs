@@ -13,6 +13,7 @@
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kept_lock.rs` | file locks that stay until a lease has expired |
+//! | `race.rs` | a wait for the first of three or more things, with named outcomes |
 //! | `task_output.rs` | the handle of a task, which keeps the type of its output from tokio |
 //! | `tasks.rs` | the tasks of one agent or client |
 //! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
@@ -48,6 +49,7 @@ pub(crate) mod locked_file;
 pub(crate) mod paused_clock;
 #[cfg(feature = "chaos")]
 pub(crate) mod program_event;
+mod race;
 mod recent_delay;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
@@ -66,6 +68,7 @@ pub(crate) use self::{
     foreign::run_foreign,
     host::{Host, HostSettings},
     kept_lock::KeptLock,
+    race::race,
     recent_delay::RecentDelay,
     stopwatch::Stopwatch,
     tasks::Tasks,

@@ -18,6 +18,8 @@
 //! [`is_retryable`](Error::is_retryable) tells whether trying again can help, and
 //! [`has_unknown_effect`](Error::has_unknown_effect) whether the failed call may have had an effect.
 
+// Only tests may panic. All other code returns an error that says what to do.
+#![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
 #![cfg_attr(
     all(test, not(extended_tests)),
     allow(dead_code, reason = "only the model checker, which is an extended test, uses some test helpers")

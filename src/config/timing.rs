@@ -79,6 +79,7 @@ impl Default for Timing {
     }
 }
 
+#[allow(clippy::unreachable, reason = "the compiler evaluates this constant")]
 const ONE_PERCENT: Drift = match Drift::from_ppm(10_000) {
     Some(drift) => drift,
     None => unreachable!(),

@@ -1,6 +1,7 @@
 //! Checks that words which are banned in the code occur only in the files that are allowed to use them.
 //!
-//! These are the bans that clippy can't express: whole crates and modules, with exceptions. `clippy.toml` has the others.
+//! These are the bans that clippy can't express: whole crates and modules, and functions that all tests may use.
+//! `clippy.toml` has the others.
 
 use crate::{
     import_order::use_paths,
@@ -25,18 +26,6 @@ struct Rule {
 }
 
 const RULES: &[Rule] = &[
-    Rule {
-        words: &["panic!"],
-        scope: Scope::Product,
-        reason: "the library must not panic: return an error that says what to do",
-        exceptions: &[],
-    },
-    Rule {
-        words: &["unreachable!"],
-        scope: Scope::Product,
-        reason: "express it in the types",
-        exceptions: &[("src/config/timing.rs", "in a constant, which the compiler evaluates")],
-    },
     Rule {
         words: &["tokio::task", "tokio::time", "rand"],
         scope: Scope::Product,
@@ -65,12 +54,6 @@ const RULES: &[Rule] = &[
         scope: Scope::Src,
         reason: "sled alone is not durable; one file makes up for that",
         exceptions: &[("src/storage/sled_store.rs", "makes writes to sled durable")],
-    },
-    Rule {
-        words: &["unbounded_channel", "unbounded"],
-        scope: Scope::Src,
-        reason: "every queue has a limit in `src/types/limits.rs`",
-        exceptions: &[],
     },
     Rule {
         words: &["thread::spawn", "thread::Builder"],

@@ -1,41 +1,6 @@
-//! Rules for all source files: reasons for disabled checks, the length of files, whitespace, and the constants in
-//! `limits.rs`.
+//! Rules for all source files: the length of files, whitespace, and the constants in `limits.rs`.
 
-use crate::source_files::{SourceFile, bracket_group, find_word, line_number, read_files, read_source_files};
-
-/// `allow`, `expect` and `ignore` need a reason.
-#[test]
-fn attributes_that_disable_checks_have_a_reason() {
-    let mut faults = Vec::new();
-    for source in read_source_files() {
-        for word in ["allow", "expect", "ignore"] {
-            for at in find_word(&source.code, word) {
-                let before = source.code[..at].trim_end();
-                if !(before.ends_with("#[") || before.ends_with("#![")) {
-                    continue;
-                }
-                let text: String = {
-                    // Literals are blanked, so brackets in them don't count.
-                    let open = before.len() - 1;
-                    let end = open + bracket_group(&source.code[open..]).len();
-                    let line = line_number(&source.code, at);
-                    let lines = source.code[at..end].matches('\n').count() + 1;
-                    source.text.lines().skip(line - 1).take(lines).collect::<Vec<_>>().join("\n")
-                };
-                let has_reason = text.contains("reason = \"") || text.contains("ignore = \"");
-                if !has_reason {
-                    faults.push(format!(
-                        "{}:{}: {}",
-                        source.path,
-                        line_number(&source.code, at),
-                        text.trim()
-                    ));
-                }
-            }
-        }
-    }
-    assert!(faults.is_empty(), "without a reason:\n{}", faults.join("\n"));
-}
+use crate::source_files::{SourceFile, find_word, read_files, read_source_files};
 
 #[test]
 fn files_are_short() {

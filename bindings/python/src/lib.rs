@@ -16,6 +16,9 @@
 //! | `own_leases.rs` | noticing that a caller waits for its own lease |
 //! | `reports.rs`, `errors.rs`, `log.rs` | conversions to Python |
 
+// Only tests may panic. All other code returns an error that says what to do.
+#![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
+
 mod call;
 mod connection;
 mod errors;

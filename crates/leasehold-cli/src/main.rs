@@ -16,6 +16,9 @@
 //! | `standard_error.rs`, `log.rs` | messages that never wait for their reader; the log of an agent |
 //! | `runtime.rs`, `signals.rs` | timers and signals |
 
+// Only tests may panic. All other code returns an error that says what to do.
+#![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
+
 mod aliases;
 mod args;
 mod commands;

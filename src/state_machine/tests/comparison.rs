@@ -6,7 +6,11 @@
 //! every token is larger than all before it (rule L2); no lease id is granted twice (rule L7); a name is
 //! granted only while it is free, and each grant ends once (rules L1 and L10).
 
-#![expect(clippy::unwrap_used, reason = "tests and the fuzzer use it: a panic reports the failure")]
+#![expect(
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "tests and the fuzzer use it: a panic reports the failure"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 

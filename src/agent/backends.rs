@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    membership::bootstrap::{BootstrapPlan, SaveCluster},
+    forming::bootstrap::{BootstrapPlan, SaveCluster},
     relay::{RelayingTransport, Routes},
 };
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{fleet::meetings::Meetings, lifecycle::Lifecycle, settings::AgentSettings};
+use super::{forming::meetings::Meetings, lifecycle::Lifecycle, settings::AgentSettings};
 use crate::{
     raft::{Consensus, Replica},
     runtime::Tasks,

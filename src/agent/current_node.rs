@@ -12,7 +12,8 @@ use std::{
 
 use self::shutdown::Progress;
 use super::{
-    belonging::protocol::Loss, node::Node, settings::AgentSettings, startup::StartHandle, status_report,
+    forming::belonging::protocol::Loss, node::Node, settings::AgentSettings, startup::StartHandle,
+    status_report,
 };
 use crate::{
     admission::{Class, Tenant},

@@ -12,9 +12,9 @@
 //! | `earlier_guards.rs` | the only member of a cluster waits out its guards from before a restart |
 //! | `handover.rs` | a slow leader makes room for a faster one |
 //! | `relay/` | calls over a cut link go through a third agent |
-//! | `membership/` | forming, joining and leaving a cluster; changes of the membership, on the leader |
-//! | `belonging/`, `belonging_driver/` | which cluster the agent belongs to: the pure state machine, and its driver |
-//! | `fleet/` | discovery; meetings with other agents; the leases of the cluster before |
+//! | `membership/` | joining and leaving a cluster; changes of the membership, on the leader |
+//! | `forming/` | which cluster the agent belongs to, and how a new one is formed |
+//! | `fleet/` | discovery; the leases of the cluster before |
 //! | `events/` | listeners for applied entries, watches, the history |
 //! | `status_report.rs`, `health.rs`, `slowdowns.rs` | the answer to `status`; how safe the cluster is; the disks, links and lookups that are slow |
 //! | `backends.rs`, `measured_journal.rs` | network and storage; the duration of writes |
@@ -22,8 +22,6 @@
 //! | `disaster_recovery.rs` | recovery after the permanent loss of a majority |
 
 mod backends;
-mod belonging;
-mod belonging_driver;
 mod builder;
 mod context;
 mod current_node;
@@ -31,6 +29,7 @@ pub mod disaster_recovery;
 mod earlier_guards;
 mod events;
 mod fleet;
+mod forming;
 mod handover;
 mod health;
 mod hooks;

@@ -7,12 +7,11 @@ use std::{
 };
 
 use super::{
-    belonging::protocol::Loss,
-    belonging_driver::Driver,
     context::NodeContext,
     earlier_guards::EarlierGuards,
     events::history::HistoryLog,
     fleet::{older_leases, ttl_limit::TtlLimit},
+    forming::{belonging::protocol::Loss, bootstrap::RESPONSE_GRACE, driver::Driver},
     handover,
     health::HealthReporter,
     lessor::{
@@ -20,9 +19,7 @@ use super::{
         leadership::{self, FirstGrant},
     },
     lifecycle::{LEFT_REASON, Lifecycle, ShutdownCause},
-    membership::{
-        bootstrap::RESPONSE_GRACE, departure, manager::MembershipManager, registration::Registration,
-    },
+    membership::{departure, manager::MembershipManager, registration::Registration},
     requests::{replica_state::ReplicaState, router::Router},
     slowdowns::{self, SlowdownLog},
 };

@@ -7,8 +7,8 @@ use std::{
 
 use super::{
     backends::Backends,
-    belonging::Belonging,
     fleet::{discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
+    forming::belonging::Belonging,
     membership::{departure::Departure, planner::MembershipPolicy},
     own_name::OwnName,
 };

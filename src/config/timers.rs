@@ -7,7 +7,7 @@
 //! | the holder's `sent + ttl × (1 − δ)` | `expiry/holder.rs` |
 //! | the leader's `arrived + ttl × (1 + δ)`, which starts again in each term; lock delays | `expiry/leader.rs` |
 //! | a new cluster's wait for older leases | `agent/settings.rs`, `agent/fleet/older_leases.rs` |
-//! | the time for evidence that a data directory is an old copy; measurements only lengthen it | `agent/membership/directory_check.rs` |
+//! | the time for evidence that a data directory is an old copy; measurements only lengthen it | `agent/forming/directory_check.rs` |
 //!
 //! **These decide about progress (rule L11).** Suspecting a peer and giving up on its answer are two different times. The first
 //! is short, and grows with what was measured: a round trip R, and a sync S. The second is [`ANSWER_TIME_MAX`].

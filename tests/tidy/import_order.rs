@@ -52,7 +52,7 @@ const PURE_CODE: &[&str] = &[
     "src/raft/elections/",
     "src/agent/membership/planner.rs",
     "src/agent/fleet/answers.rs",
-    "src/agent/belonging/",
+    "src/agent/forming/belonging/",
 ];
 
 /// Words that are banned in pure code, because replicas or two runs of one seed could differ.

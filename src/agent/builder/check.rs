@@ -6,11 +6,11 @@ use super::{AgentBuilder, DEFAULT_DEAD_AFTER};
 use crate::{
     admission::Admission,
     agent::{
-        belonging::{Belonging, Rules, contacts::Contacts, forming::Founding, round::ListKind},
         fleet::{
             discovery::{Discovery, Sources},
             older_leases::OlderLeaseWait,
         },
+        forming::belonging::{Belonging, Rules, contacts::Contacts, newcomer::Founding, round::ListKind},
         membership::planner::MembershipPolicy,
         own_name::OwnName,
         settings::{AgentSettings, OwnAddress, StartMode},

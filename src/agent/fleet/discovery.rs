@@ -1,5 +1,5 @@
 //! [`Discovery`]: lists the hosts behind the names in the settings, and in the program's complete lists. An answer may be late or
-//! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`belonging/contacts.rs`).
+//! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`forming/belonging/contacts.rs`).
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::{answers::Answers, loopback};
 use crate::{
     agent::{
-        belonging::round::{ListKind, Listing},
+        forming::belonging::round::{ListKind, Listing},
         progress_log::Failures,
     },
     config::{AddressKind, Peers},

@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 
 use super::wall_clocks::{self, ClockReport, Comparison};
 use crate::{
-    agent::{membership::bootstrap::BootstrapPlan, progress_log::Failures, settings::AgentSettings},
+    agent::{forming::bootstrap::BootstrapPlan, progress_log::Failures, settings::AgentSettings},
     raft::Member,
     runtime::{
         clock::{self, Clock},

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    agent::{context::NodeContext, membership::bootstrap::REQUEST_TIMEOUT, settings::AgentSettings},
+    agent::{context::NodeContext, forming::bootstrap::REQUEST_TIMEOUT, settings::AgentSettings},
     codec,
     lease::slow_link_allowance,
     runtime::{self, clock},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Lessor;
 use crate::{
-    agent::{fleet::first_token, membership::bootstrap::BootstrapPlan, settings::AgentSettings},
+    agent::{fleet::first_token, forming::bootstrap::BootstrapPlan, settings::AgentSettings},
     runtime::{self, Either, clock},
     state_machine::{Command, Entry},
     transport::Transport,

@@ -1,6 +1,6 @@
 //! Starts the nodes of an agent, one after the other. This is the only place where an agent starts again.
 //!
-//! When `belonging/` gives a cluster up, the agent shuts its node down, and becomes a new member with a new node id. That one gets the data
+//! When `forming/belonging/` gives a cluster up, the agent shuts its node down, and becomes a new member with a new node id. That one gets the data
 //! directory, if there is one. [`Loss`] has the reasons.
 //!
 //! A new process without data needs no decision: its empty storage gets a new node id in `startup/open.rs`.
@@ -10,9 +10,8 @@ use std::{sync::Arc, time::Duration};
 use super::ShutdownCause;
 use crate::{
     agent::{
-        belonging::protocol::Loss,
-        belonging_driver::StartFailure,
         current_node::CurrentNode,
+        forming::{belonging::protocol::Loss, driver::StartFailure},
         node::Node,
         startup::{StartLimit, Startup},
     },

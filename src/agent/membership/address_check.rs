@@ -1,8 +1,10 @@
 //! Checks the address and the name of an agent that wants to register.
 
-use super::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request};
 use crate::{
-    agent::fleet::loopback,
+    agent::{
+        fleet::loopback,
+        forming::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request},
+    },
     config::AddressKind,
     raft::Consensus,
     rpc::RequestError,

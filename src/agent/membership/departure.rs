@@ -5,12 +5,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{
-    bootstrap::{REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, sleep_between},
-    manager::{Handover, MembershipManager},
-};
+use super::manager::{Handover, MembershipManager};
 use crate::{
-    agent::{context::NodeContext, requests::router::Router},
+    agent::{
+        context::NodeContext,
+        forming::bootstrap::{REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, sleep_between},
+        requests::router::Router,
+    },
     config::Timing,
     lease::Requester,
     raft::{Consensus, FLEET_VERSION},

@@ -2,17 +2,13 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `bootstrap.rs` | founders form a new cluster |
-//! | `directory_check.rs` | recognizes a data directory that is an old copy |
 //! | `registration.rs` | this agent becomes a member, and stays one |
 //! | `address_check.rs` | a member checks the address and the name of an agent that registers |
 //! | `departure.rs` | this agent leaves, or gives up its vote when it stops |
 //! | `manager.rs`, `planner.rs` | the leader observes the members, plans the next change, and executes it |
 
 pub(super) mod address_check;
-pub(super) mod bootstrap;
 pub(super) mod departure;
-pub(super) mod directory_check;
 pub(super) mod manager;
 pub(super) mod planner;
 pub(super) mod registration;

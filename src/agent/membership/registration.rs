@@ -17,15 +17,15 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    address_check::suspect_nat,
-    bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
-    directory_check::START_NUMBER_INTERVAL,
-};
+use super::address_check::suspect_nat;
 use crate::{
     agent::{
-        belonging::succession::OF_LATER_GENERATION,
         context::NodeContext,
+        forming::{
+            belonging::succession::OF_LATER_GENERATION,
+            bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
+            directory_check::START_NUMBER_INTERVAL,
+        },
         lifecycle::Lifecycle,
         progress_log::{Failures, ProgressLog, Wait},
         settings::{AgentSettings, StartMode},

@@ -13,15 +13,13 @@ use crate::{
     admission::{Overloaded, Tenant},
     agent::{
         context::NodeContext,
-        fleet::{
-            meetings::Meetings,
-            wall_clocks::{ClockReport, READ_CLOCK},
-        },
-        membership::{
-            address_check::check_new_address,
+        fleet::wall_clocks::{ClockReport, READ_CLOCK},
+        forming::{
             bootstrap::{BootstrapRequest, Bootstrapper},
             directory_check::{self, DirectoryCheck},
+            meetings::Meetings,
         },
+        membership::address_check::check_new_address,
         node::Node,
         startup::StartHandle,
     },

@@ -1,4 +1,4 @@
-//! Phase 2: waits until the node knows its address, and may go on with its data directory (`belonging/opening.rs`). This comes before
+//! Phase 2: waits until the node knows its address, and may go on with its data directory (`forming/belonging/opening.rs`). This comes before
 //! the Raft node exists, because an old copy has forgotten votes.
 
 use std::sync::Arc;
@@ -6,8 +6,10 @@ use std::sync::Arc;
 use super::{StartFailure, Startup};
 use crate::{
     agent::{
-        belonging_driver::{Data, Driver},
-        membership::directory_check::DirectoryCheck,
+        forming::{
+            directory_check::DirectoryCheck,
+            driver::{Data, Driver},
+        },
         requests::server::AgentServer,
     },
     error::StartError,

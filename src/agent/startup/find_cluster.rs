@@ -1,13 +1,13 @@
-//! Phase 4: waits until the node has a cluster (`belonging/joining.rs`).
+//! Phase 4: waits until the node has a cluster (`forming/belonging/joining.rs`).
 
 use std::time::Duration;
 
 use super::{StartFailure, Startup};
 use crate::{
-    agent::{
+    agent::forming::{
         belonging::protocol::{Commitment, Event},
-        belonging_driver::{Data, Driver},
-        membership::bootstrap::BootstrapPlan,
+        bootstrap::BootstrapPlan,
+        driver::{Data, Driver},
     },
     error::StartError,
     runtime::injected_bug::injected,

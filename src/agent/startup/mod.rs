@@ -10,7 +10,7 @@
 //! | 6 | `run_raft.rs` | the node votes, replicates and answers requests |
 //! | 7 | `register.rs` | the node is a member, knows a leader, and can acquire leases |
 //!
-//! `belonging/` decides when phases 2 and 4 end. `lifecycle/restart_loop.rs` decides what follows a [`StartFailure`].
+//! `forming/belonging/` decides when phases 2 and 4 end. `lifecycle/restart_loop.rs` decides what follows a [`StartFailure`].
 
 mod build;
 mod check_directory;
@@ -26,9 +26,7 @@ use std::{
 };
 
 use super::{
-    belonging_driver::StartFailure,
-    fleet::{init::InitRequests, meetings::Meetings},
-    membership::bootstrap::Bootstrapper,
+    forming::{bootstrap::Bootstrapper, driver::StartFailure, init::InitRequests, meetings::Meetings},
     node::Node,
     progress_log::ProgressLog,
     settings::AgentSettings,

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use super::Startup;
 use crate::{
     agent::{
-        backends::MemberStorage, fleet::meetings::Meetings, membership::bootstrap::Bootstrapper,
-        progress_log::ProgressLog, settings::AgentSettings,
+        backends::MemberStorage,
+        forming::{bootstrap::Bootstrapper, meetings::Meetings},
+        progress_log::ProgressLog,
+        settings::AgentSettings,
     },
     codec,
     error::StartError,

@@ -5,8 +5,10 @@ use std::{sync::Arc, time::Duration};
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
     agent::{
-        belonging::protocol::Event, belonging_driver::Data, earlier_guards::EarlierGuards,
-        membership::registration::RegistrationError, node::Node,
+        earlier_guards::EarlierGuards,
+        forming::{belonging::protocol::Event, driver::Data},
+        membership::registration::RegistrationError,
+        node::Node,
     },
     error::StartError,
     rpc::{Call, RequestError},

@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use proptest::prelude::*;
 
 use crate::{
-    agent::belonging::{
+    agent::forming::belonging::{
         Belonging, Rules,
         contacts::Contacts,
         copy_check::Directory,
-        forming::{Decision, Founding, Newcomer},
         kinship::{View, fleet_names},
+        newcomer::{Decision, Founding, Newcomer},
         protocol::{
             Action, Commitment, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster,
         },

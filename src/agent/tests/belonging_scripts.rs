@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::belonging::{cluster, describe_actions, member, opened, running_machine};
 use crate::{
-    agent::belonging::{
+    agent::forming::belonging::{
         Belonging, Rules,
         contacts::Contacts,
         copy_check::CheckAnswers,
-        forming::Founding,
+        newcomer::Founding,
         protocol::{Commitment, Event, Formation, Meeting, RunningNode, StoredCluster},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,

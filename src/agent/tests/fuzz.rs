@@ -1,7 +1,7 @@
 //! The fuzz target `messages`: decodes everything that agents and clients send (feature `test-support`).
 
 use crate::{
-    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
+    agent::forming::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse},
     raft,
     rpc::{ChangeKind, Changes, Filter, Request, Response, TimedRequest},
     state_machine::{Entry, Outcome},

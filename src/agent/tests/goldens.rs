@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    agent::membership::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse, FleetPlan},
-    agent::relay::{self, Relayed, RelayedCall},
+    agent::{
+        forming::bootstrap::{BootstrapPlan, BootstrapRequest, BootstrapResponse, FleetPlan},
+        relay::{self, Relayed, RelayedCall},
+    },
     raft::{self, Member},
     rpc::{BOOTSTRAP, ClusterHealth, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST, Slowdown, code},
     testing::golden,

@@ -9,9 +9,9 @@ use std::{collections::btree_map::Entry, sync::Arc};
 
 use super::MembershipManager;
 use crate::{
-    agent::membership::{
-        bootstrap::{BootstrapRequest, BootstrapResponse, REQUEST_TIMEOUT, send_request},
-        planner::MemberKind,
+    agent::{
+        forming::bootstrap::{BootstrapRequest, BootstrapResponse, REQUEST_TIMEOUT, send_request},
+        membership::planner::MemberKind,
     },
     codec,
     raft::Member,

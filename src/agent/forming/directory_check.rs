@@ -36,15 +36,15 @@ use std::{
     time::Duration,
 };
 
-use super::bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT};
-use crate::{
-    agent::{
-        belonging::{
-            copy_check::{CheckAnswers, Directory},
-            succession::OF_LATER_GENERATION,
-        },
-        settings::{AgentSettings, OwnAddress},
+use super::{
+    belonging::{
+        copy_check::{CheckAnswers, Directory},
+        succession::OF_LATER_GENERATION,
     },
+    bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT},
+};
+use crate::{
+    agent::settings::{AgentSettings, OwnAddress},
     config::Timing,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, JournalSummary},

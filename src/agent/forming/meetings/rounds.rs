@@ -11,12 +11,12 @@ use futures_util::future::join_all;
 use super::Meetings;
 use crate::{
     agent::{
-        belonging::{
+        fleet::{discovery::Discovery, loopback},
+        forming::belonging::{
             contacts::{Hints, Turn},
             kinship::{View, share_a_name},
             round::{ListKind, Listing, Round, Settling},
         },
-        fleet::{discovery::Discovery, loopback},
     },
     lease::try_call_once,
     raft::Consensus,

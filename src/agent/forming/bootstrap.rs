@@ -3,7 +3,7 @@
 //! All founders have the same list of addresses. The founder with the smallest address is the *coordinator*.
 //! `bootstrap/agreement.rs` contacts the others, and this file answers them.
 //!
-//! Agents with discovery choose their founders in another way (`belonging/forming.rs`), and share the promises of steps 2 and 3.
+//! Agents with discovery choose their founders in another way (`belonging/newcomer.rs`), and share the promises of steps 2 and 3.
 //!
 //! 1. Each founder contacts the others until all of them have answered with the same list.
 //! 2. The coordinator creates a plan: the id of the cluster, and the node ids and addresses of its members. It stores
@@ -95,8 +95,9 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::belonging::Stance;
 use crate::{
-    agent::{belonging::Stance, fleet::first_token::SeenToken},
+    agent::fleet::first_token::SeenToken,
     codec::{self, Since},
     error::StartError,
     raft::{FLEET_VERSION, Member},

@@ -1,4 +1,4 @@
-//! [`CopyCheck`]: whether a data directory is an old copy. `membership/directory_check.rs` has the kinds of evidence, and the argument.
+//! [`CopyCheck`]: whether a data directory is an old copy. `forming/directory_check.rs` has the kinds of evidence, and the argument.
 
 use std::collections::BTreeSet;
 

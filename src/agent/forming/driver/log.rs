@@ -1,7 +1,7 @@
 //! Logs the decisions that an operator must know.
 
 use super::{Data, Driver};
-use crate::agent::belonging::{
+use crate::agent::forming::belonging::{
     protocol::{Loss, Notice},
     succession::END_A_RIVAL,
 };

@@ -1,13 +1,13 @@
 //! [`Belonging`]: the state machine that decides which cluster an agent belongs to. Only it joins, forms, continues or gives up one.
 //!
-//! It is pure: it gets the time and an [`Event`], and returns [`Action`]s. `belonging_driver/` asks the other agents, and carries the
+//! It is pure: it gets the time and an [`Event`], and returns [`Action`]s. `forming/driver/` asks the other agents, and carries the
 //! actions out. The machine outlives the nodes of its agent. `ARCHITECTURE.md` has the table of its states.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `protocol.rs` | the events and actions |
 //! | `opening.rs`, `copy_check.rs` | the state before a node exists: may the data directory go on? |
-//! | `seeking.rs`, `forming.rs` | the state without a cluster, with discovery: join one, form one, or wait |
+//! | `seeking.rs`, `newcomer.rs` | the state without a cluster, with discovery: join one, form one, or wait |
 //! | `joining.rs` | the same with fixed addresses; the agreement of founders |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
@@ -16,27 +16,27 @@
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
 //! cluster two leaders.
 
-pub(super) mod contacts;
-pub(super) mod copy_check;
-pub(super) mod forming;
+pub(in crate::agent) mod contacts;
+pub(in crate::agent) mod copy_check;
 mod joining;
-pub(super) mod kinship;
+pub(in crate::agent) mod kinship;
 mod member;
+pub(in crate::agent) mod newcomer;
 mod opening;
-pub(super) mod protocol;
-pub(super) mod round;
+pub(in crate::agent) mod protocol;
+pub(in crate::agent) mod round;
 mod seeking;
-pub(super) mod succession;
+pub(in crate::agent) mod succession;
 mod twins;
-pub(super) mod voters;
+pub(in crate::agent) mod voters;
 
 use std::time::Duration;
 
 use self::{
     contacts::Contacts,
-    forming::Founding,
     joining::Joining,
     member::Membership,
+    newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Pause, Question, Report},
     round::ListKind,

@@ -12,7 +12,7 @@
 //! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints of every peer that
 //! answers have settled, and none of them knows of a cluster.
 //!
-//! Then the promises of `membership/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
+//! Then the promises of `forming/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //! So two listings with a common agent form at most one cluster.
 //!
 //! Rejected: forming with a majority of the expected agents without a survivor, or after a wait. An agent that is

@@ -9,13 +9,12 @@ use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::discovery::Discovery;
+use super::{
+    belonging::kinship::{self, COMPLETE_PEERS},
+    bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
+};
 use crate::{
-    agent::{
-        belonging::kinship::{self, COMPLETE_PEERS},
-        membership::bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
-        settings::AgentSettings,
-    },
+    agent::{fleet::discovery::Discovery, settings::AgentSettings},
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use super::{
     copy_check::{CheckAnswers, Directory},
-    forming::Founders,
+    newcomer::Founders,
     round::Round,
     succession::OwnCluster,
     voters::{Sightings, Voters},

@@ -6,7 +6,7 @@
 //! - **Absence.** It is silent, and many answers of a complete list lack it, which once had it.
 //!
 //! Both make an agent forget its cluster, which is the same as a crash, and safe at any time. Only replacements let it form the next one
-//! with fewer agents than expected (`forming.rs`).
+//! with fewer agents than expected (`newcomer.rs`).
 //!
 //! Neither proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the cluster may have gone on
 //! with others. To that agent, a voter that gave up its vote and then restarted looks the same as one that crashed.

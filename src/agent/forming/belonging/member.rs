@@ -4,7 +4,7 @@
 //! older one, it tells the newer one how long its leases are (`fleet/older_leases.rs`).
 //!
 //! **Lost.** A member that can forget its cluster, and hears no leader, asks whether a majority of the voters has ended (`voters.rs`). It
-//! then starts again as if it had crashed, so there is only one way to form a cluster. `membership/bootstrap.rs` explains why that is
+//! then starts again as if it had crashed, so there is only one way to form a cluster. `forming/bootstrap.rs` explains why that is
 //! safe, even if the decision is wrong.
 //!
 //! Rejected: continuing with the state of the survivors, which may lack the last grants; a marker file, which a container loses.

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | has joined one before | that one |
 //! | has discovery | the one that `seeking.rs` finds |
-//! | is a founder | the one that the founders agree on (`membership/bootstrap.rs`) |
+//! | is a founder | the one that the founders agree on (`forming/bootstrap.rs`) |
 //! | is a founder without data, and the others have a cluster | theirs, as a new member |
 //! | has addresses to join, or founders without itself | that of the first member that answers |
 //! | has either, and none of those agents is left | the one that it was a member of |
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use super::{
     Context, State, Transition,
-    forming::Founding,
     member::SILENT_ELECTIONS,
+    newcomer::Founding,
     protocol::{Action, Commitment, Event, Loss, Notice, Pause, Question, Wait},
     round::ListKind,
     seeking::Seeking,

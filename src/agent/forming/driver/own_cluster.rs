@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, time::Duration};
 use super::Driver;
 use crate::{
     agent::{
-        belonging::{
+        context::NodeContext,
+        forming::belonging::{
             protocol::{Event, LeaderContact, Loss, Report, RunningNode, StoredCluster},
             succession::OwnCluster,
         },
-        context::NodeContext,
     },
     error::StartError,
     raft::StoppedMember,

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use super::{Driver, own_cluster};
 use crate::{
     agent::{
-        belonging::{
-            protocol::{Event, RollCall},
-            voters::{Sightings, Voters},
-        },
         context::NodeContext,
         fleet::discovery::Certainty,
-        membership::bootstrap::{BootstrapRequest, BootstrapResponse, send_request},
+        forming::{
+            belonging::{
+                protocol::{Event, RollCall},
+                voters::{Sightings, Voters},
+            },
+            bootstrap::{BootstrapRequest, BootstrapResponse, send_request},
+        },
     },
     codec,
     raft::Consensus,

@@ -1,5 +1,5 @@
 //! [`Seeking`]: the state of an agent with discovery and without a cluster. It asks its peers until it can join their cluster, or form one
-//! with them. `forming.rs` judges each round, and explains why that is safe.
+//! with them. `newcomer.rs` judges each round, and explains why that is safe.
 //!
 //! # Commands at several agents
 //!
@@ -11,9 +11,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, State, Streak, Transition,
-    forming::{Decision, Founders, Founding, Newcomer, has_rivals},
     joining::Joining,
     kinship::{Kinship, Verdict, View},
+    newcomer::{Decision, Founders, Founding, Newcomer, has_rivals},
     protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question, Wait},
     succession::LEADERLESS_ELECTIONS,
 };

@@ -7,11 +7,13 @@ use futures_util::future::join_all;
 use super::Driver;
 use crate::{
     agent::{
-        belonging::{
-            forming::Founders,
-            protocol::{Event, Formation},
+        forming::{
+            belonging::{
+                newcomer::Founders,
+                protocol::{Event, Formation},
+            },
+            bootstrap::{BootstrapRequest, FleetPlan, REQUEST_TIMEOUT, send_request},
         },
-        membership::bootstrap::{BootstrapRequest, FleetPlan, REQUEST_TIMEOUT, send_request},
         settings::StartMode,
     },
     config::{ConfigError, ConfigFault},

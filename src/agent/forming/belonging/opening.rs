@@ -15,9 +15,9 @@ use std::time::Duration;
 use super::{
     Context, Stance, State, Streak, Transition,
     copy_check::{COPIED, CheckAnswers, CopyCheck, Directory, Judgement},
-    forming::Founding,
     kinship::{SeenCluster, Verdict, View},
     member::SILENT_ELECTIONS,
+    newcomer::Founding,
     protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster, Wait},
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},

@@ -19,19 +19,16 @@ use std::{
     task::Poll,
 };
 
-pub(super) use self::own_cluster::Data;
+pub(in crate::agent) use self::own_cluster::Data;
 use super::{
     belonging::protocol::{Action, Event, Loss, Meeting, Pause, Question},
-    context::NodeContext,
-    fleet::{init::InitRequests, meetings::Meetings},
-    membership::{
-        bootstrap::{Bootstrapper, RETRY_PAUSE, sleep_between},
-        directory_check::DirectoryCheck,
-    },
-    progress_log::ProgressLog,
-    settings::AgentSettings,
+    bootstrap::{Bootstrapper, RETRY_PAUSE, sleep_between},
+    directory_check::DirectoryCheck,
+    init::InitRequests,
+    meetings::Meetings,
 };
 use crate::{
+    agent::{context::NodeContext, progress_log::ProgressLog, settings::AgentSettings},
     error::StartError,
     lease::slow_link_allowance,
     rpc::RequestError,
@@ -41,7 +38,7 @@ use crate::{
 };
 
 /// Why a node did not start.
-pub(super) enum StartFailure {
+pub(in crate::agent) enum StartFailure {
     Error(StartError),
     /// The agent can start again as a new member.
     GivenUp(Loss),
@@ -55,14 +52,14 @@ impl From<StartError> for StartFailure {
 
 /// The means of one node to ask other agents.
 pub(crate) struct Driver {
-    pub(super) settings: Arc<AgentSettings>,
-    pub(super) node_id: NodeId,
-    pub(super) transport: Arc<dyn Transport>,
-    pub(super) meetings: Arc<Meetings>,
-    pub(super) bootstrapper: Arc<Bootstrapper>,
-    pub(super) check: Arc<DirectoryCheck>,
-    pub(super) init_requests: Arc<InitRequests>,
-    pub(super) progress: Arc<ProgressLog>,
+    pub(in crate::agent) settings: Arc<AgentSettings>,
+    pub(in crate::agent) node_id: NodeId,
+    pub(in crate::agent) transport: Arc<dyn Transport>,
+    pub(in crate::agent) meetings: Arc<Meetings>,
+    pub(in crate::agent) bootstrapper: Arc<Bootstrapper>,
+    pub(in crate::agent) check: Arc<DirectoryCheck>,
+    pub(in crate::agent) init_requests: Arc<InitRequests>,
+    pub(in crate::agent) progress: Arc<ProgressLog>,
 }
 
 /// The questions that wait for their answers: at most one of each kind.
@@ -92,7 +89,11 @@ impl<'a> OpenQuestions<'a> {
 
 impl Driver {
     /// Gives the machine this event at once. The future runs the machine until the start may go on with its next phase.
-    pub(super) fn run<'a>(&'a self, data: Data<'a>, event: Event) -> BoxFuture<'a, Result<(), StartFailure>> {
+    pub(in crate::agent) fn run<'a>(
+        &'a self,
+        data: Data<'a>,
+        event: Event,
+    ) -> BoxFuture<'a, Result<(), StartFailure>> {
         let handle = |event| {
             let now = self.settings.clock.now();
             self.settings.belonging().handle(now, event)
@@ -130,7 +131,7 @@ impl Driver {
     }
 
     /// Runs the machine until this node must give up its cluster. Cancel-safe.
-    pub(super) async fn run_member(&self, node: &NodeContext) -> Loss {
+    pub(in crate::agent) async fn run_member(&self, node: &NodeContext) -> Loss {
         let running = self.run(Data::Running(node), Event::Running(node.cluster));
         match runtime::select2(running, self.meetings.list_new_agents()).await {
             Either::First(Err(StartFailure::GivenUp(loss))) => loss,

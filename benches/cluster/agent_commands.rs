@@ -80,6 +80,7 @@ impl AgentCommands {
                 json!(agent.set_memory_budget(number(bytes) as u64).await.is_ok()).to_string()
             }
             ["is-leader"] => (agent.status().role == MemberRole::Leader).to_string(),
+            ["is-voter"] => (agent.status().role != MemberRole::Learner).to_string(),
             ["term"] => agent.status().term.to_string(),
             ["usage"] => json!(Usage::of_this_process()).to_string(),
             ["acquire-and-release", name] => {

@@ -1,10 +1,6 @@
-//! The cost of agents that get no requests: of three, and of a hundred.
+//! The cost of three agents that get no requests.
 
-use std::{
-    path::Path,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{path::Path, thread, time::Duration};
 
 use crate::{
     Options,
@@ -35,20 +31,4 @@ pub(crate) fn three_agents(options: &Options, folder: &Path, report: &mut Report
         let mut cluster = ProcessCluster::start(folder.as_deref(), timing);
         report_costs(options, &mut cluster, &format!("3 agents, {kind}"), report);
     }
-}
-
-/// A program with a hundred processes, each of which embeds an agent. Five of them vote.
-pub(crate) fn many_agents(options: &Options, folder: &Path, report: &mut Report) {
-    const AGENTS: usize = 100;
-    let (title, start) = (format!("{AGENTS} agents, durable"), Instant::now());
-    let mut cluster = ProcessCluster::start_many(AGENTS, Some(&folder.join("agents")), "no_wait");
-    let seconds = start.elapsed().as_secs_f64();
-    report.add(&format!("{title}: until all have started"), format!("{seconds:.1} s"));
-    report_costs(options, &mut cluster, &title, report);
-    let mut failovers = Samples::default();
-    for round in 0..options.pick(3, 7) {
-        failovers.add_ms(cluster.kill_leader(round, false));
-    }
-    let name = format!("{title}: from the leader's death to the next grant");
-    report.add(&name, failovers.median_and_range("ms"));
 }

@@ -7,6 +7,7 @@
 //! - `-- --long` adds what takes minutes: the largest sizes of `growth`, `tasks` with data directories, and a million
 //!   acquires and releases in `disk`.
 //! - `-- clients --clients=10000,dead` measures one case of that group. With `--features tls`, the group also measures TLS.
+//! - `-- agents --agents=3,50` measures fleets of these sizes. With `--features tls`, they use TLS.
 //! - `-- --json` prints the table as one line of JSON. `benches/against-release` reads it, to compare two commits.
 //!
 //! The groups `allocations`, `expiry`, `disk`, `learners`, `snapshot` and `shards` have all their agents in this process. In the others,
@@ -21,6 +22,8 @@
 )]
 
 mod agent_commands;
+#[cfg(feature = "discovery")]
+mod agents;
 #[cfg(feature = "allocations")]
 mod allocations;
 mod baseline;
@@ -64,7 +67,8 @@ const GROUPS: &[(&str, Measure)] = &[
     ("expiry", |options, _, report| block_on(failures::expiry(options, report))),
     ("failover", failures::failover),
     ("idle", idle::three_agents),
-    ("agents", idle::many_agents),
+    #[cfg(feature = "discovery")]
+    ("agents", agents::measure),
     ("clients", clients::measure),
     ("overload", overload::measure),
     ("growth-leases", growth::leases),

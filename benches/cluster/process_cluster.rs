@@ -28,6 +28,14 @@ use crate::{
 /// The first argument of an agent's process.
 pub(crate) const AGENT_ARG: &str = "--one-agent";
 
+/// How the agents find each other.
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+enum Forming {
+    Founders,
+    #[cfg(feature = "discovery")]
+    Discovery,
+}
+
 fn timing_of(name: &str) -> Timing {
     match name {
         "fast_lan" => Timing::fast_lan(),
@@ -40,8 +48,8 @@ fn timing_of(name: &str) -> Timing {
 
 /// The main function of an agent's process.
 pub(crate) fn run_agent(args: &[String]) {
-    let [at, addresses, folder, timing, access] = args else {
-        panic!("expected {AGENT_ARG} AT ADDRESSES FOLDER TIMING ACCESS, got {args:?}")
+    let [at, addresses, folder, timing, access, forming] = args else {
+        panic!("expected {AGENT_ARG} AT ADDRESSES FOLDER TIMING ACCESS FORMING, got {args:?}")
     };
     let lines = worker::commands();
     let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
@@ -49,9 +57,15 @@ pub(crate) fn run_agent(args: &[String]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let at = at.parse().expect("a number");
     let access: Access = serde_json::from_str(access).expect("the access for clients");
-    let builder = agent_builder(at, &addresses, folder.as_deref(), timing_of(timing));
+
+    let builder = match serde_json::from_str::<Forming>(forming).expect("a way to form the cluster") {
+        Forming::Founders => agent_builder(at, &addresses, folder.as_deref(), timing_of(timing)),
+        #[cfg(feature = "discovery")]
+        Forming::Discovery => crate::agents::agent_builder(at, &addresses),
+    };
     let agent = runtime.block_on(access.agent(builder, &format!("agent-{at}")).start()).expect("an agent");
     worker::respond("ready");
+
     let mut commands = AgentCommands::new(agent);
     for line in lines {
         worker::respond(runtime.block_on(commands.execute(&line)));
@@ -105,6 +119,7 @@ pub(crate) struct ProcessCluster {
     folder: Option<PathBuf>,
     timing: &'static str,
     access: Access,
+    forming: Forming,
     processes: Vec<AgentProcess>,
     network: Option<Network>,
 }
@@ -112,11 +127,7 @@ pub(crate) struct ProcessCluster {
 impl ProcessCluster {
     /// Starts three agents.
     pub(crate) fn start(folder: Option<&Path>, timing: &'static str) -> Self {
-        Self::start_many(3, folder, timing)
-    }
-
-    pub(crate) fn start_many(count: usize, folder: Option<&Path>, timing: &'static str) -> Self {
-        Self::start_with(count, folder, timing, Access::default())
+        Self::start_with(3, folder, timing, Access::default())
     }
 
     pub(crate) fn start_with(
@@ -137,12 +148,31 @@ impl ProcessCluster {
         access: Access,
     ) -> Self {
         let folder = folder.map(Path::to_owned);
-        let mut cluster = Self { addresses, folder, timing, access, processes: Vec::new(), network };
-        cluster.processes = (0..cluster.addresses.len()).map(|at| cluster.start_agent(at)).collect();
-        for process in &mut cluster.processes {
+        let forming = Forming::Founders;
+        Self { addresses, folder, timing, access, forming, processes: Vec::new(), network }.start_agents()
+    }
+
+    /// Starts agents that discover each other, and keep their state in memory.
+    #[cfg(feature = "discovery")]
+    pub(crate) fn start_with_discovery(count: usize, access: Access) -> Self {
+        let cluster = Self {
+            addresses: free_addresses(count),
+            folder: None,
+            timing: "default",
+            access,
+            forming: Forming::Discovery,
+            processes: Vec::new(),
+            network: None,
+        };
+        cluster.start_agents()
+    }
+
+    fn start_agents(mut self) -> Self {
+        self.processes = (0..self.addresses.len()).map(|at| self.start_agent(at)).collect();
+        for process in &mut self.processes {
             assert_eq!(process.receive(), "ready");
         }
-        cluster
+        self
     }
 
     fn start_agent(&self, at: usize) -> AgentProcess {
@@ -153,7 +183,7 @@ impl ProcessCluster {
             command = network.command(at, command.get_program());
         }
         command.args([AGENT_ARG, &at.to_string(), &self.addresses.join(","), &folder, self.timing]);
-        command.arg(json!(self.access).to_string());
+        command.arg(json!(self.access).to_string()).arg(json!(self.forming).to_string());
         // Some commands take many minutes.
         AgentProcess(Worker::start(&mut command, Duration::MAX).expect("a process"))
     }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{forming::meetings::Meetings, lifecycle::Lifecycle, settings::AgentSettings};
+use super::{
+    forming::meetings::Meetings, lifecycle::Lifecycle, live_state::LiveState, settings::AgentSettings,
+};
 use crate::{
     raft::{Consensus, Replica},
     runtime::Tasks,
@@ -16,6 +18,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct NodeContext {
     pub(super) settings: Arc<AgentSettings>,
+    pub(super) live: Arc<LiveState>,
     pub(super) node_id: NodeId,
     pub(super) cluster: ClusterId,
     pub(super) lifecycle: Arc<Lifecycle>,

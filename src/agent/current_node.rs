@@ -12,8 +12,8 @@ use std::{
 
 use self::shutdown::Progress;
 use super::{
-    forming::belonging::protocol::Loss, node::Node, settings::AgentSettings, startup::StartHandle,
-    status_report,
+    forming::belonging::protocol::Loss, live_state::LiveState, node::Node, settings::AgentSettings,
+    startup::StartHandle, status_report,
 };
 use crate::{
     admission::{Class, Tenant},
@@ -31,6 +31,7 @@ pub(super) const STARTING: &str = "this agent is still starting, and waits for a
 /// See the module's documentation.
 pub(crate) struct CurrentNode {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     /// Wakes its receivers only for a new node.
     slot: watch::Sender<Slot>,
     /// The latest start of a node. It may have ended.
@@ -54,10 +55,11 @@ enum Slot {
 }
 
 impl CurrentNode {
-    pub(super) fn new(settings: Arc<AgentSettings>, start: StartHandle) -> Arc<Self> {
+    pub(super) fn new(live: Arc<LiveState>, start: StartHandle) -> Arc<Self> {
         let slot = watch::Sender::new(Slot::Empty(None));
         Arc::new(Self {
-            settings,
+            settings: live.settings.clone(),
+            live,
             slot,
             start: Mutex::new(start),
             loss: Mutex::default(),
@@ -79,6 +81,10 @@ impl CurrentNode {
     pub(super) fn waiting_for(&self) -> Option<String> {
         let has_node = matches!(*self.slot.borrow(), Slot::Node(_));
         (!has_node && !self.is_stopping()).then(|| self.start().progress.description())
+    }
+
+    pub(super) fn live(&self) -> &Arc<LiveState> {
+        &self.live
     }
 
     pub(super) fn settings(&self) -> &Arc<AgentSettings> {
@@ -189,7 +195,7 @@ impl CurrentNode {
     pub(super) fn status(&self) -> StatusReport {
         match self.get() {
             Some(node) => node.router().status(),
-            None => status_report::without_node(&self.settings, self.start_error().as_ref()),
+            None => status_report::without_node(&self.live, self.start_error().as_ref()),
         }
     }
 
@@ -263,7 +269,7 @@ impl Requester for CurrentNode {
             let left = || within.saturating_sub(self.settings.clock.now().since(start));
             // Only tasks send acquires. Other requests may be in futures of the program, which could keep a turn without being polled.
             let _ticket = if Class::of(request) == Class::Acquire {
-                match self.settings.admission.admit(Tenant::Own, request, left()).await {
+                match self.live.admission.admit(Tenant::Own, request, left()).await {
                     Ok(ticket) => Some(ticket),
                     Err(overloaded) => return Answer::new(Err(overloaded.into()), false),
                 }

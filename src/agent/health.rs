@@ -24,7 +24,7 @@ pub(super) struct HealthReporter<'a> {
 impl HealthReporter<'_> {
     /// Fails at once without a majority, and after about an election timeout if the leader is silent. Cancel-safe.
     pub(super) async fn report(self, is_forwarded: bool) -> Result<ClusterHealth, RequestError> {
-        let NodeContext { settings, consensus, lifecycle, .. } = self.context;
+        let NodeContext { settings, live, consensus, lifecycle, .. } = self.context;
         lifecycle.check_serving()?;
         let leadership = consensus.leadership();
         let mut health = match leadership.leader {
@@ -33,7 +33,7 @@ impl HealthReporter<'_> {
             _ => return Err(ClusterHealth::unknown()),
         };
         health.expected_voters = health.expected_voters.or(settings.expected_voters());
-        let conflict = settings.belonging().conflict();
+        let conflict = live.belonging.conflict();
         match conflict {
             Some(other) if other.has_same_origin(self.context.cluster) => health.rival_generation = conflict,
             _ => health.second_cluster = health.second_cluster.or(conflict),
@@ -75,8 +75,8 @@ impl HealthReporter<'_> {
     }
 
     fn grants_in(&self) -> Option<Duration> {
-        let NodeContext { settings, replica, .. } = self.context;
-        let left = settings.older_leases.left(settings.clock.now(), replica);
+        let NodeContext { settings, live, replica, .. } = self.context;
+        let left = live.older_leases.left(settings.clock.now(), replica);
         self.lessor.time_to_bootstrap().max(Some(left).filter(|left| !left.is_zero()))
     }
 }

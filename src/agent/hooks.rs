@@ -29,8 +29,8 @@ impl Agent {
     pub(crate) fn abandon(&self) {
         let current = &self.shared.current;
         // As at the end of a process.
-        current.settings().renewer.set_lock(std::sync::Weak::new());
-        current.settings().renewer.end_all(&LossReason::AgentStopped);
+        current.live().renewer.set_lock(std::sync::Weak::new());
+        current.live().renewer.end_all(&LossReason::AgentStopped);
         current.shut_down_detached();
     }
 }
@@ -40,7 +40,7 @@ impl Agent {
     /// On standby, the agent has given its vote to others as far as it would at a shutdown, and goes on as a member that wants none.
     pub(crate) async fn set_standby(&self, is_standby: bool) {
         let current = &self.shared.current;
-        let was_standby = current.settings().is_standby.swap(is_standby, std::sync::atomic::Ordering::AcqRel);
+        let was_standby = current.live().is_standby.swap(is_standby, std::sync::atomic::Ordering::AcqRel);
         if (is_standby || was_standby)
             && let Some(node) = current.start().node()
         {

@@ -3,6 +3,7 @@
 //! | file or folder | contents |
 //! | --- | --- |
 //! | `builder.rs`, `settings.rs`, `own_name.rs` | the settings, and their checks |
+//! | `live_state.rs` | what changes while the agent runs, and outlives its nodes |
 //! | `lifecycle.rs` | the states of an agent, and the loop that starts it again |
 //! | `startup/`, `progress_log.rs` | the phases of a start; what a starting agent is waiting for |
 //! | `current_node.rs` | leads the calls of the program to the present node |
@@ -35,6 +36,7 @@ mod health;
 mod hooks;
 mod lessor;
 mod lifecycle;
+mod live_state;
 #[cfg(feature = "metrics")]
 mod measured_journal;
 mod membership;
@@ -63,8 +65,8 @@ use self::{
         shutdown::{DISK_TIMEOUT, hung_start},
     },
     lifecycle::{LEFT_REASON, restart_loop},
+    live_state::LiveState,
     node::Node,
-    settings::AgentSettings,
     startup::Startup,
 };
 use crate::{
@@ -163,10 +165,11 @@ impl Agent {
     }
 
     /// Opens the port and the storage, and starts the rest in the background. `within` is the timeout.
-    async fn start(settings: AgentSettings, within: Option<Duration>) -> Result<Self, StartError> {
-        let settings = Arc::new(settings);
+    async fn start(live: LiveState, within: Option<Duration>) -> Result<Self, StartError> {
+        let live = Arc::new(live);
+        let settings = &live.settings;
         let disk_limit = within.filter(|_| settings.backends.is_durable());
-        let open = Startup::open(settings.clone(), &settings.listen);
+        let open = Startup::open(live.clone(), &settings.listen);
         let startup = match disk_limit {
             Some(within) => runtime::timeout(within.saturating_add(DISK_TIMEOUT), open)
                 .await
@@ -176,9 +179,9 @@ impl Agent {
         for warning in &settings.warnings {
             tracing::warn!(agent = %settings.name, "{warning}");
         }
-        let current = CurrentNode::new(settings.clone(), startup.handle());
+        let current = CurrentNode::new(live.clone(), startup.handle());
         current.stop_with_runtime();
-        if let Some(lan) = &settings.lan {
+        if let Some(lan) = &live.lan {
             lan.start(startup.listen_address().parse().ok());
             lan.end_with(current.tasks());
         }
@@ -186,7 +189,7 @@ impl Agent {
             current.tasks().spawn(current.clone().limit_first_start(within));
         }
         current.tasks().spawn_with_cleanup(restart_loop::run(current.clone(), startup, within));
-        let cluster = ClusterHandle::new(current.clone(), settings.renewer.clone());
+        let cluster = ClusterHandle::new(current.clone(), live.renewer.clone());
         Ok(Self { shared: Arc::new(Shared { current, cluster }) })
     }
 
@@ -397,7 +400,7 @@ impl Agent {
 
     #[cfg(feature = "http")]
     pub(crate) fn admission(&self) -> &crate::admission::Admission {
-        &self.shared.current.settings().admission
+        &self.shared.current.live().admission
     }
 
     /// Replaces the [permissions](AgentBuilder::permissions), also those of [`AgentBuilder::allow`]. Returns whether they

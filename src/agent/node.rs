@@ -127,7 +127,7 @@ impl Node {
 
     /// Starts the tasks of the parts. Raft must be running. Only a founder has a `first_grant`.
     pub(super) fn spawn_tasks(self: &Arc<Self>, first_grant: Option<FirstGrant>) {
-        let NodeContext { settings, tasks, .. } = &self.context;
+        let NodeContext { settings, live, tasks, .. } = &self.context;
         if !settings.fixed_membership {
             tasks.spawn(self.manager.clone().run());
         }
@@ -138,12 +138,12 @@ impl Node {
         tasks.spawn(handover::run(self.context.clone()));
         tasks.spawn(self.clone().watch_health());
         tasks.spawn(self.clone().prepare_relays());
-        tasks.spawn(settings.renewer.clone().run(self.router.clone()));
+        tasks.spawn(live.renewer.clone().run(self.router.clone()));
         tasks.spawn(older_leases::pass_on(self.context.clone()));
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
         let node = self.clone();
         tasks.spawn(async move {
-            leadership::follow(&node.lessor, &node.context.settings, first_grant).await;
+            leadership::follow(&node.lessor, &node.context.live, first_grant).await;
             let reason = node.consensus().stop_reason();
             node.fail(reason.unwrap_or_else(|| "its Raft node has stopped".to_owned()));
         });
@@ -244,7 +244,7 @@ impl Node {
 
     /// Stops the node after a fatal error: its leases are lost, and it refuses all requests.
     fn fail(&self, reason: String) {
-        let NodeContext { settings, lifecycle, journal, tasks, .. } = &self.context;
+        let NodeContext { settings, live, lifecycle, journal, tasks, .. } = &self.context;
         let reason = match journal.failure() {
             Some(detail) => format!("its storage failed: {detail}"),
             None => reason,
@@ -255,7 +255,7 @@ impl Node {
         // First, so that no new request starts that would not learn of the failure.
         lifecycle.transition_to_failed(&reason);
         self.lessor.update_leadership(None);
-        settings.renewer.end_all(&LossReason::AgentStopped);
+        live.renewer.end_all(&LossReason::AgentStopped);
     }
 
     /// Leaves the cluster, and then shuts the node down. Returns as soon as the agent has left.
@@ -279,13 +279,13 @@ impl Node {
     /// Releases the leases, transfers leadership and leaves the membership. If this fails, the agent continues without
     /// its leases.
     async fn leave(&self) -> Result<(), RequestError> {
-        let NodeContext { settings, lifecycle, .. } = &self.context;
+        let NodeContext { settings, live, lifecycle, .. } = &self.context;
         // The recall already ends the leases with a grace period.
-        let mut had_leases = settings.renewer.has_entries();
-        settings.renewer.recall_all(&LossReason::AgentStopped).await;
+        let mut had_leases = live.renewer.has_entries();
+        live.renewer.recall_all(&LossReason::AgentStopped).await;
         lifecycle.transition_to_leaving();
-        had_leases |= settings.renewer.has_entries();
-        let releases = settings.renewer.end_all(&LossReason::AgentStopped);
+        had_leases |= live.renewer.has_entries();
+        let releases = live.renewer.end_all(&LossReason::AgentStopped);
         self.release_all(releases).await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;
         match &result {
@@ -293,7 +293,7 @@ impl Node {
                 lifecycle.transition_to_left();
                 tracing::info!(agent = %settings.name, "the agent has left the cluster");
             }
-            Err(_) => lifecycle.transition_back_to_running(|| settings.renewer.resume()),
+            Err(_) => lifecycle.transition_back_to_running(|| live.renewer.resume()),
         }
         if had_leases { result.map_err(crate::error::MemberError::after_releases) } else { result }
     }
@@ -310,12 +310,13 @@ impl Node {
 
     /// Shuts down in an order that disturbs the cluster as little as possible.
     async fn run_shutdown(&self) {
-        let NodeContext { settings, lifecycle, consensus, transport, tasks, lease_tasks, .. } = &self.context;
+        let NodeContext { settings, live, lifecycle, consensus, transport, tasks, lease_tasks, .. } =
+            &self.context;
         if lifecycle.has_lost_cluster() {
             // No leader can release them.
-            settings.renewer.end_all(&LossReason::ClusterLost);
+            live.renewer.end_all(&LossReason::ClusterLost);
         } else {
-            let releases = settings.renewer.end_all(&LossReason::AgentStopped);
+            let releases = live.renewer.end_all(&LossReason::AgentStopped);
             departure::run_stop_step(&self.context, RELEASE_TIMEOUT, self.release_timeout(), async {
                 self.release_all(releases).await;
                 // These include the releases of leases that were dropped a moment ago.
@@ -332,7 +333,7 @@ impl Node {
         tasks.stop();
         self.lessor.update_leadership(None);
         // Ends the leases of acquires that were already running.
-        settings.renewer.end_all(&LossReason::AgentStopped);
+        live.renewer.end_all(&LossReason::AgentStopped);
         transport.shutdown().await;
         self.context.meetings.shutdown().await;
         consensus.shutdown().await;

@@ -1,26 +1,17 @@
-//! The settings of an agent, after `builder.rs` has checked them.
+//! The settings of an agent, after `builder.rs` has checked them. What changes while the agent runs is in `live_state.rs`.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use super::{
     backends::Backends,
-    fleet::{discovery::Discovery, first_token::SeenToken, older_leases::OlderLeaseWait},
-    forming::belonging::Belonging,
+    fleet::discovery::Discovery,
     membership::{departure::Departure, planner::MembershipPolicy},
     own_name::OwnName,
 };
 use crate::{
-    admission::Admission,
-    codec,
     config::{self, AddressKind, Timing},
-    lease::Renewer,
-    raft::Member,
-    runtime::{clock::Clock, lock},
-    transport::Lan,
-    types::{ClusterName, floor_ms, limits::TTL_MAX},
+    runtime::clock::Clock,
+    types::{ClusterName, limits::TTL_MAX},
 };
 
 /// The time between two copies of a request, in multiples of the longest election timeout.
@@ -34,15 +25,10 @@ pub(crate) struct AgentSettings {
     pub(super) name: OwnName,
     pub(super) cluster_name: Option<ClusterName>,
     pub(super) listen: String,
-    pub(super) address: OwnAddress,
     pub(super) start_mode: StartMode,
-    /// Its hints are among those of the start mode.
-    pub(super) lan: Option<Lan>,
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
-    /// Whether it wants no vote for now, because its process may be killed soon.
-    pub(super) is_standby: AtomicBool,
     pub(super) membership_policy: MembershipPolicy,
     pub(super) fixed_membership: bool,
     pub(super) leaves_on_stop: bool,
@@ -52,24 +38,10 @@ pub(crate) struct AgentSettings {
     /// For the log, once the agent has its port.
     pub(super) warnings: Vec<&'static str>,
     pub(super) clock: Arc<dyn Clock>,
-    /// All nodes of the agent share it, one after the other.
-    pub(super) renewer: Arc<Renewer>,
-    /// The same.
-    pub(super) belonging: Mutex<Belonging>,
-    /// The same.
-    pub(super) older_leases: OlderLeaseWait,
-    /// The same.
-    pub(super) seen_token: Arc<SeenToken>,
-    pub(super) admission: Admission,
     pub(super) backends: Backends,
 }
 
 impl AgentSettings {
-    /// The machine that decides which cluster the agent belongs to. Lock nothing else meanwhile.
-    pub(super) fn belonging(&self) -> MutexGuard<'_, Belonging> {
-        lock(&self.belonging)
-    }
-
     /// After this time without an answer, another copy of a request is sent to the leader.
     pub(super) fn attempt_timeout(&self) -> Duration {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
@@ -91,22 +63,8 @@ impl AgentSettings {
         }
     }
 
-    fn is_formed_by_command(&self) -> bool {
+    pub(super) fn is_formed_by_command(&self) -> bool {
         self.discovery().is_some_and(|discovery| discovery.expect.is_none() && discovery.founders.is_empty())
-    }
-
-    /// The agents in the settings or in the last listing, and the contacts that have answered. This agent may be one of them.
-    pub(super) fn known_addresses(&self) -> Vec<String> {
-        self.start_mode.addresses().into_iter().chain(self.belonging().contacts().kin()).collect()
-    }
-
-    /// The founders, if this agent is one of them.
-    pub(super) fn own_founders(&self) -> Option<&[String]> {
-        match &self.start_mode {
-            StartMode::Bootstrap(founders) => Some(founders),
-            StartMode::Discover(it) if it.founders.contains(&self.address.get()) => Some(&it.founders),
-            _ => None,
-        }
     }
 
     /// Whether this address stands for all interfaces of a machine, so that others can't call it.
@@ -118,26 +76,6 @@ impl AgentSettings {
         match &self.start_mode {
             StartMode::Discover(discovery) => Some(discovery),
             _ => None,
-        }
-    }
-
-    /// For the message of a wait: that mDNS has found no other agent, if that is so.
-    pub(super) fn lan_failure(&self) -> Option<(String, String)> {
-        Some((crate::error::THE_LAN.to_owned(), self.lan.as_ref()?.trouble(false)?))
-    }
-
-    /// The entry of this agent in a membership, without a start number.
-    pub(super) fn member(&self) -> Member {
-        // An agent that never forms a cluster by itself needs no limit, not even in memory.
-        let ttl_max = self.ttl_max.or(self.is_formed_by_command().then_some(TTL_MAX));
-        Member {
-            agent: self.name.as_str().to_owned(),
-            addr: self.address.get(),
-            learner_only: self.learner_only,
-            in_memory: !self.backends.is_durable(),
-            start_number: 0,
-            version: codec::newest_version(),
-            ttl_max_ms: ttl_max.map_or(0, floor_ms),
         }
     }
 
@@ -165,28 +103,6 @@ impl AgentSettings {
     }
 }
 
-/// The address at which the others reach an agent. Discovery can change it. Clones are the same address.
-#[derive(Clone)]
-pub(crate) struct OwnAddress {
-    present: Arc<Mutex<String>>,
-    /// Whether the settings name it.
-    pub(super) is_advertised: bool,
-}
-
-impl OwnAddress {
-    pub(super) fn new(address: String, is_advertised: bool) -> Self {
-        Self { present: Arc::new(Mutex::new(address)), is_advertised }
-    }
-
-    pub(super) fn get(&self) -> String {
-        lock(&self.present).clone()
-    }
-
-    pub(super) fn set(&self, address: String) {
-        *lock(&self.present) = address;
-    }
-}
-
 /// How an agent finds its cluster at the first start. Contains addresses.
 pub(crate) enum StartMode {
     /// Forms a new cluster with these founders. The agent is one of them.
@@ -196,17 +112,17 @@ pub(crate) enum StartMode {
     /// Joins the cluster of these founders. The agent is not one of them.
     JoinFounders(Vec<String>),
     /// Joins or forms a cluster with the agents that it discovers.
-    Discover(Box<Discovery>),
+    Discover(Arc<Discovery>),
 }
 
 impl StartMode {
-    /// The other agents in the settings, or those that were discovered last. This agent may be one of them.
+    /// The founders or the members to join, without discovery. This agent may be one of them.
     pub(super) fn addresses(&self) -> Vec<String> {
         match self {
             Self::Bootstrap(addresses) | Self::Join(addresses) | Self::JoinFounders(addresses) => {
                 addresses.clone()
             }
-            Self::Discover(discovery) => discovery.last_hosts(),
+            Self::Discover(_) => Vec::new(),
         }
     }
 }

@@ -16,7 +16,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 
 /// What this node finds slow now.
 pub(super) fn find(context: &NodeContext) -> Vec<Slowdown> {
-    let NodeContext { settings, node_id, consensus, transport, .. } = context;
+    let NodeContext { settings, live, node_id, consensus, transport, .. } = context;
     let (agent, heartbeat) = (|| settings.name.as_str().to_owned(), settings.timing.heartbeat);
     let disk = |agent, disk: DiskDelay| {
         let is_slow = disk.expected() >= heartbeat * SLOW_WRITE_HEARTBEATS;
@@ -48,7 +48,7 @@ pub(super) fn find(context: &NodeContext) -> Vec<Slowdown> {
     }
     // Behind a NAT, an agent may have found its own address only through a relay. It never needs that link.
     let relayed = settings.backends.routes.relayed().into_iter();
-    for (peer, relay) in relayed.filter(|(peer, _)| *peer != settings.address.get()) {
+    for (peer, relay) in relayed.filter(|(peer, _)| *peer != live.address.get()) {
         let members = consensus.membership().members;
         let name_at = |address: String| {
             let member = members.values().find(|(member, _)| member.addr == address);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{context::NodeContext, lifecycle::Lifecycle, settings::AgentSettings};
+use super::{context::NodeContext, lifecycle::Lifecycle, live_state::LiveState, settings::AgentSettings};
 use crate::{
     error::StartError,
     raft::{Consensus, Replica},
@@ -11,12 +11,13 @@ use crate::{
 };
 
 /// The status of an agent that has no node yet, or whose start has failed with this error.
-pub(super) fn without_node(settings: &AgentSettings, error: Option<&StartError>) -> StatusReport {
+pub(super) fn without_node(live: &LiveState, error: Option<&StartError>) -> StatusReport {
+    let settings = &live.settings;
     StatusReport {
         agent: settings.name.clone(),
         node: NodeId::default(),
         cluster: ClusterId::from_bits(0),
-        address: settings.address.get(),
+        address: live.address.get(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: MemberRole::Learner,
         term: 0,
@@ -39,6 +40,7 @@ pub(super) fn without_node(settings: &AgentSettings, error: Option<&StartError>)
 /// Reports the status of a node.
 pub(super) struct StatusReporter {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     node_id: NodeId,
     cluster: ClusterId,
     lifecycle: Arc<Lifecycle>,
@@ -48,8 +50,9 @@ pub(super) struct StatusReporter {
 
 impl StatusReporter {
     pub(super) fn new(context: &NodeContext) -> Self {
-        let NodeContext { settings, node_id, cluster, lifecycle, consensus, replica, .. } = context.clone();
-        Self { settings, node_id, cluster, lifecycle, consensus, replica }
+        let NodeContext { settings, live, node_id, cluster, lifecycle, consensus, replica, .. } =
+            context.clone();
+        Self { settings, live, node_id, cluster, lifecycle, consensus, replica }
     }
 
     pub(super) fn report(&self) -> StatusReport {
@@ -80,7 +83,7 @@ impl StatusReporter {
             agent: self.settings.name.clone(),
             node: self.node_id,
             cluster: self.cluster,
-            address: self.settings.address.get(),
+            address: self.live.address.get(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role: MemberRole::new(leadership.is_leader, is_voter),
             term: leadership.term,

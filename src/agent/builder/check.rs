@@ -7,13 +7,17 @@ use crate::{
     admission::Admission,
     agent::{
         fleet::{
-            discovery::{Discovery, Sources},
+            discovery::{Discovery, Resolver, Sources},
             older_leases::OlderLeaseWait,
         },
-        forming::belonging::{Belonging, Rules, contacts::Contacts, newcomer::Founding, round::ListKind},
+        forming::{
+            belonging::{Belonging, Rules, contacts::Contacts, newcomer::Founding, round::ListKind},
+            shared::SharedBelonging,
+        },
+        live_state::{LiveState, OwnAddress},
         membership::planner::MembershipPolicy,
         own_name::OwnName,
-        settings::{AgentSettings, OwnAddress, StartMode},
+        settings::{AgentSettings, StartMode},
     },
     config::{self, AddressKind, ConfigError, ConfigFault, Peers, Timing},
     lease::Renewer,
@@ -55,7 +59,7 @@ impl AgentBuilder {
         mut self,
         name: &str,
         tls_faults: Vec<ConfigFault>,
-    ) -> Result<AgentSettings, ConfigError> {
+    ) -> Result<LiveState, ConfigError> {
         let (mut faults, lan_hints) = (Vec::new(), self.add_lan_hints());
         crate::types::look_alike::log_warning(name);
         let name = AgentName::new(name).map_err(|error| faults.push(error.into())).ok();
@@ -72,22 +76,26 @@ impl AgentBuilder {
         let (timing, ttl_max) = self.checked_timing(&mut faults);
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
         let warnings = self.warnings(self.founders.contains(&address));
-        let belonging = self.belonging(&start_mode, &address, timing).into();
+        let belonging = SharedBelonging::new(self.belonging(&start_mode, &address, timing));
         let has_fixed_list = !self.has_discovery();
         let lan = lan_hints.zip(self.cluster_name.as_deref());
         let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.backends.security, cluster_name, hints));
-        Ok(AgentSettings {
-            lan: lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?,
+        let lan = lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?;
+        let address = OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some());
+        let resolver = match &start_mode {
+            StartMode::Discover(discovery) => Some(Resolver::new(discovery.clone(), self.clock.clone())),
+            _ => None,
+        };
+        let renewer = Renewer::new(self.clock.clone(), Host::current(self.host));
+
+        let settings = AgentSettings {
             name: OwnName::new(name, self.spare_name),
             cluster_name,
             listen,
-            address: OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some()),
             start_mode,
-            belonging,
             warnings,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
-            is_standby: false.into(),
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
                 voters_min: self.voters_min,
@@ -103,12 +111,20 @@ impl AgentBuilder {
             leaves_on_stop: self.leaves_on_stop,
             timing,
             ttl_max,
-            renewer: Renewer::new(self.clock.clone(), Host::current(self.host)),
-            older_leases: OlderLeaseWait::default(),
-            seen_token: Arc::default(),
-            admission: Admission::new(self.backends.quotas),
             clock: self.clock,
             backends: self.backends.for_one_agent(),
+        };
+        Ok(LiveState {
+            address,
+            resolver,
+            lan,
+            belonging,
+            is_standby: false.into(),
+            renewer,
+            older_leases: OlderLeaseWait::default(),
+            seen_token: Arc::default(),
+            admission: Admission::new(settings.backends.quotas),
+            settings: Arc::new(settings),
         })
     }
 
@@ -232,7 +248,7 @@ impl AgentBuilder {
             join: join.clone(),
             kind: self.backends.address_kind(),
         };
-        StartMode::Discover(Box::new(Discovery::new(sources, self.expect, self.clock.clone())))
+        StartMode::Discover(Arc::new(Discovery::new(sources, self.expect)))
     }
 
     /// The same for founders, or members to join.

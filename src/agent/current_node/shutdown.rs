@@ -65,7 +65,7 @@ impl CurrentNode {
     }
 
     async fn run_shutdown(self: Arc<Self>) {
-        self.settings.renewer.recall_all(&LossReason::AgentStopped).await;
+        self.live.renewer.recall_all(&LossReason::AgentStopped).await;
         self.tasks.stop();
         let mut steps = pin!(async {
             self.tasks.wait().await;
@@ -75,7 +75,7 @@ impl CurrentNode {
         });
         if let Either::Second(()) = runtime::select2(steps.as_mut(), self.wait_until_disk_hangs()).await {
             self.refuse_requests("it was shut down");
-            self.settings.renewer.end_all(&LossReason::AgentStopped);
+            self.live.renewer.end_all(&LossReason::AgentStopped);
             self.report_hung_disk();
             steps.await;
         }
@@ -131,7 +131,7 @@ impl CurrentNode {
 
     /// The rest of a shutdown, in the caller's future.
     async fn close_without_runtime(&self) -> Progress {
-        self.settings.renewer.end_all(&LossReason::AgentStopped);
+        self.live.renewer.end_all(&LossReason::AgentStopped);
         if let Some(node) = self.get()
             && runtime::timeout(DISK_TIMEOUT, node.close_storage()).await.is_err()
         {

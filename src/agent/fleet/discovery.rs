@@ -1,4 +1,4 @@
-//! [`Discovery`]: lists the hosts behind the names in the settings, and in the program's complete lists. An answer may be late or
+//! [`Resolver`]: lists the hosts behind the names in the settings, and in the program's complete lists. An answer may be late or
 //! incomplete, and changes at any time, so `answers.rs` combines many. Hints are no part of a listing (`forming/belonging/contacts.rs`).
 
 use std::{
@@ -30,7 +30,7 @@ const SAMPLES_BEFORE_WARNING: u32 = 10;
 
 /// What messages call the program's complete lists.
 const PEER_LIST: &str = "the list of peers";
-/// The most entries in [`Discovery::answered_at`].
+/// The most entries in [`Resolver::answered_at`].
 const ALIASES_MAX: usize = 2 * MEMBERS_MAX;
 /// The shortest time between two listings for new agents.
 const LISTING_PAUSE: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ pub(crate) struct Sources {
     pub(crate) kind: AddressKind,
 }
 
-/// See the module's documentation. It outlives the nodes of an agent.
+/// The settings of discovery.
 pub(crate) struct Discovery {
     /// DNS names or addresses, sorted.
     pub(crate) names: Vec<String>,
@@ -58,6 +58,11 @@ pub(crate) struct Discovery {
     kind: AddressKind,
     /// With this many agents, a cluster forms by itself.
     pub(crate) expect: Option<usize>,
+}
+
+/// Resolves the complete lists, and remembers their answers. It outlives the nodes of an agent.
+pub(crate) struct Resolver {
+    pub(crate) discovery: Arc<Discovery>,
     clock: Arc<dyn Clock>,
     answers: Mutex<Answers>,
     /// The samples in a row, up to [`SAMPLES_BEFORE_WARNING`].
@@ -80,7 +85,7 @@ pub(crate) enum Certainty {
 }
 
 impl Discovery {
-    pub(crate) fn new(sources: Sources, expect: Option<usize>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(sources: Sources, expect: Option<usize>) -> Self {
         let Sources { names, peers, founders, join, kind } = sources;
         let complete_lists: Vec<Peers> = peers.iter().filter(|list| list.is_complete()).cloned().collect();
         injected!(HintsCountAsComplete => let complete_lists = peers.clone());
@@ -92,12 +97,6 @@ impl Discovery {
             founders,
             kind,
             expect,
-            clock,
-            answers: Mutex::default(),
-            samples: AtomicU32::default(),
-            last_hosts: Mutex::default(),
-            answered_at: Mutex::default(),
-            unlisted_caller: Notify::new(),
         }
     }
 
@@ -129,13 +128,27 @@ impl Discovery {
         let list = self.has_complete_peers().then_some(PEER_LIST);
         self.names.iter().map(String::as_str).chain(list).collect::<Vec<_>>().join(",")
     }
+}
+
+impl Resolver {
+    pub(crate) fn new(discovery: Arc<Discovery>, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            discovery,
+            clock,
+            answers: Mutex::default(),
+            samples: AtomicU32::default(),
+            last_hosts: Mutex::default(),
+            answered_at: Mutex::default(),
+            unlisted_caller: Notify::new(),
+        }
+    }
 
     /// Resolves all names. Cancel-safe.
     pub(crate) async fn list(&self, transport: &dyn Transport) -> Listing {
-        let kind = self.kind;
+        let kind = self.discovery.kind;
         let (mut answer, mut failures) = (BTreeSet::new(), Failures::new());
-        let mut names: BTreeSet<String> = self.names.iter().cloned().collect();
-        for (addresses, fault) in self.complete_lists.iter().map(|list| list.read(kind)) {
+        let mut names: BTreeSet<String> = self.discovery.names.iter().cloned().collect();
+        for (addresses, fault) in self.discovery.complete_lists.iter().map(|list| list.read(kind)) {
             let fault = fault.or_else(|| addresses.is_empty().then(|| "it is empty".to_owned()));
             failures.extend(fault.map(|fault| (PEER_LIST.to_owned(), fault)));
             names.extend(addresses);
@@ -169,16 +182,16 @@ impl Discovery {
         lock(&self.last_hosts).clone_from(&hosts);
         let answers = lock(&self.answers);
         let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
-        Listing { hosts, remembered, failures, is_sample, list: self.list_kind(), kind }
+        Listing { hosts, remembered, failures, is_sample, list: self.discovery.list_kind(), kind }
     }
 
     fn warn_of_samples(&self, is_sample: bool, addresses: usize) {
         let count =
             |before| (before < SAMPLES_BEFORE_WARNING).then_some(if is_sample { before + 1 } else { 0 });
         let before = self.samples.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
-        if is_sample && before == Ok(SAMPLES_BEFORE_WARNING - 1) && self.expect.is_some() {
+        if is_sample && before == Ok(SAMPLES_BEFORE_WARNING - 1) && self.discovery.expect.is_some() {
             tracing::warn!(
-                names = ?self.names,
+                names = ?self.discovery.names,
                 addresses,
                 "each answer of the name service has only some of the agents; so it is only probable that new agents notice a \
                  cluster which they can't reach, and form no second one; to be certain, leave out AgentBuilder::expect, and form the cluster \
@@ -202,7 +215,7 @@ impl Discovery {
     }
 
     pub(crate) fn note_caller(&self, address: &str) {
-        if self.list_kind() == ListKind::Complete && !lock(&self.last_hosts).contains(address) {
+        if self.discovery.list_kind() == ListKind::Complete && !lock(&self.last_hosts).contains(address) {
             self.unlisted_caller.notify_one();
         }
     }
@@ -280,7 +293,7 @@ impl Listing {
         if self.hosts.is_empty() {
             return Vec::new();
         }
-        let hosts = as_seen_by(self.kind, &self.hosts, self.resolve(transport, address).await);
+        let hosts = as_seen_by(self.discovery.kind, &self.hosts, self.resolve(transport, address).await);
         hosts.into_iter().filter(|host| self.hosts.contains(host)).collect()
     }
 }

@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 
 use super::wall_clocks::{self, ClockReport, Comparison};
 use crate::{
-    agent::{forming::bootstrap::BootstrapPlan, progress_log::Failures, settings::AgentSettings},
+    agent::{forming::bootstrap::BootstrapPlan, live_state::LiveState, progress_log::Failures},
     raft::Member,
     runtime::{
         clock::{self, Clock},
@@ -118,12 +118,12 @@ pub(crate) async fn time_for_plan(
 /// Step 2: the token for the bootstrap entry. Cancel-safe.
 pub(crate) async fn tokens_above(
     transport: &dyn Transport,
-    settings: &AgentSettings,
+    live: &LiveState,
     own: NodeId,
     plan: &BootstrapPlan,
 ) -> Token {
     let Reports { mut reports, silent, .. } =
-        Reports::collect(transport, &*settings.clock, (own, &settings.seen_token), &plan.members).await;
+        Reports::collect(transport, &*live.settings.clock, (own, &live.seen_token), &plan.members).await;
     if !silent.is_empty() {
         reports.push(ClockReport { wall_unix_ms: plan.created_unix_ms, seen_token: None });
     }

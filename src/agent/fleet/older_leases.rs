@@ -160,7 +160,8 @@ impl OlderLeaseWait {
 
 /// Tells the other members of older leases, as long as they last. Runs until it is dropped.
 pub(crate) async fn pass_on(context: NodeContext) {
-    let AgentSettings { older_leases, clock, timing, .. } = &*context.settings;
+    let AgentSettings { clock, timing, .. } = &*context.settings;
+    let older_leases = &context.live.older_leases;
     let mut has_warned = false;
     loop {
         let reports = older_leases.to_pass_on(clock.now(), &context.replica);
@@ -179,7 +180,7 @@ pub(crate) async fn pass_on(context: NodeContext) {
         let mut addresses: Vec<String> =
             context.consensus.membership().members.into_values().map(|(member, _)| member.addr).collect();
         if addresses.is_empty() {
-            addresses = context.settings.known_addresses();
+            addresses = context.live.known_addresses();
         }
         for leases in reports {
             context.meetings.report(&addresses, leases).await;

@@ -38,8 +38,8 @@ pub(crate) struct TtlLimit {
 
 impl TtlLimit {
     pub(crate) fn new(context: &NodeContext) -> Self {
-        let NodeContext { settings, node_id, consensus, replica, .. } = context.clone();
-        let own = Some(Duration::from_millis(settings.member().ttl_max_ms)).filter(|own| !own.is_zero());
+        let NodeContext { settings, live, node_id, consensus, replica, .. } = context.clone();
+        let own = Some(Duration::from_millis(live.member().ttl_max_ms)).filter(|own| !own.is_zero());
         Self { settings, node_id, own, consensus, replica, has_warned: AtomicBool::new(false) }
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    agent::{context::NodeContext, forming::bootstrap::REQUEST_TIMEOUT, settings::AgentSettings},
+    agent::{context::NodeContext, forming::bootstrap::REQUEST_TIMEOUT, live_state::LiveState},
     codec,
     lease::slow_link_allowance,
     runtime::{self, clock},
@@ -34,8 +34,8 @@ pub(crate) struct ClockReport {
 }
 
 impl ClockReport {
-    pub(crate) fn of(settings: &AgentSettings) -> Self {
-        Self { wall_unix_ms: clock::wall_unix_ms(), seen_token: settings.seen_token.get() }
+    pub(crate) fn of(live: &LiveState) -> Self {
+        Self { wall_unix_ms: clock::wall_unix_ms(), seen_token: live.seen_token.get() }
     }
 }
 

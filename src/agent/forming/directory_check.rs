@@ -44,7 +44,7 @@ use super::{
     bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT},
 };
 use crate::{
-    agent::settings::{AgentSettings, OwnAddress},
+    agent::live_state::{LiveState, OwnAddress},
     config::Timing,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, JournalSummary},
@@ -188,9 +188,9 @@ impl DirectoryCheck {
         Some(DirectoryEvidence { forgotten, has_quorum, seen_at, node: self.node, voters })
     }
 
-    pub(crate) fn describe(&self, settings: &AgentSettings, bootstrapper: &Bootstrapper) -> Directory {
+    pub(crate) fn describe(&self, live: &LiveState, bootstrapper: &Bootstrapper) -> Directory {
         Directory {
-            path: settings.backends.storage_name(),
+            path: live.settings.backends.storage_name(),
             node: self.node,
             has_cluster: bootstrapper.cluster().is_some(),
             has_promised: bootstrapper.plan().is_some(),
@@ -202,7 +202,7 @@ impl DirectoryCheck {
             has_others: if self.has_log() {
                 self.has_others()
             } else {
-                settings.discovery().is_some() || !self.addresses(settings).is_empty()
+                live.settings.discovery().is_some() || !self.addresses(live).is_empty()
             },
             voters: self.journal.voters.clone(),
         }
@@ -213,13 +213,13 @@ impl DirectoryCheck {
     pub(crate) async fn ask(
         &self,
         transport: &dyn Transport,
-        settings: &AgentSettings,
+        live: &LiveState,
         mut addresses: BTreeSet<String>,
     ) -> (CheckAnswers, bool) {
-        addresses.extend(self.addresses(settings));
-        if let Some(discovery) = settings.discovery() {
+        addresses.extend(self.addresses(live));
+        if let Some(resolver) = &live.resolver {
             // The members may have come back at other addresses.
-            discovery.list(transport).await;
+            resolver.list(transport).await;
         }
         let state = &DirectoryState {
             node: self.node,
@@ -256,7 +256,7 @@ impl DirectoryCheck {
         };
         let mut all = pin!(futures_util::future::join_all(addresses.clone().into_iter().map(ask)));
         let answer_time = async {
-            runtime::sleep(answer_time(&settings.timing)).await;
+            runtime::sleep(answer_time(&live.settings.timing)).await;
             // Now the first connections have measured the links.
             runtime::sleep(slow_link_allowance(transport)).await;
         };
@@ -267,9 +267,8 @@ impl DirectoryCheck {
         }
         let (mut answers, is_outdated) = std::mem::take(&mut *lock(found));
         let seen_at = answers.evidence.iter().filter_map(|answer| answer.seen_at.clone());
-        answers.unasked =
-            seen_at.chain(self.addresses(settings)).filter(|it| !addresses.contains(it)).collect();
-        answers.failures.extend(settings.lan_failure());
+        answers.unasked = seen_at.chain(self.addresses(live)).filter(|it| !addresses.contains(it)).collect();
+        answers.failures.extend(live.lan_failure());
         (answers, is_outdated)
     }
 
@@ -292,13 +291,13 @@ impl DirectoryCheck {
     }
 
     /// The addresses at which other members may be.
-    fn addresses(&self, settings: &AgentSettings) -> BTreeSet<String> {
+    fn addresses(&self, live: &LiveState) -> BTreeSet<String> {
         // This member's own address, too: if it has another one now, the original of its directory may run there.
         let listed = self.journal.members.values();
         let mut addresses: BTreeSet<String> = listed.map(|member| member.addr.clone()).collect();
-        addresses.extend(settings.known_addresses());
+        addresses.extend(live.known_addresses());
         addresses.extend(self.callers().values().cloned());
-        addresses.remove(&settings.address.get());
+        addresses.remove(&live.address.get());
         addresses
     }
 

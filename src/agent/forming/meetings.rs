@@ -14,7 +14,7 @@ use super::{
     bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
 };
 use crate::{
-    agent::{fleet::discovery::Discovery, settings::AgentSettings},
+    agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
@@ -32,6 +32,7 @@ const ANSWER_TIME_MIN: Duration = Duration::from_secs(1);
 /// See the module's documentation.
 pub(crate) struct Meetings {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     node_id: NodeId,
     /// The socket that the agent listens on.
     bound: Option<SocketAddr>,
@@ -44,11 +45,12 @@ pub(crate) struct Meetings {
 
 impl Meetings {
     pub(crate) fn new(
-        settings: Arc<AgentSettings>,
+        live: Arc<LiveState>,
         node_id: NodeId,
         bound: Option<SocketAddr>,
         bootstrapper: Arc<Bootstrapper>,
     ) -> Arc<Self> {
+        let settings = live.settings.clone();
         let (identity, identity_changes) = watch::channel(LocalIdentity {
             cluster: None,
             node: Some(node_id),
@@ -59,12 +61,12 @@ impl Meetings {
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
         let start = StartId(runtime::random_u64());
-        Arc::new(Self { settings, node_id, bound, bootstrapper, transport, _identity: identity, start })
+        Arc::new(Self { settings, live, node_id, bound, bootstrapper, transport, _identity: identity, start })
     }
 
     /// Describes this agent. `running` is its Raft node and its replica, once they exist.
     pub(crate) fn introduction(&self, running: Option<(&Consensus, &Replica)>) -> Introduction {
-        let stance = self.settings.belonging().stance().clone();
+        let stance = self.live.belonging.stance();
         let mut standing =
             Standing { start: self.start, is_running: running.is_some(), ..Standing::default() };
         let cluster = self.bootstrapper.cluster().map(|id| {
@@ -85,12 +87,14 @@ impl Meetings {
         standing.is_forming = stance.is_forming && cluster.is_none();
         let discovery = self.settings.discovery();
         let listed = match cluster {
-            Some(_) => discovery.map(Discovery::last_hosts).filter(|hosts| !hosts.is_empty()),
+            Some(_) => {
+                self.live.resolver.as_ref().map(Resolver::last_hosts).filter(|hosts| !hosts.is_empty())
+            }
             None => stance.listed,
         };
         Introduction {
             node: self.node_id,
-            member: self.settings.member(),
+            member: self.live.member(),
             timing: self.settings.timing,
             discover: self.names(),
             expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
@@ -119,18 +123,18 @@ impl Meetings {
     /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
     pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>) {
         let Some(address) = self.settings.backends.address_kind().normalize(address) else { return };
-        if let Some(discovery) = self.settings.discovery() {
-            discovery.note_caller(&address);
+        if let Some(resolver) = &self.live.resolver {
+            resolver.note_caller(&address);
         }
         if cluster.is_some() && cluster != self.bootstrapper.cluster() {
-            self.settings.belonging().contacts().note_caller(address);
+            self.live.belonging.lock().contacts().note_caller(address);
         }
     }
 
-    /// See [`Discovery::list_new_agents`]. Never resolves.
+    /// See [`Resolver::list_new_agents`]. Never resolves.
     pub(crate) async fn list_new_agents(&self) -> Infallible {
-        if let Some(discovery) = self.settings.discovery() {
-            discovery.list_new_agents(&*self.transport).await;
+        if let Some(resolver) = &self.live.resolver {
+            resolver.list_new_agents(&*self.transport).await;
         }
         std::future::pending().await
     }
@@ -143,7 +147,7 @@ impl Meetings {
             let description =
                 format!("{}, a member of cluster {cluster}, calls from there", user(&caller.agent));
             let now = self.settings.clock.now();
-            self.settings.belonging().contacts().note_call(now, &caller.remote, description);
+            self.live.belonging.lock().contacts().note_call(now, &caller.remote, description);
         }
     }
 
@@ -155,12 +159,12 @@ impl Meetings {
     /// The same as an agent of this cluster.
     async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, String> {
         let within = self.measured_answer_time();
-        let question = (self.settings.address.get(), cluster);
+        let question = (self.live.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
         if let Some((introduction, standing)) = answer.map_err(|error| error.reason())? {
             return Ok(Introduction { standing, ..introduction });
         }
-        let call = Call::meet(self.settings.address.get(), cluster, self.names());
+        let call = Call::meet(self.live.address.get(), cluster, self.names());
         match try_call_once(&*self.transport, address, &call, self.answer_time()).await {
             Ok(Ok(introduction)) => Ok(introduction),
             Ok(Err(RequestError::Refused(reason))) => self.meet_older_release(address).await.ok_or(reason),

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `belonging/` | the pure state machine, which decides, and chooses whom to ask |
 //! | `driver/` | asks its questions, and carries out its actions |
+//! | `shared.rs` | what the rest of the agent may tell the machine, and read of it |
 //! | `meetings.rs` | asks other agents who they are, and answers them |
 //! | `bootstrap.rs` | the plan of a new cluster, and the promises to join it |
 //! | `init.rs` | an operator's command to form a cluster |
@@ -39,3 +40,4 @@ pub(super) mod directory_check;
 pub(super) mod driver;
 pub(super) mod init;
 pub(super) mod meetings;
+pub(super) mod shared;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Lessor;
 use crate::{
-    agent::{fleet::first_token, forming::bootstrap::BootstrapPlan, settings::AgentSettings},
+    agent::{fleet::first_token, forming::bootstrap::BootstrapPlan, live_state::LiveState},
     runtime::{self, Either, clock},
     state_machine::{Command, Entry},
     transport::Transport,
@@ -25,7 +25,8 @@ pub(crate) struct FirstGrant {
 }
 
 /// Runs until the Raft node stops.
-pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_grant: Option<FirstGrant>) {
+pub(crate) async fn follow(lessor: &Lessor, live: &LiveState, first_grant: Option<FirstGrant>) {
+    let settings = &live.settings;
     if let Some(first_grant) = &first_grant {
         let _ = lessor.earliest_bootstrap.set(first_grant.earliest);
     }
@@ -51,7 +52,7 @@ pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_gran
         {
             let wait_left = || {
                 let clock_now = settings.clock.now();
-                earliest.since(clock_now).max(settings.older_leases.left(clock_now, &lessor.replica))
+                earliest.since(clock_now).max(live.older_leases.left(clock_now, &lessor.replica))
             };
             let wait = wait_left();
             if !wait.is_zero() {
@@ -59,12 +60,12 @@ pub(crate) async fn follow(lessor: &Lessor, settings: &AgentSettings, first_gran
                 runtime::select2(watch.changed(), runtime::sleep(wait)).await;
                 continue;
             }
-            let tokens_above = first_token::tokens_above(&**transport, settings, *node_id, plan).await;
+            let tokens_above = first_token::tokens_above(&**transport, live, *node_id, plan).await;
             // It may have been told of older leases meanwhile.
             if !wait_left().is_zero() {
                 continue;
             }
-            if !settings.belonging().handle_first_grant() {
+            if !live.belonging.handle_first_grant() {
                 runtime::sleep(settings.timing.heartbeat).await;
                 continue;
             }

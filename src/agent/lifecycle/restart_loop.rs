@@ -25,7 +25,9 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 ///
 /// The program learns of an error only before that. Later, the agent tries again.
 pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, within: Option<Duration>) {
-    let (settings, tasks) = (agent.settings(), agent.tasks());
+    let settings = agent.settings();
+    let live = agent.live();
+    let tasks = agent.tasks();
     let limit = within.map(|within| StartLimit { begin: settings.clock.now(), within });
     // If the system has chosen the port, later nodes get the same one.
     let listen = first.listen_address().to_owned();
@@ -44,11 +46,11 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
         match started {
             Ok(node) => {
                 if was_ready {
-                    settings.renewer.resume();
+                    live.renewer.resume();
                 }
                 node.registration().warn_of_other_storage();
                 agent.set_node(node.clone());
-                settings.belonging().handle_ready();
+                live.belonging.handle_ready();
                 let Some(loss) = wait_for_loss(&agent, &node).await else { return };
                 give_up_cluster(&agent, node, loss).await;
             }
@@ -62,11 +64,11 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                 is_new_member = false;
             }
         }
-        settings.older_leases.exit();
+        live.older_leases.exit();
         let emptied =
             if is_new_member { settings.backends.begin_new_member(&settings.name).await } else { Ok(()) };
         opened = match emptied {
-            Ok(()) => Startup::open(settings.clone(), &listen).await,
+            Ok(()) => Startup::open(live.clone(), &listen).await,
             Err(error) => Err(error),
         };
     }
@@ -86,5 +88,5 @@ async fn give_up_cluster(agent: &CurrentNode, node: Arc<Node>, loss: Loss) {
     // First, so that a request that this node refuses waits for the next one.
     agent.mark_lost(node.clone(), loss);
     node.shut_down(ShutdownCause::ClusterLost).await;
-    agent.settings().seen_token.note(node.replica().read().table().last_token());
+    agent.live().seen_token.note(node.replica().read().table().last_token());
 }

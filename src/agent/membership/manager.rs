@@ -37,7 +37,10 @@ use self::{
 };
 use super::planner::{ChangeReason, MemberKind, MembershipChange, MembershipPolicy};
 use crate::{
-    agent::{context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, settings::AgentSettings},
+    agent::{
+        context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, live_state::LiveState,
+        settings::AgentSettings,
+    },
     codec::OutdatedProgram,
     config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership},
@@ -57,6 +60,7 @@ const LOOKS_PER_HEARTBEAT: u32 = 10;
 /// Changes the membership while this node leads.
 pub(crate) struct MembershipManager {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     transport: Arc<dyn Transport>,
     node: NodeId,
     consensus: Consensus,
@@ -89,7 +93,7 @@ fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
 
 impl MembershipManager {
     pub(crate) fn new(context: &NodeContext, lessor: Arc<Lessor>) -> Arc<Self> {
-        let NodeContext { settings, node_id, consensus, transport, tasks, .. } = context.clone();
+        let NodeContext { settings, live, node_id, consensus, transport, tasks, .. } = context.clone();
         Arc::new(Self {
             node: node_id,
             consensus,
@@ -107,6 +111,7 @@ impl MembershipManager {
             stopping: Mutex::default(),
             member_joined: Notify::new(),
             settings,
+            live,
             transport,
             tasks,
         })
@@ -174,16 +179,16 @@ impl MembershipManager {
 
     /// Asks discovery about the unreachable members. One that is no longer listed has ended, if it was in memory or has a namesake.
     async fn find_unlisted(&self) {
-        let Some(discovery) = self.settings.discovery() else { return };
+        let Some(resolver) = &self.live.resolver else { return };
         let members = self.consensus.membership().members;
         let unreachable = lock(&self.unreachable).clone();
         let silent: Vec<&String> =
             unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| &member.addr).collect();
         let mut unlisted = BTreeSet::new();
         if !silent.is_empty() && self.consensus.leadership().is_leader {
-            let own = self.settings.address.get();
+            let own = self.live.address.get();
             // A longer pause would be a gap in the observation of the members.
-            let asking = discovery.unlisted(&*self.transport, &own, silent, Certainty::LastAnswer);
+            let asking = resolver.unlisted(&*self.transport, &own, silent, Certainty::LastAnswer);
             let found = runtime::timeout(self.policy.reachable_within / 2, asking).await.unwrap_or_default();
             unlisted.extend(found.into_iter().cloned());
         }

@@ -27,6 +27,7 @@ use crate::{
             directory_check::START_NUMBER_INTERVAL,
         },
         lifecycle::Lifecycle,
+        live_state::LiveState,
         progress_log::{Failures, ProgressLog, Wait},
         settings::{AgentSettings, StartMode},
     },
@@ -67,6 +68,7 @@ pub(crate) struct MemberStart {
 /// See the module's documentation.
 pub(crate) struct Registration {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     node_id: NodeId,
     /// The entry of this agent at its start. See [`wanted`](Self::wanted).
     member: Member,
@@ -82,12 +84,13 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
-        let NodeContext { settings, node_id, lifecycle, consensus, transport, .. } = context.clone();
+        let NodeContext { settings, live, node_id, lifecycle, consensus, transport, .. } = context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
-        let member = Member { start_number: number, ..settings.member() };
+        let member = Member { start_number: number, ..live.member() };
         let start_number = AtomicU64::new(number);
         Self {
             settings,
+            live,
             node_id,
             member,
             start_number,
@@ -112,14 +115,14 @@ impl Registration {
     }
 
     fn wants_no_vote(&self) -> bool {
-        self.member.learner_only || self.settings.is_standby.load(Ordering::Acquire)
+        self.member.learner_only || self.live.is_standby.load(Ordering::Acquire)
     }
 
     /// The entry that this agent wants to have in the membership now. It has only what all members can read.
     fn wanted(&self, membership: &Membership) -> Member {
         let all_know_limit = membership.members.values().all(|(member, _)| member.version >= FLEET_VERSION);
         Member {
-            addr: self.settings.address.get(),
+            addr: self.live.address.get(),
             learner_only: self.wants_no_vote(),
             start_number: self.start_number(),
             ttl_max_ms: if all_know_limit { self.member.ttl_max_ms } else { 0 },
@@ -176,7 +179,7 @@ impl Registration {
                 };
                 // The others say it if they have tried to call a new member. They never try for a founder.
                 let suspicion = suspect_nat(&wanted.addr).filter(|_| can_wait && has_answer);
-                failures.extend(self.settings.lan_failure());
+                failures.extend(self.live.lan_failure());
                 progress.report(
                     self.settings.clock.as_ref(),
                     &Wait::new(wait, remedy, failures).with_suspicion(suspicion),
@@ -253,13 +256,13 @@ impl Registration {
                 Err(_) => Ok(false),
             };
         }
-        let mut known = BTreeSet::from_iter(self.settings.known_addresses());
+        let mut known = BTreeSet::from_iter(self.live.known_addresses());
         known.extend(membership.members.values().map(|(member, _)| member.addr.clone()));
-        let own = self.settings.address.get();
+        let own = self.live.address.get();
         let mut addresses: Vec<String> = known.iter().filter(|it| **it != own).cloned().collect();
         known.insert(own);
         // Discovery may still list many hosts that are gone, and each would cost a timeout.
-        addresses.sort_by_cached_key(|address| self.settings.belonging().contacts().silent.contains(address));
+        addresses.sort_by_cached_key(|address| self.live.belonging.is_silent(address));
         let mut addresses = VecDeque::from(addresses);
         while let Some(address) = addresses.pop_front() {
             let call = self.join_call(membership);

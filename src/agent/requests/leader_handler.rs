@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     agent::{
         context::NodeContext, fleet::ttl_limit::TtlLimit, lessor::Lessor, lifecycle::Lifecycle,
-        membership::manager::MembershipManager, settings::AgentSettings,
+        live_state::LiveState, membership::manager::MembershipManager,
     },
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
@@ -24,7 +24,7 @@ use crate::{
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
     timing: Timing,
-    settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     ttl_limit: TtlLimit,
     clock: Arc<dyn Clock>,
     lifecycle: Arc<Lifecycle>,
@@ -37,12 +37,12 @@ pub(crate) struct LeaderHandler {
 
 impl LeaderHandler {
     pub(crate) fn new(context: &NodeContext, lessor: Arc<Lessor>, manager: Arc<MembershipManager>) -> Self {
-        let NodeContext { settings, lifecycle, consensus, replica, transport, .. } = context.clone();
+        let NodeContext { settings, live, lifecycle, consensus, replica, transport, .. } = context.clone();
         Self {
             timing: settings.timing,
             ttl_limit: TtlLimit::new(context),
             clock: settings.clock.clone(),
-            settings,
+            live,
             lifecycle,
             consensus,
             replica,
@@ -172,7 +172,7 @@ impl LeaderHandler {
             return Ok(());
         }
         self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
-        let left = self.settings.older_leases.left(now, &self.replica);
+        let left = self.live.older_leases.left(now, &self.replica);
         if !left.is_zero() {
             return Err(RequestError::Unavailable(Cause::OlderLeases.with(format_args!(
                 "this cluster grants nothing for {:?}, {UNTIL_OLDER_LEASES_END}",

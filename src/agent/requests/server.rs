@@ -150,7 +150,7 @@ impl AgentServer {
                 return respond(caller, &reply.map_or_else(Response::Failed, Response::Init));
             }
             Request::OlderLeases(leases) => {
-                self.start.settings.older_leases.note(&self.start.settings, *leases);
+                self.start.live.older_leases.note(&self.start.settings, *leases);
                 return respond(caller, &Response::Done);
             }
             _ => {}
@@ -197,7 +197,7 @@ impl AgentServer {
             Role::Member => None,
             Role::Client | Role::Reader => {
                 let tenant = Tenant::Client(caller.role, caller.agent.clone());
-                match self.start.settings.admission.admit(tenant, &request, timeout).await {
+                match self.start.live.admission.admit(tenant, &request, timeout).await {
                     Ok(ticket) => Some(ticket),
                     Err(Overloaded) if node.consensus().has_quorum() => return Err(RequestRefusal::busy()),
                     // A client stays with a busy agent, but this one is only full because nothing ends.
@@ -296,7 +296,7 @@ impl AgentServer {
         }
         let (tenant, within) =
             (Tenant::Client(caller.role, caller.agent.clone()), timed.timeout.min(REQUEST_TIMEOUT_MAX));
-        let admitted = self.start.settings.admission.admit(tenant, &timed.request, within).await;
+        let admitted = self.start.live.admission.admit(tenant, &timed.request, within).await;
         let _ticket = admitted.map_err(|Overloaded| RequestRefusal::busy())?;
         let response = member_calls::ask((node, &**transport), member, &timed.request, within).await;
         respond(caller, &response.unwrap_or_else(Response::Failed))
@@ -318,7 +318,7 @@ impl AgentServer {
         let request: BootstrapRequest = decode(&payload)?;
         // This may write to the disk, which must not block the task that reads the connection.
         let (bootstrapper, from) = (self.bootstrapper.clone(), caller.remote.clone());
-        let stance = self.start.settings.belonging().stance().clone();
+        let stance = self.start.live.belonging.stance();
         let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from, &stance)).await;
         let response =
             response.map_err(|_| RequestRefusal::new(code::NOT_SERVING, "this agent is shutting down"))?;
@@ -370,7 +370,7 @@ impl Handler for AgentServer {
             MEMBER_SLOWDOWNS => Box::pin(self.handle_member_slowdowns(caller, payload)),
             READ_CLOCK => Box::pin(async move {
                 require_member(caller)?;
-                respond(caller, &ClockReport::of(&self.start.settings))
+                respond(caller, &ClockReport::of(&self.start.live))
             }),
             // A simulated agent of release 0.1.0 knows no meetings.
             MEET if codec::newest_version() >= raft::FLEET_VERSION => {

@@ -24,6 +24,7 @@ pub(super) fn run(
 ) -> (NodeContext, Arc<Node>) {
     let context = NodeContext {
         settings: startup.settings.clone(),
+        live: startup.live.clone(),
         node_id: startup.node_id,
         cluster: cluster.id,
         lifecycle: Arc::new(Lifecycle::new()),

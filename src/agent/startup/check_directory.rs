@@ -49,18 +49,19 @@ pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure>
 }
 
 fn build_driver(startup: &Startup) -> Result<Driver, StartError> {
-    let Startup { settings, node_id, identity_store, meetings, .. } = startup;
+    let Startup { settings, live, node_id, identity_store, meetings, .. } = startup;
     let journal =
         JournalSummary::read(&startup.recovered).map_err(|error| settings.backends.unreadable_log(&error))?;
     startup.progress.name_voters(&journal);
     let last_start = identity_store.as_ref().map_or_else(Default::default, |store| store.last_start());
     Ok(Driver {
         settings: settings.clone(),
+        live: live.clone(),
         node_id: *node_id,
         transport: startup.transport.clone(),
         meetings: meetings.clone(),
         bootstrapper: startup.bootstrapper.clone(),
-        check: DirectoryCheck::new(*node_id, meetings.start, settings.address.clone(), journal, last_start),
+        check: DirectoryCheck::new(*node_id, meetings.start, live.address.clone(), journal, last_start),
         init_requests: startup.init_requests.clone(),
         progress: startup.progress.clone(),
     })

@@ -29,7 +29,7 @@ pub(super) async fn run(
     driver: &Driver,
     has_log: bool,
 ) -> Result<FoundCluster, StartFailure> {
-    let Startup { settings, bootstrapper, .. } = startup;
+    let Startup { settings, live, bootstrapper, .. } = startup;
     let commitment = match (bootstrapper.cluster(), bootstrapper.plan()) {
         (_, Some(plan)) if !has_log => {
             Commitment::Promised { is_coordinator: plan.coordinator == startup.node_id }
@@ -48,7 +48,7 @@ pub(super) async fn run(
     });
     injected!(NewClusterGrantsAtOnce => let grants_in = Duration::ZERO);
     let older_leases_end = settings.clock.now() + grants_in;
-    settings.older_leases.enter(settings, id);
+    live.older_leases.enter(settings, id);
     startup.identity.send_modify(|identity| identity.cluster = Some(id));
     Ok(FoundCluster { id, plan, grants_in, older_leases_end })
 }

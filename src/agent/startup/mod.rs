@@ -27,6 +27,7 @@ use std::{
 
 use super::{
     forming::{bootstrap::Bootstrapper, driver::StartFailure, init::InitRequests, meetings::Meetings},
+    live_state::LiveState,
     node::Node,
     progress_log::ProgressLog,
     settings::AgentSettings,
@@ -51,6 +52,7 @@ pub(super) struct StartLimit {
 /// A node that is starting. Its port and its storage are open.
 pub(crate) struct Startup {
     settings: Arc<AgentSettings>,
+    live: Arc<LiveState>,
     node_id: NodeId,
     transport: Arc<dyn Transport>,
     identity: watch::Sender<LocalIdentity>,
@@ -80,6 +82,7 @@ pub(crate) struct StartHandle {
     /// With the port that the system has chosen.
     pub(super) listen_address: String,
     pub(super) settings: Arc<AgentSettings>,
+    pub(super) live: Arc<LiveState>,
     /// Weak, because a data directory stays locked while it lives.
     bootstrapper: Weak<Bootstrapper>,
     running: Arc<OnceLock<Weak<Node>>>,
@@ -108,7 +111,7 @@ impl StartHandle {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
         match bootstrapper.cluster() {
-            Some(cluster) if self.settings.belonging().stance().may_forget => {
+            Some(cluster) if self.live.belonging.stance().may_forget => {
                 Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader").into()))
             }
             Some(cluster) => Ok(InitReply::Exists(cluster)),
@@ -125,11 +128,8 @@ impl StartHandle {
 
 impl Startup {
     /// The first phase. It is a call of its own, because the program waits for it also if it starts the agent in the background.
-    pub(super) fn open(
-        settings: Arc<AgentSettings>,
-        listen: &str,
-    ) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(open::run(settings, listen))
+    pub(super) fn open(live: Arc<LiveState>, listen: &str) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(open::run(live, listen))
     }
 
     /// The address that the node listens on, with the port that the system has chosen.
@@ -142,6 +142,7 @@ impl Startup {
             progress: self.progress.clone(),
             listen_address: self.listen_address().to_owned(),
             settings: self.settings.clone(),
+            live: self.live.clone(),
             bootstrapper: Arc::downgrade(&self.bootstrapper),
             running: self.running.clone(),
             init_requests: self.init_requests.clone(),
@@ -161,7 +162,7 @@ impl Startup {
             Either::Second(Err(failure)) => failure,
         };
         if let Some(node) = &self.node {
-            self.settings.seen_token.note(node.replica().read().table().last_token());
+            self.live.seen_token.note(node.replica().read().table().last_token());
         }
         // The node may have got a vote already.
         if let (Some(node), StartFailure::Error(_)) = (self.node.take(), &failure) {

@@ -10,8 +10,8 @@ use crate::{
     agent::{
         backends::MemberStorage,
         forming::{bootstrap::Bootstrapper, meetings::Meetings},
+        live_state::LiveState,
         progress_log::ProgressLog,
-        settings::AgentSettings,
     },
     codec,
     error::StartError,
@@ -19,7 +19,8 @@ use crate::{
     transport::{LocalIdentity, Role},
 };
 
-pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<Startup, StartError> {
+pub(super) async fn run(live: Arc<LiveState>, listen: &str) -> Result<Startup, StartError> {
+    let settings = live.settings.clone();
     let (identity, identity_changes) = watch::channel(LocalIdentity {
         cluster: None,
         node: None,
@@ -32,10 +33,10 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
         Some(discovery) => discovery.names.iter().chain(&discovery.founders).cloned().collect(),
         None => settings.start_mode.addresses(),
     };
-    let others = (settings.address.get() == settings.listen).then_some(&others[..]);
+    let others = (live.address.get() == settings.listen).then_some(&others[..]);
     let transport = settings.backends.bind(listen, others, &settings.timing, identity_changes).await?;
     // A coordinator may have put the node id of a founder into its plan.
-    let renews_unused = settings.discovery().is_some() && settings.own_founders().is_none();
+    let renews_unused = settings.discovery().is_some() && live.own_founders().is_none();
     let MemberStorage { node_id, plan, cluster, save_cluster, journal, recovered, identity_store } =
         match settings.backends.open(&settings.name, renews_unused).await {
             Ok(storage) => storage,
@@ -51,21 +52,19 @@ pub(super) async fn run(settings: Arc<AgentSettings>, listen: &str) -> Result<St
     let joined = cluster.filter(|_| plan.is_none());
     let bootstrapper = Bootstrapper::new(
         node_id,
-        settings.member(),
-        settings
-            .own_founders()
-            .map(|it| (it.to_vec(), settings.missing_founders.clone()))
-            .unwrap_or_default(),
+        live.member(),
+        live.own_founders().map(|it| (it.to_vec(), settings.missing_founders.clone())).unwrap_or_default(),
         (plan, joined),
         save_cluster,
-        settings.seen_token.clone(),
+        live.seen_token.clone(),
     );
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
     let bound = transport.address().and_then(|address| address.parse().ok());
-    let meetings = Meetings::new(settings.clone(), node_id, bound, bootstrapper.clone());
+    let meetings = Meetings::new(live.clone(), node_id, bound, bootstrapper.clone());
     Ok(Startup {
         node_id,
         settings,
+        live,
         transport,
         identity,
         bootstrapper,

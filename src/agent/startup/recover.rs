@@ -21,8 +21,11 @@ pub(super) struct RecoveredRaft {
 pub(super) async fn run(startup: &mut Startup) -> Result<RecoveredRaft, StartError> {
     let settings = &startup.settings;
     let (replica, deadlines) = (Replica::new(), Deadlines::new(settings.clock.clone()));
-    let notifier =
-        ApplyNotifier::new(settings.backends.listener.clone(), deadlines.clone(), settings.renewer.clone());
+    let notifier = ApplyNotifier::new(
+        settings.backends.listener.clone(),
+        deadlines.clone(),
+        startup.live.renewer.clone(),
+    );
     let listener: Weak<ApplyNotifier> = Arc::downgrade(&notifier);
     replica.set_listener(listener);
     let built = Consensus::build(

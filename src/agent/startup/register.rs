@@ -25,7 +25,7 @@ pub(super) async fn run(
     cluster: &FoundCluster,
 ) -> Result<(), StartFailure> {
     if let Some(store) = &startup.identity_store {
-        startup.settings.renewer.set_lock(store.kept_lock());
+        startup.live.renewer.set_lock(store.kept_lock());
     }
     let ended = runtime::select2(node.lifecycle().wait_until_stopped(), node.wait_until_cluster_is_lost());
     match runtime::select2(become_member(startup, node, cluster), ended).await {

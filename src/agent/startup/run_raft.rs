@@ -26,7 +26,7 @@ pub(super) async fn run(
         wait_for_old_leader_lease(&context.settings, checked.began).await;
     }
     if cluster.plan.is_some() && !persisted.has_log {
-        context.settings.older_leases.note_formation();
+        context.live.older_leases.note_formation();
     }
     consensus.run();
     checked.server.set_node(context, node.clone());

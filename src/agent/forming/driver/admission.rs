@@ -75,14 +75,14 @@ impl Driver {
     }
 
     pub(super) async fn ask_status(&self, address: &str) -> Result<Event, StartError> {
-        let Self { settings, transport, .. } = self;
+        let Self { settings, live, transport, .. } = self;
         // The list may name this agent in another way. Then it would wait for itself.
         let itself = (address, Some(self.node_id));
         if let StartMode::JoinFounders(founders) = &settings.start_mode
             && send_request(&**transport, itself, &BootstrapRequest::Identify, REQUEST_TIMEOUT).await.is_ok()
         {
             let fault =
-                ConfigFault::NotAFounder { advertise: settings.address.get(), founders: founders.clone() };
+                ConfigFault::NotAFounder { advertise: live.address.get(), founders: founders.clone() };
             return Err(ConfigError { faults: vec![fault] }.into());
         }
         let answer = try_call_once(&**transport, address, &Call::status(), REQUEST_TIMEOUT).await;
@@ -98,8 +98,8 @@ impl Driver {
     }
 
     pub(super) async fn ask_contacts(&self) -> Event {
-        let mut addresses = self.settings.belonging().contacts().beyond_hints();
-        addresses.remove(&self.settings.address.get());
+        let mut addresses = self.live.belonging.lock().contacts().beyond_hints();
+        addresses.remove(&self.live.address.get());
         let ask = |address: String| async move {
             let answer = try_call_once(&*self.transport, &address, &Call::status(), REQUEST_TIMEOUT).await;
             (address, answer.ok().and_then(Result::ok))

@@ -28,7 +28,9 @@ use super::{
     meetings::Meetings,
 };
 use crate::{
-    agent::{context::NodeContext, progress_log::ProgressLog, settings::AgentSettings},
+    agent::{
+        context::NodeContext, live_state::LiveState, progress_log::ProgressLog, settings::AgentSettings,
+    },
     error::StartError,
     lease::slow_link_allowance,
     rpc::RequestError,
@@ -53,6 +55,7 @@ impl From<StartError> for StartFailure {
 /// The means of one node to ask other agents.
 pub(crate) struct Driver {
     pub(in crate::agent) settings: Arc<AgentSettings>,
+    pub(in crate::agent) live: Arc<LiveState>,
     pub(in crate::agent) node_id: NodeId,
     pub(in crate::agent) transport: Arc<dyn Transport>,
     pub(in crate::agent) meetings: Arc<Meetings>,
@@ -96,7 +99,7 @@ impl Driver {
     ) -> BoxFuture<'a, Result<(), StartFailure>> {
         let handle = |event| {
             let now = self.settings.clock.now();
-            self.settings.belonging().handle(now, event)
+            self.live.belonging.lock().handle(now, event)
         };
         let mut actions = handle(event);
         Box::pin(async move {
@@ -113,7 +116,7 @@ impl Driver {
                             let waiting = || RequestError::Unavailable(self.progress.description().into());
                             self.init_requests.answer(reply.ok_or_else(waiting));
                         }
-                        Action::NoteToken(token) => self.settings.seen_token.note(token),
+                        Action::NoteToken(token) => self.live.seen_token.note(token),
                         Action::AwaitReport { older, within } => self.await_report(older, within),
                         Action::Log(notice) => self.log_notice(&notice),
                         Action::Proceed => return Ok(()),
@@ -173,7 +176,7 @@ impl Driver {
     async fn meet(&self, data: Data<'_>) -> Event {
         // Taken first, so that the agents answer after the command.
         if self.init_requests.take() && !self.settings.learner_only {
-            self.settings.belonging().handle_command();
+            self.live.belonging.lock().handle_command();
         }
         let node = if let Data::Running(node) = data { Some(node) } else { None };
         let round = self.meetings.round(node.map(|node| &node.consensus)).await;

@@ -30,7 +30,7 @@ pub(in crate::agent) enum Data<'a> {
 }
 
 pub(super) fn describe(node: &NodeContext) -> RunningNode {
-    let NodeContext { settings, consensus, replica, .. } = node;
+    let NodeContext { live, consensus, replica, .. } = node;
     let members = consensus.membership().members;
     let last_token = replica.read().table().last_token();
     RunningNode {
@@ -38,7 +38,7 @@ pub(super) fn describe(node: &NodeContext) -> RunningNode {
         is_leader: consensus.leadership().is_leader,
         has_commands: consensus.has_commands(),
         last_token,
-        seen_token: settings.seen_token.get(),
+        seen_token: live.seen_token.get(),
         voters: members.iter().filter(|(_, (_, is_voter))| *is_voter).map(|(node, _)| *node).collect(),
         members: members.into_values().map(|(member, _)| member.addr).collect(),
     }
@@ -56,7 +56,7 @@ impl Driver {
     /// The first event of a node.
     pub(in crate::agent) fn opened(&self, data: Data<'_>) -> Result<Event, StartError> {
         let Self { settings, bootstrapper, check, .. } = self;
-        let directory = settings.backends.is_durable().then(|| check.describe(settings, bootstrapper));
+        let directory = settings.backends.is_durable().then(|| check.describe(&self.live, bootstrapper));
         let is_unused_recovery = directory.as_ref().is_some_and(|directory| directory.is_unused_recovery);
         let stored =
             if settings.discovery().is_some() || is_unused_recovery { self.read_stored(data)? } else { None };
@@ -79,8 +79,8 @@ impl Driver {
         data: Data<'_>,
         addresses: BTreeSet<String>,
     ) -> Result<Event, StartError> {
-        let (mut answers, is_outdated) = self.check.ask(&*self.transport, &self.settings, addresses).await;
-        if is_outdated && self.settings.belonging().stance().stored_token.is_none() {
+        let (mut answers, is_outdated) = self.check.ask(&*self.transport, &self.live, addresses).await;
+        if is_outdated && self.live.belonging.stance().stored_token.is_none() {
             answers.outdated = self.read_stored(data)?;
         }
         Ok(Event::Checked(answers))
@@ -131,7 +131,7 @@ impl Driver {
     pub(super) fn await_report(&self, older: ClusterId, within: Duration) {
         let leases =
             OlderLeases { cluster: older, ttl: within, since: LeasesSince::Now, is_forwarded: false };
-        self.settings.older_leases.note(&self.settings, leases);
+        self.live.older_leases.note(&self.settings, leases);
     }
 
     /// The agent brings the length of its leases into its next cluster, because a report can get lost.
@@ -142,8 +142,8 @@ impl Driver {
             Loss::Recovered { at_unix_ms, .. } => Some(at_unix_ms),
         };
         if let Some(leases) = self.leases(data, granted_after) {
-            self.settings.older_leases.exit();
-            self.settings.older_leases.note(&self.settings, leases);
+            self.live.older_leases.exit();
+            self.live.older_leases.note(&self.settings, leases);
         }
     }
 }

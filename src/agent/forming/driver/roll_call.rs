@@ -52,20 +52,20 @@ impl Driver {
     /// Asks the voters, and the agents in the settings.
     pub(super) async fn call_roll(&self, node: &NodeContext) -> Event {
         let voters = self.voters(&node.consensus);
-        let own_address = self.settings.address.get();
-        let discovery = self.settings.discovery();
+        let own_address = self.live.address.get();
+        let resolver = self.live.resolver.as_ref();
         let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
         let mut sightings = Sightings::default();
-        if let Some(discovery) = discovery {
+        if let Some(resolver) = resolver {
             let unlisted =
-                discovery.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
+                resolver.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
             sightings.unlisted = unlisted.await.into_iter().cloned().collect();
             sightings.taken.insert(own_address.clone());
         }
-        let known = self.settings.start_mode.addresses();
+        let known = self.live.listed_addresses();
         let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
         // A contact may show that the cluster lives, but never that a voter has ended: it may be a stranger with the same name.
-        let mut contacts = self.settings.belonging().contacts().kin();
+        let mut contacts = self.live.belonging.kin();
         contacts.retain(|contact| !addresses.contains(contact));
         addresses.extend(&contacts);
         addresses.remove(&own_address);
@@ -83,7 +83,7 @@ impl Driver {
                 Found::Agent { name, node } => {
                     sightings.running.insert(name, node);
                     // Founders keep their names, and may swap their addresses.
-                    sightings.taken.extend(discovery.map(|_| address.clone()));
+                    sightings.taken.extend(resolver.map(|_| address.clone()));
                 }
                 Found::OtherCluster => drop(sightings.taken.insert(address.clone())),
                 Found::Nothing => {}

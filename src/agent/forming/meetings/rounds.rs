@@ -11,7 +11,10 @@ use futures_util::future::join_all;
 use super::Meetings;
 use crate::{
     agent::{
-        fleet::{discovery::Discovery, loopback},
+        fleet::{
+            discovery::{Discovery, Resolver},
+            loopback,
+        },
         forming::belonging::{
             contacts::{Hints, Turn},
             kinship::{View, share_a_name},
@@ -41,11 +44,11 @@ impl Meetings {
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
         let members = running.map(|consensus| self.members(consensus)).unwrap_or_default();
-        let mut round = match self.settings.discovery() {
-            Some(discovery) => self.round_with_discovery(discovery, members).await,
+        let mut round = match &self.live.resolver {
+            Some(resolver) => self.round_with_discovery(resolver, members).await,
             None => self.round_with_fixed_list(running, members).await,
         };
-        round.lacks_address = self.settings.is_unspecified(&self.settings.address.get());
+        round.lacks_address = self.settings.is_unspecified(&self.live.address.get());
         round.was_too_short = !(round.silent.is_empty() && round.useless_hints.is_empty())
             && self.measured_answer_time() > 2 * first_answer_time;
         round
@@ -76,16 +79,16 @@ impl Meetings {
         running: Option<&Consensus>,
         Members { known, missed }: Members,
     ) -> Round {
-        let settings = &self.settings;
+        let Self { settings, live, .. } = self;
         let listed: BTreeSet<String> = settings.start_mode.addresses().into_iter().collect();
         let mut round =
             Round { listing: Listing { list: ListKind::Fixed, ..Listing::default() }, ..Round::default() };
-        let callers = settings.belonging().contacts().callers();
+        let callers = live.belonging.lock().contacts().callers();
         // These calls name no cluster. Otherwise two clusters would call each other back for ever, and an agent of another fleet at a
         // retired address would form none.
         let mut unnamed = callers.clone();
         let mut hosts = match running {
-            None => &listed | &settings.belonging().contacts().beyond_hints(),
+            None => &listed | &live.belonging.lock().contacts().beyond_hints(),
             Some(consensus) if consensus.replica_age() >= settings.timing.reachable_within() => {
                 let voters =
                     consensus.other_voters().into_iter().filter_map(|voter| consensus.address_of(voter));
@@ -95,7 +98,7 @@ impl Meetings {
             Some(_) if known.is_empty() => return round,
             Some(_) => {
                 let now = settings.clock.now();
-                let mut belonging = settings.belonging();
+                let mut belonging = live.belonging.lock();
                 // The call also tells an agent without a cluster where this one is.
                 let mut hosts = if settings.fixed_membership { BTreeSet::new() } else { missed };
                 if belonging.conflict().is_some() {
@@ -106,12 +109,12 @@ impl Meetings {
                 &hosts - &known
             }
         };
-        hosts.remove(&settings.address.get());
+        hosts.remove(&live.address.get());
         let ask = |host| self.meet_as(host, self.bootstrapper.cluster().filter(|_| hosts.contains(host)));
         let answers = join_all(hosts.union(&unnamed).map(String::as_str).map(ask)).await;
         for (host, answer) in hosts.union(&unnamed).zip(answers) {
             if callers.contains(host) {
-                settings.belonging().contacts().note_answer(host, false);
+                live.belonging.lock().contacts().note_answer(host, false);
             }
             round.beyond_source.extend((!listed.contains(host)).then(|| host.clone()));
             match answer {
@@ -123,15 +126,16 @@ impl Meetings {
         round
     }
 
-    async fn round_with_discovery(&self, discovery: &Discovery, mut members: Members) -> Round {
-        let settings = &self.settings;
-        let mut round = Round { listing: discovery.list(&*self.transport).await, ..Round::default() };
-        if let Some(lan) = settings.lan.as_ref().filter(|_| members.known.is_empty()) {
+    async fn round_with_discovery(&self, resolver: &Resolver, mut members: Members) -> Round {
+        let live = &self.live;
+        let discovery = &*resolver.discovery;
+        let mut round = Round { listing: resolver.list(&*self.transport).await, ..Round::default() };
+        if let Some(lan) = live.lan.as_ref().filter(|_| members.known.is_empty()) {
             lan.search_again();
         }
         // A network may not lead an agent back to its own public address.
-        if settings.address.is_advertised {
-            round.own_hosts = round.listing.hosts_of(&*self.transport, &settings.address.get()).await;
+        if live.address.is_advertised {
+            round.own_hosts = round.listing.hosts_of(&*self.transport, &live.address.get()).await;
         }
         let turn = self.choose_hosts(discovery, &mut members, &mut round);
         // A call back names no cluster. Otherwise the agents of two fleets would call each other back for ever.
@@ -145,28 +149,28 @@ impl Meetings {
         for (host, answer) in turn.addresses.into_iter().zip(answers) {
             silent.extend(answer.is_err().then(|| host.clone()));
             if let Some(agent) = answer.as_ref().ok().filter(|agent| self.is_same_member(agent)) {
-                settings.belonging().contacts().note_answer(&host, false);
+                live.belonging.lock().contacts().note_answer(&host, false);
                 if agent.standing.is_none_or(|it| it.start != self.start) {
                     round.clones.insert(host);
                 } else if round.listing.hosts.contains(&host) {
                     round.own_hosts.push(host);
                 }
             } else if round.hosts.contains(&host) {
-                add_listed(discovery, &mut round, host, answer);
+                add_listed(resolver, &mut round, host, answer);
             } else {
                 let is_kin =
                     add_unlisted(&own, &mut round, (&host, turn.former_members.contains(&host)), answer);
-                settings.belonging().contacts().note_answer(&host, is_kin);
+                live.belonging.lock().contacts().note_answer(&host, is_kin);
             }
         }
-        settings.belonging().contacts().silent = silent;
+        live.belonging.lock().contacts().silent = silent;
         if round.listing.is_complete() {
-            settings.belonging().contacts().listed_by_others = listed_by_others(&own, &round);
+            live.belonging.lock().contacts().listed_by_others = listed_by_others(&own, &round);
         } else {
             round
                 .useless_hints
                 .extend(discovery.fault_of_hints().map(|fault| ("the hints".to_owned(), fault)));
-            round.useless_hints.extend(settings.lan_failure());
+            round.useless_hints.extend(live.lan_failure());
         }
         self.follow_own_address(discovery, &mut round, &members.known);
         self.ask_witnesses(&own, &mut round).await;
@@ -181,9 +185,9 @@ impl Meetings {
             is_offline: !has_leader && !round.listing.is_complete() && self.is_offline(&addresses),
             addresses,
         });
-        let own_address = self.settings.address.get();
+        let own_address = self.live.address.get();
         let now = self.settings.clock.now();
-        let mut belonging = self.settings.belonging();
+        let mut belonging = self.live.belonging.lock();
         let contacts = belonging.contacts();
         // An agent of another cluster may have the address of a member.
         let callers = contacts.callers();
@@ -210,12 +214,12 @@ impl Meetings {
         if !backends.is_tcp() {
             return backends.simulated_address().is_some_and(|address| loopback::is_loopback(&address));
         }
-        let lacks_link = || self.settings.lan.as_ref().is_some_and(|lan| lan.is_offline());
+        let lacks_link = || self.live.lan.as_ref().is_some_and(|lan| lan.is_offline());
         loopback::has_route(hints).map_or_else(lacks_link, |has_route| !has_route)
     }
 
     fn follow_own_address(&self, discovery: &Discovery, round: &mut Round, known: &BTreeSet<String>) {
-        let own_address = &self.settings.address;
+        let own_address = &self.live.address;
         let present = own_address.get();
         let found = match self.bound {
             _ if own_address.is_advertised => None,
@@ -243,7 +247,7 @@ impl Meetings {
             // The machine may be on another network now.
             if !round.listing.is_complete() {
                 let now = self.settings.clock.now();
-                self.settings.belonging().contacts().unsettle(now);
+                self.live.belonging.lock().contacts().unsettle(now);
                 round.settling = Settling::NewHints;
             }
         }
@@ -278,11 +282,11 @@ impl Meetings {
     }
 }
 
-fn add_listed(discovery: &Discovery, round: &mut Round, host: String, answer: Result<Introduction, String>) {
+fn add_listed(resolver: &Resolver, round: &mut Round, host: String, answer: Result<Introduction, String>) {
     match answer {
         Ok(agent) => {
             if round.listing.hosts.contains(&host) {
-                discovery.note_answer(&agent.member.addr, &host);
+                resolver.note_answer(&agent.member.addr, &host);
             }
             round.agents.insert(host, agent);
         }

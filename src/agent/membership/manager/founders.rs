@@ -23,7 +23,7 @@ impl MembershipManager {
     pub(super) fn kind_of(&self, node: NodeId, member: &Member) -> MemberKind {
         if !member.in_memory {
             MemberKind::OnDisk
-        } else if node == self.node && self.settings.own_founders().is_none() {
+        } else if node == self.node && self.live.own_founders().is_none() {
             MemberKind::InMemory
         } else {
             lock(&self.asked_kinds).get(&node).copied().unwrap_or(MemberKind::FounderInMemory)

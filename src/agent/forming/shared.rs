@@ -1,0 +1,49 @@
+//! [`SharedBelonging`]: the machine behind its mutex. Other folders reach it only through these calls.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, MutexGuard},
+};
+
+use super::belonging::{Belonging, Stance};
+use crate::{runtime::lock, types::ClusterId};
+
+/// Each call is that of [`Belonging`].
+pub(crate) struct SharedBelonging(Mutex<Belonging>);
+
+impl SharedBelonging {
+    pub(crate) fn new(machine: Belonging) -> Self {
+        Self(Mutex::new(machine))
+    }
+
+    /// Lock nothing else meanwhile.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Belonging> {
+        lock(&self.0)
+    }
+
+    pub(crate) fn handle_ready(&self) {
+        self.lock().handle_ready();
+    }
+
+    pub(crate) fn handle_first_grant(&self) -> bool {
+        self.lock().handle_first_grant()
+    }
+
+    pub(crate) fn stance(&self) -> Stance {
+        self.lock().stance().clone()
+    }
+
+    pub(crate) fn conflict(&self) -> Option<ClusterId> {
+        self.lock().conflict()
+    }
+
+    /// The contacts at which agents of this fleet have answered.
+    pub(crate) fn kin(&self) -> BTreeSet<String> {
+        self.lock().contacts().kin()
+    }
+
+    /// Whether this host didn't answer when it was last asked.
+    pub(crate) fn is_silent(&self, host: &str) -> bool {
+        self.lock().contacts().silent.contains(host)
+    }
+}

@@ -1,0 +1,101 @@
+//! [`LiveState`]: what changes while an agent runs, and outlives its nodes.
+
+use std::sync::{Arc, Mutex, atomic::AtomicBool};
+
+use super::{
+    fleet::{discovery::Resolver, first_token::SeenToken, older_leases::OlderLeaseWait},
+    forming::shared::SharedBelonging,
+    settings::{AgentSettings, StartMode},
+};
+use crate::{
+    admission::Admission,
+    codec,
+    lease::Renewer,
+    raft::Member,
+    runtime::lock,
+    transport::Lan,
+    types::{floor_ms, limits::TTL_MAX},
+};
+
+/// All nodes of an agent share it, one after the other.
+pub(crate) struct LiveState {
+    pub(super) settings: Arc<AgentSettings>,
+    pub(super) address: OwnAddress,
+    /// `None` without discovery.
+    pub(super) resolver: Option<Resolver>,
+    /// Its hints are among those of the start mode.
+    pub(super) lan: Option<Lan>,
+    pub(super) belonging: SharedBelonging,
+    /// Whether the agent wants no vote for now, because its process may be killed soon.
+    pub(super) is_standby: AtomicBool,
+    pub(super) renewer: Arc<Renewer>,
+    pub(super) older_leases: OlderLeaseWait,
+    pub(super) seen_token: Arc<SeenToken>,
+    pub(super) admission: Admission,
+}
+
+impl LiveState {
+    /// The agents in the settings, or in the last listing. This agent may be one of them.
+    pub(super) fn listed_addresses(&self) -> Vec<String> {
+        match &self.resolver {
+            Some(resolver) => resolver.last_hosts(),
+            None => self.settings.start_mode.addresses(),
+        }
+    }
+
+    /// The agents in the settings or in the last listing, and the contacts that have answered. This agent may be one of them.
+    pub(super) fn known_addresses(&self) -> Vec<String> {
+        self.listed_addresses().into_iter().chain(self.belonging.kin()).collect()
+    }
+
+    /// The founders, if this agent is one of them.
+    pub(super) fn own_founders(&self) -> Option<&[String]> {
+        match &self.settings.start_mode {
+            StartMode::Bootstrap(founders) => Some(founders),
+            StartMode::Discover(it) if it.founders.contains(&self.address.get()) => Some(&it.founders),
+            _ => None,
+        }
+    }
+
+    /// For the message of a wait: that mDNS has found no other agent, if that is so.
+    pub(super) fn lan_failure(&self) -> Option<(String, String)> {
+        Some((crate::error::THE_LAN.to_owned(), self.lan.as_ref()?.trouble(false)?))
+    }
+
+    /// The entry of this agent in a membership, without a start number.
+    pub(super) fn member(&self) -> Member {
+        // An agent that never forms a cluster by itself needs no limit, not even in memory.
+        let ttl_max = self.settings.ttl_max.or(self.settings.is_formed_by_command().then_some(TTL_MAX));
+        Member {
+            agent: self.settings.name.as_str().to_owned(),
+            addr: self.address.get(),
+            learner_only: self.settings.learner_only,
+            in_memory: !self.settings.backends.is_durable(),
+            start_number: 0,
+            version: codec::newest_version(),
+            ttl_max_ms: ttl_max.map_or(0, floor_ms),
+        }
+    }
+}
+
+/// The address at which the others reach an agent. Discovery can change it. Clones are the same address.
+#[derive(Clone)]
+pub(crate) struct OwnAddress {
+    present: Arc<Mutex<String>>,
+    /// Whether the settings name it.
+    pub(super) is_advertised: bool,
+}
+
+impl OwnAddress {
+    pub(super) fn new(address: String, is_advertised: bool) -> Self {
+        Self { present: Arc::new(Mutex::new(address)), is_advertised }
+    }
+
+    pub(super) fn get(&self) -> String {
+        lock(&self.present).clone()
+    }
+
+    pub(super) fn set(&self, address: String) {
+        *lock(&self.present) = address;
+    }
+}

@@ -48,7 +48,7 @@ use bytes::Bytes;
 use crate::{
     config,
     error::RecoverError,
-    raft::{Member, StoppedMember},
+    raft::{Member, Seat, StoppedMember},
     rpc::MemberStatus,
     runtime::{
         self, BoxFuture,
@@ -184,7 +184,7 @@ async fn survey_in(path: PathBuf) -> Result<Survey, RecoverError> {
 pub(crate) fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
     let StoppedAgent { identity, cluster, last_token, member, .. } = open_stopped(path)?;
     let counts = member.table.counts();
-    let status = |(node, (member, voter)): (NodeId, (Member, bool))| MemberStatus {
+    let status = |(node, Seat { member, is_voter: voter }): (NodeId, Seat)| MemberStatus {
         node,
         agent: member.agent,
         address: member.addr,
@@ -272,7 +272,7 @@ async fn recover_in(
     let next_cluster = cluster
         .next_generation(runtime::random_u128() as u32)
         .ok_or(RecoverError::LastGeneration { cluster })?;
-    let listed = agent.member.members.get(&node).map(|(member, _)| member.addr.clone());
+    let listed = agent.member.members.get(&node).map(|seat| seat.member.addr.clone());
     // The stored address may be one of the program's own network.
     let address = match (advertise, listed) {
         (None, Some(listed)) => listed,

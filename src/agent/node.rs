@@ -220,7 +220,7 @@ impl Node {
         const TIMEOUT: Duration = Duration::from_secs(2);
 
         let members = || self.consensus().membership().members;
-        let votes = || members().get(&self.id()).is_some_and(|(_, is_voter)| *is_voter);
+        let votes = || members().get(&self.id()).is_some_and(|seat| seat.is_voter);
         let departure = match self.context.settings.departure_on_stop().filter(|_| members().len() != 1) {
             Some(departure @ Departure::MayReturn { .. }) => departure,
             Some(_) => Departure::Standby,

@@ -35,7 +35,7 @@ impl Agent {
         let consensus = node.consensus();
         let membership = consensus.membership();
         let is_settled = membership.is_committed && !membership.is_joint && consensus.has_recent_quorum_ack();
-        let voters = membership.members.into_iter().filter(|(_, (_, is_voter))| *is_voter);
+        let voters = membership.members.into_iter().filter(|(_, seat)| seat.is_voter);
         is_settled.then(|| voters.map(|(node, _)| node).collect())
     }
 
@@ -44,8 +44,7 @@ impl Agent {
         let Some(current) = self.current_node() else { return false };
         let membership = current.consensus().membership();
         let listed = membership.members.get(&node);
-        membership.is_committed
-            && listed.map_or(was_removed, |(member, _)| member.start_number > start_number)
+        membership.is_committed && listed.map_or(was_removed, |seat| seat.member.start_number > start_number)
     }
 }
 

@@ -51,8 +51,8 @@ pub(super) fn find(context: &NodeContext) -> Vec<Slowdown> {
     for (peer, relay) in relayed.filter(|(peer, _)| *peer != live.address.get()) {
         let members = consensus.membership().members;
         let name_at = |address: String| {
-            let member = members.values().find(|(member, _)| member.addr == address);
-            member.map_or(address, |(member, _)| member.agent.clone())
+            let member = members.values().find(|seat| seat.member.addr == address);
+            member.map_or(address, |seat| seat.member.agent.clone())
         };
         found.push(Slowdown::CutLink { agent: agent(), peer: name_at(peer), relay: name_at(relay) });
     }

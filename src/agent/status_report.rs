@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{context::NodeContext, lifecycle::Lifecycle, live_state::LiveState, settings::AgentSettings};
 use crate::{
     error::StartError,
-    raft::{Consensus, Replica},
+    raft::{Consensus, Replica, Seat},
     rpc::{MemberRole, MemberStatus, StatusReport},
     types::{ClusterId, NodeId},
 };
@@ -65,7 +65,7 @@ impl StatusReporter {
             .membership()
             .members
             .into_iter()
-            .map(|(node, (member, voter))| MemberStatus {
+            .map(|(node, Seat { member, is_voter: voter })| MemberStatus {
                 node,
                 agent: member.agent,
                 address: announced(node).unwrap_or(member.addr),

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use openraft::{EntryPayload, entry::RaftEntry as _};
 
 use super::{
+    Seat,
     replica::check_version,
     types::{Entry, LogId, Member, SnapshotMeta, StoredMembership, Vote, common_version, leader_of},
 };
@@ -92,8 +93,8 @@ impl JournalSummary {
 pub(crate) struct StoppedMember {
     /// The lease table, with every entry of the log applied.
     pub(crate) table: LeaseTable,
-    /// The members it knows, and whether each votes.
-    pub(crate) members: BTreeMap<NodeId, (Member, bool)>,
+    /// The members it knows.
+    pub(crate) members: BTreeMap<NodeId, Seat>,
     /// The term of its last entry.
     pub(crate) last_term: u64,
     /// The [index](super::replica) of its last command. No entry has a larger number.
@@ -172,7 +173,9 @@ impl StoppedMember {
         }
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let members =
-            map_of(membership.nodes().map(|(node, member)| (*node, (member.clone(), voters.contains(node)))));
+            map_of(membership.nodes().map(|(node, member)| {
+                (*node, Seat { member: member.clone(), is_voter: voters.contains(node) })
+            }));
         let table = replica.read().table().clone();
         Ok(Self {
             table,
@@ -331,7 +334,7 @@ mod tests {
         let (journal, recovered) = journal.restart();
         let again = StoppedMember::read(&recovered).unwrap();
         assert_eq!((again.last_index, again.term), (3 + RECOVERY_INDEX_GAP, 3));
-        assert_eq!(again.members, BTreeMap::from([(node, (member, true))]));
+        assert_eq!(again.members, BTreeMap::from([(node, Seat { member, is_voter: true })]));
         assert_eq!((again.table.counts().leases, again.table.last_token()), (2, Some(Token::new(99))));
         let (journal, snapshot) = (Arc::new(journal), recovered.snapshot.clone());
         let mut log = super::super::log::Log::new(journal.clone(), recovered, Default::default()).unwrap();

@@ -25,11 +25,18 @@ use crate::{
     types::{NodeId, map_of, sort_by_key},
 };
 
+/// The place of a member in a membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Seat {
+    pub(crate) member: Member,
+    /// In a joint configuration: whether it is among the old or the new voters.
+    pub(crate) is_voter: bool,
+}
+
 /// The membership that is in effect on this node: the last one in its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Membership {
-    /// The members, and whether each votes.
-    pub(crate) members: BTreeMap<NodeId, (Member, bool)>,
+    pub(crate) members: BTreeMap<NodeId, Seat>,
     /// Whether it is a joint configuration: the change of voters has not finished.
     pub(crate) is_joint: bool,
     /// Whether its log entry is committed. No other change may begin before.
@@ -41,7 +48,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Whether it still has the former node id of a restarted agent in memory.
     pub(crate) fn has_former_member(&self) -> bool {
-        let in_memory = || self.members.values().map(|(member, _)| member).filter(|member| member.in_memory);
+        let in_memory = || self.members.values().map(|seat| &seat.member).filter(|member| member.in_memory);
         let names: BTreeSet<&str> = in_memory().map(|member| member.agent.as_str()).collect();
         names.len() < in_memory().count()
     }
@@ -53,16 +60,16 @@ impl Membership {
         demote: &BTreeSet<NodeId>,
     ) -> Result<openraft::Membership<NodeId, Member>, ConsensusError> {
         let old: BTreeSet<NodeId> =
-            self.members.iter().filter(|(_, it)| it.1).map(|(node, _)| *node).collect();
+            self.members.iter().filter(|(_, seat)| seat.is_voter).map(|(node, _)| *node).collect();
         let new = &(&old | promote) - demote;
-        let members = map_of(self.members.iter().map(|(node, it)| (*node, it.0.clone())));
+        let members = map_of(self.members.iter().map(|(node, seat)| (*node, seat.member.clone())));
         openraft::Membership::new(vec![old, new], members)
             .map_err(|error| ConsensusError::Unknown(error.to_string()))
     }
 
     /// Whether it lists a later start of this member than the one with this number.
     pub(crate) fn has_start_after(&self, node: NodeId, start_number: u64) -> bool {
-        self.members.get(&node).is_some_and(|(member, _)| member.start_number > start_number)
+        self.members.get(&node).is_some_and(|seat| seat.member.start_number > start_number)
     }
 }
 
@@ -104,9 +111,9 @@ impl Consensus {
         let membership = effective.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         Membership {
-            members: map_of(
-                membership.nodes().map(|(node, member)| (*node, (member.clone(), voters.contains(node)))),
-            ),
+            members: map_of(membership.nodes().map(|(node, member)| {
+                (*node, Seat { member: member.clone(), is_voter: voters.contains(node) })
+            })),
             is_joint: membership.get_joint_config().len() > 1,
             is_committed: effective.log_id() == committed.log_id(),
             log_id: *effective.log_id(),
@@ -217,7 +224,7 @@ pub(super) fn transfer_targets(
     replication: &BTreeMap<NodeId, Replication>,
     within: Duration,
 ) -> Vec<NodeId> {
-    let votes = |node: &NodeId| membership.members.get(node).is_some_and(|(_, votes)| *votes);
+    let votes = |node: &NodeId| membership.members.get(node).is_some_and(|seat| seat.is_voter);
     let voters = replication.iter().filter(|(node, _)| votes(node));
     let mut targets: Vec<(u64, Duration, NodeId)> = voters
         .filter_map(|(node, progress)| Some((progress.matched_index, progress.last_ack_age?, *node)))
@@ -323,7 +330,8 @@ mod tests {
     fn leadership_is_transferred_to_the_reachable_voter_with_the_longest_log() {
         let ms = Duration::from_millis;
         let members = [(1, true), (2, true), (3, true), (4, true), (5, false)];
-        let members = members.map(|(n, votes)| (NodeId::from_bits(n), (Member::default(), votes)));
+        let members = members
+            .map(|(n, votes)| (NodeId::from_bits(n), Seat { member: Member::default(), is_voter: votes }));
         let membership = Membership {
             members: BTreeMap::from(members),
             is_joint: false,

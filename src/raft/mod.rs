@@ -60,7 +60,7 @@ pub(crate) use self::{
     disaster_recovery::{JournalSummary, StoppedMember},
     disk_monitor::DiskDelay,
     leadership::{LeaderInfo, LeadershipWatch},
-    membership::{ConfigChange, Membership},
+    membership::{ConfigChange, Membership, Seat},
     receiver::{ReceiveError, Receiver},
     settings::Compaction,
     types::{FLEET_VERSION, Member},

@@ -178,7 +178,7 @@ pub(crate) async fn pass_on(context: NodeContext) {
             );
         }
         let mut addresses: Vec<String> =
-            context.consensus.membership().members.into_values().map(|(member, _)| member.addr).collect();
+            context.consensus.membership().members.into_values().map(|seat| seat.member.addr).collect();
         if addresses.is_empty() {
             addresses = context.live.known_addresses();
         }

@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     agent::{context::NodeContext, settings::AgentSettings},
-    raft::{Consensus, FLEET_VERSION, Replica},
+    raft::{Consensus, FLEET_VERSION, Replica, Seat},
     rpc::RequestError,
     runtime::{self, injected_bug::injected},
     types::NodeId,
@@ -88,7 +88,8 @@ impl TtlLimit {
                 (reading.table().is_bootstrapped(), Duration::from_millis(reading.table().longest_ttl_ms()))
             };
             let membership = self.consensus.membership();
-            let Some((member, _)) = membership.members.get(&self.node_id).filter(|_| is_bootstrapped) else {
+            let Some(Seat { member, .. }) = membership.members.get(&self.node_id).filter(|_| is_bootstrapped)
+            else {
                 continue;
             };
             let is_enforced = member.ttl_max_ms > 0 && membership.is_committed;
@@ -97,7 +98,8 @@ impl TtlLimit {
                 && self.consensus.replica_lag().is_zero();
             clean_looks =
                 if is_enforced && longest <= ttl_max { clean_looks + u32::from(is_current) } else { 0 };
-            let has_older_release = membership.members.values().any(|(it, _)| it.version < FLEET_VERSION);
+            let has_older_release =
+                membership.members.values().any(|seat| seat.member.version < FLEET_VERSION);
             let reason = match () {
                 () if longest > ttl_max => "longer leases from before are still held",
                 () if member.ttl_max_ms == 0 && has_older_release => {

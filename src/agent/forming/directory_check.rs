@@ -152,7 +152,7 @@ impl DirectoryCheck {
         let seen_at = is_listed.then(|| self.callers().insert(asked.node, asked.address.clone())).flatten();
         let seen_at = seen_at.filter(|address| *address != asked.address);
         let listed =
-            [self.journal.members.get(&asked.node), present.get(&asked.node).map(|(member, _)| member)];
+            [self.journal.members.get(&asked.node), present.get(&asked.node).map(|seat| &seat.member)];
         let start_number = listed.into_iter().flatten().map(|member| member.start_number).max();
         injected!(StartNumbersIgnored => let start_number = None);
         let acknowledged = running.map_or(0, |consensus| {
@@ -180,7 +180,7 @@ impl DirectoryCheck {
         let voters = match (promised, running) {
             (Some(plan), _) => plan.voters().into_keys().collect(),
             (None, Some(_)) => {
-                present.iter().filter(|(_, (_, votes))| *votes).map(|(node, _)| *node).collect()
+                present.iter().filter(|(_, seat)| seat.is_voter).map(|(node, _)| *node).collect()
             }
             (None, None) => self.journal.voters.clone(),
         };

@@ -6,7 +6,7 @@ use crate::{
         forming::bootstrap::{BootstrapRequest, REQUEST_TIMEOUT, send_request},
     },
     config::AddressKind,
-    raft::Consensus,
+    raft::{Consensus, Seat},
     rpc::RequestError,
     runtime::injected_bug::injected,
     transport::{CallError, NotSentReason, Transport},
@@ -33,10 +33,10 @@ pub(crate) async fn check_new_address(
 ) -> Result<(), RequestError> {
     let members = consensus.membership().members;
     let listed = members.get(&node);
-    if listed.is_some_and(|(member, _)| member.addr == address) {
+    if listed.is_some_and(|seat| seat.member.addr == address) {
         return Ok(());
     }
-    let others = members.iter().filter(|(other, _)| **other != node).map(|(_, (member, _))| &member.addr);
+    let others = members.iter().filter(|(other, _)| **other != node).map(|(_, seat)| &seat.member.addr);
     let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
         return Err(RequestError::Unavailable(format!(
@@ -52,7 +52,7 @@ pub(crate) async fn check_new_address(
         Ok(_) => {}
         Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
             let found = found.and_then(|found| members.get(&found));
-            let found = found.map_or("another agent", |(member, _)| member.agent.as_str());
+            let found = found.map_or("another agent", |seat| seat.member.agent.as_str());
             return Err(RequestError::Unavailable(
                 format!(
                     "{} runs at the address {} of this agent; stop one of them, or advertise another address",
@@ -73,8 +73,8 @@ pub(crate) async fn check_new_address(
     injected!(DuplicateNameAccepted => return Ok(()));
     let namesakes = members
         .iter()
-        .filter(|(other, (member, _))| listed.is_none() && **other != node && member.agent == agent.as_str());
-    for (other, (member, _)) in namesakes {
+        .filter(|(other, seat)| listed.is_none() && **other != node && seat.member.agent == agent.as_str());
+    for (other, Seat { member, .. }) in namesakes {
         if contact(&member.addr, *other).await.is_ok() {
             return Err(RequestError::Unavailable(
                 format!(

@@ -114,8 +114,8 @@ pub(crate) async fn depart(
         let members = consensus.membership().members;
         let voters = members
             .iter()
-            .filter(|(node, (_, is_voter))| *is_voter && (*node != node_id || departure != Departure::Leave));
-        let voters: Vec<&str> = voters.map(|(_, (member, _))| member.agent.as_str()).collect();
+            .filter(|(node, seat)| seat.is_voter && (*node != node_id || departure != Departure::Leave));
+        let voters: Vec<&str> = voters.map(|(_, seat)| seat.member.agent.as_str()).collect();
         tracing::info!(
             ?voters,
             "after a stop of all agents, a majority of the last voters must return with their data"
@@ -154,7 +154,7 @@ pub(crate) async fn give_up_vote(
             runtime::sleep(settings.timing.heartbeat).await;
         }
         loop {
-            let voters = consensus.membership().members.values().filter(|(_, is_voter)| *is_voter).count();
+            let voters = consensus.membership().members.values().filter(|seat| seat.is_voter).count();
             if consensus.leadership().is_leader {
                 fewest_led = fewest_led.min(voters);
             }
@@ -186,7 +186,7 @@ async fn say_goodbye(
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let is_needed = || {
         let members = consensus.membership().members;
-        let votes = members.get(node_id).is_some_and(|(member, is_voter)| *is_voter && !member.learner_only);
+        let votes = members.get(node_id).is_some_and(|seat| seat.is_voter && !seat.member.learner_only);
         votes
             && members.len() > 1
             && consensus.has_quorum()
@@ -241,7 +241,7 @@ fn log_too_few_replicas(context: &NodeContext) {
     let Some(expect) = settings.discovery().and_then(|discovery| discovery.expect) else { return };
     let members = consensus.membership().members;
     let replicas =
-        members.iter().filter(|(node, (member, _))| *node != node_id && !member.learner_only).count();
+        members.iter().filter(|(node, seat)| *node != node_id && !seat.member.learner_only).count();
     if (1..expect).contains(&replicas) {
         tracing::info!(
             replicas,
@@ -261,7 +261,7 @@ async fn step_down(
 ) -> Result<bool, RequestError> {
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let members = consensus.membership().members;
-    let votes = members.get(node_id).is_some_and(|(_, is_voter)| *is_voter);
+    let votes = members.get(node_id).is_some_and(|seat| seat.is_voter);
     let is_known = replica.read().table().version() >= FLEET_VERSION;
     let silence = consensus.replica_age();
     let voters_min = match departure {
@@ -270,9 +270,9 @@ async fn step_down(
         Departure::Leave | Departure::ForGood => 0,
         Departure::Standby => 1,
         Departure::MayReturn { voters_min } => {
-            let has_learner = members.values().any(|(member, is_voter)| !is_voter && !member.learner_only);
+            let has_learner = members.values().any(|seat| !seat.is_voter && !seat.member.learner_only);
             let is_at_floor =
-                !has_learner && members.values().filter(|(_, is_voter)| *is_voter).count() <= voters_min;
+                !has_learner && members.values().filter(|seat| seat.is_voter).count() <= voters_min;
             if !is_known || is_at_floor || silence >= settings.timing.reachable_within() * 2 {
                 return Ok(true);
             }

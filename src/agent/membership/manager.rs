@@ -43,7 +43,7 @@ use crate::{
     },
     codec::OutdatedProgram,
     config::Timing,
-    raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership},
+    raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership, Seat},
     rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
@@ -183,7 +183,7 @@ impl MembershipManager {
         let members = self.consensus.membership().members;
         let unreachable = lock(&self.unreachable).clone();
         let silent: Vec<&String> =
-            unreachable.iter().filter_map(|node| members.get(node)).map(|(member, _)| &member.addr).collect();
+            unreachable.iter().filter_map(|node| members.get(node)).map(|seat| &seat.member.addr).collect();
         let mut unlisted = BTreeSet::new();
         if !silent.is_empty() && self.consensus.leadership().is_leader {
             let own = self.live.address.get();
@@ -196,7 +196,7 @@ impl MembershipManager {
     }
 
     async fn execute_next(&self, view: &MembershipView) -> Result<(), RequestError> {
-        if !view.membership.members.get(&self.node).is_some_and(|(_, is_voter)| *is_voter) {
+        if !view.membership.members.get(&self.node).is_some_and(|seat| seat.is_voter) {
             // This node's vote went to a data directory, or an earlier leader began a change that removed it. This node could
             // still lead, but it could not change the membership.
             tracing::info!("this leader is not a voter any more, and transfers its leadership");
@@ -288,7 +288,7 @@ impl MembershipManager {
         promote: &BTreeSet<NodeId>,
         demote: &BTreeSet<NodeId>,
     ) -> Result<(), RequestError> {
-        let stays = |(node, (_, is_voter)): &(&NodeId, &(Member, bool))| *is_voter && !demote.contains(node);
+        let stays = |(node, seat): &(&NodeId, &Seat)| seat.is_voter && !demote.contains(node);
         let staying = view.membership.members.iter().filter(stays).map(|(node, _)| node);
         let voters: Vec<&NodeId> = staying.chain(promote).collect();
         let began = self.clock.now();
@@ -347,7 +347,7 @@ impl MembershipManager {
         member: Member,
     ) -> Result<(), RequestError> {
         let listed = view.membership.members.get(&node);
-        if listed.is_some_and(|(listed, _)| *listed == member) {
+        if listed.is_some_and(|seat| seat.member == member) {
             return Ok(());
         }
         if view.has_later_start(&node, &member) {
@@ -365,7 +365,7 @@ impl MembershipManager {
                 "this cluster has {MEMBERS_MAX} members, which is the maximum; remove one first"
             ));
         }
-        if listed.is_some_and(|(listed, _)| listed.learner_only && !member.learner_only) {
+        if listed.is_some_and(|seat| seat.member.learner_only && !member.learner_only) {
             // It is back from standby, and may take the vote of the next one that stops.
             lock(&self.stopping).remove(&node);
         }
@@ -414,7 +414,7 @@ impl MembershipManager {
     /// Makes a learner a voter.
     async fn promote(self: &Arc<Self>, node: NodeId) -> Result<(), RequestError> {
         self.run_change(move |manager, view| async move {
-            let Some((_, is_voter)) = view.membership.members.get(&node) else {
+            let Some(Seat { is_voter, .. }) = view.membership.members.get(&node) else {
                 return refused(format!("node {node} is not a member; see `members`"));
             };
             if *is_voter {
@@ -487,7 +487,7 @@ impl MembershipManager {
         let members = self.consensus.membership().members.into_iter();
         // An operator stops an old voter as soon as a new one is listed. During the change, that could cost the majority.
         let voters = self.consensus.committed_voters();
-        let reports = members.map(|(node, (member, is_voter))| {
+        let reports = members.map(|(node, Seat { member, is_voter })| {
             let is_voter = voters.as_ref().map_or(is_voter, |voters| voters.contains(&node));
             let is_leader = node == self.node;
             let replication = replication.get(&node);

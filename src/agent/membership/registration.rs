@@ -120,7 +120,7 @@ impl Registration {
 
     /// The entry that this agent wants to have in the membership now. It has only what all members can read.
     fn wanted(&self, membership: &Membership) -> Member {
-        let all_know_limit = membership.members.values().all(|(member, _)| member.version >= FLEET_VERSION);
+        let all_know_limit = membership.members.values().all(|seat| seat.member.version >= FLEET_VERSION);
         Member {
             addr: self.live.address.get(),
             learner_only: self.wants_no_vote(),
@@ -146,7 +146,7 @@ impl Registration {
             }
             let listed = membership.members.get(&self.node_id);
             let wanted = self.wanted(&membership);
-            let is_registered = listed.is_some_and(|(member, _)| *member == wanted);
+            let is_registered = listed.is_some_and(|seat| seat.member == wanted);
             // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
             // and no response tells it so.
             let has_leader =
@@ -196,12 +196,12 @@ impl Registration {
         let voters_max = self.settings.membership_policy.voters_max;
         while !self.is_founder && !self.wants_no_vote() && !self.lifecycle.is_closing() {
             let membership = self.consensus.membership();
-            let voters = || membership.members.iter().filter(|(_, (_, is_voter))| *is_voter);
+            let voters = || membership.members.iter().filter(|(_, seat)| seat.is_voter);
             let votes = voters().any(|(node, _)| *node == self.node_id);
             // With a data directory or with discovery, it may have got the vote of another member. Then the former self only
             // loses its vote when there is one more learner.
             let former = voters()
-                .find(|(node, (member, _))| **node != self.node_id && member.agent == self.member.agent)
+                .find(|(node, seat)| **node != self.node_id && seat.member.agent == self.member.agent)
                 .filter(|_| !votes || self.member.in_memory && self.settings.discovery().is_none());
             // An even number of voters can't afford more failures than one less.
             let is_needed =
@@ -209,8 +209,7 @@ impl Registration {
             if former.is_none() && !is_needed && membership.is_committed && !membership.is_joint {
                 return;
             }
-            let former =
-                former.map(|(node, (member, _))| (member.addr.clone(), format!("it was node {node}")));
+            let former = former.map(|(node, seat)| (seat.member.addr.clone(), format!("it was node {node}")));
             let wait = Wait::new(
                 "waiting for the vote of this agent's former self",
                 "check that a majority of the voters runs, and that no other agent has the same name",
@@ -257,7 +256,7 @@ impl Registration {
             };
         }
         let mut known = BTreeSet::from_iter(self.live.known_addresses());
-        known.extend(membership.members.values().map(|(member, _)| member.addr.clone()));
+        known.extend(membership.members.values().map(|seat| seat.member.addr.clone()));
         let own = self.live.address.get();
         let mut addresses: Vec<String> = known.iter().filter(|it| **it != own).cloned().collect();
         known.insert(own);
@@ -290,7 +289,7 @@ impl Registration {
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.reason(),
             };
-            let is_member = membership.members.values().any(|(member, _)| member.addr == address);
+            let is_member = membership.members.values().any(|seat| seat.member.addr == address);
             if !is_member && matches!(self.settings.start_mode, StartMode::Join(_)) {
                 // It may be a load balancer that has chosen an agent without a majority.
                 let _ = self.transport.reconnect(&address, REQUEST_TIMEOUT).await;
@@ -321,7 +320,7 @@ impl Registration {
     /// before are recognized.
     async fn renew_start_number(&self) {
         let members = self.consensus.membership().members;
-        let is_voter = members.get(&self.node_id).is_some_and(|(_, is_voter)| *is_voter);
+        let is_voter = members.get(&self.node_id).is_some_and(|seat| seat.is_voter);
         let Some(store) = self.identity_store.clone().filter(|_| is_voter && members.len() > 1) else {
             return;
         };
@@ -360,7 +359,7 @@ impl Registration {
     /// Warns if this agent keeps everything in memory, and a voter doesn't.
     pub(crate) fn warn_of_other_storage(&self) {
         let members = self.consensus.membership().members;
-        let is_mixed = || members.values().any(|(member, is_voter)| *is_voter && !member.in_memory);
+        let is_mixed = || members.values().any(|seat| seat.is_voter && !seat.member.in_memory);
         if self.member.in_memory && !self.member.learner_only && is_mixed() {
             tracing::warn!(
                 agent = %self.settings.name,

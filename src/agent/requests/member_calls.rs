@@ -16,7 +16,7 @@ use crate::{
 fn address_of(node: &Node, member: NodeId) -> Result<String, RequestError> {
     let listed = node.consensus().membership().members.remove(&member);
     let unknown = || RequestError::Unavailable(format!("the asked agent knows no member {member}").into());
-    listed.map(|(member, _)| member.addr).ok_or_else(unknown)
+    listed.map(|seat| seat.member.addr).ok_or_else(unknown)
 }
 
 /// Sends the request to another member, once.

@@ -39,8 +39,8 @@ pub(super) fn describe(node: &NodeContext) -> RunningNode {
         has_commands: consensus.has_commands(),
         last_token,
         seen_token: live.seen_token.get(),
-        voters: members.iter().filter(|(_, (_, is_voter))| *is_voter).map(|(node, _)| *node).collect(),
-        members: members.into_values().map(|(member, _)| member.addr).collect(),
+        voters: members.iter().filter(|(_, seat)| seat.is_voter).map(|(node, _)| *node).collect(),
+        members: members.into_values().map(|seat| seat.member.addr).collect(),
     }
 }
 
@@ -70,7 +70,7 @@ impl Driver {
         };
         let StoppedMember { table, members, .. } =
             StoppedMember::read(recovered).map_err(|error| self.settings.backends.unreadable_log(&error))?;
-        let members = members.into_values().map(|(member, _)| member.addr).collect();
+        let members = members.into_values().map(|seat| seat.member.addr).collect();
         Ok(Some(StoredCluster { cluster: OwnCluster { id, last_token: table.last_token() }, members }))
     }
 

@@ -40,8 +40,8 @@ impl Driver {
         let members = consensus.membership().members;
         let coordinator = self.bootstrapper.plan().filter(|_| members.is_empty());
         let coordinator = coordinator.and_then(|mut plan| plan.members.remove_entry(&plan.coordinator));
-        let voters = members.into_iter().filter(|(_, (_, is_voter))| *is_voter);
-        let members = map_of(voters.map(|(node, (member, _))| (node, member)).chain(coordinator));
+        let voters = members.into_iter().filter(|(_, seat)| seat.is_voter);
+        let members = map_of(voters.map(|(node, seat)| (node, seat.member)).chain(coordinator));
         let mut voters = Voters { members, sets: consensus.voter_sets() };
         if voters.sets.is_empty() {
             voters.sets.push(voters.members.keys().copied().collect());

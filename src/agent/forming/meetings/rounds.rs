@@ -22,7 +22,7 @@ use crate::{
         },
     },
     lease::try_call_once,
-    raft::Consensus,
+    raft::{Consensus, Seat},
     rpc::{Call, Introduction},
     types::{ClusterId, limits::MEMBERS_MAX},
 };
@@ -65,7 +65,7 @@ impl Meetings {
         let (replication, _) = consensus.replication();
         let is_recent = |age: Duration| age < self.settings.timing.reachable_within();
         let mut members = Members::default();
-        for (node, (member, _)) in consensus.membership().members {
+        for (node, Seat { member, .. }) in consensus.membership().members {
             let is_known =
                 has_leader && replication.get(&node).is_none_or(|it| it.last_ack_age.is_some_and(is_recent));
             let group = if is_known { &mut members.known } else { &mut members.missed };

@@ -14,7 +14,7 @@ use crate::{
         membership::planner::MemberKind,
     },
     codec,
-    raft::Member,
+    raft::{Member, Seat},
     runtime::lock,
     types::NodeId,
 };
@@ -37,11 +37,11 @@ impl MembershipManager {
         }
         let members = self.consensus.membership().members;
         lock(&self.asked_kinds).retain(|node, _| members.contains_key(node));
-        if members.values().all(|(member, _)| member.in_memory) {
+        if members.values().all(|seat| seat.member.in_memory) {
             return;
         }
 
-        for (node, (member, is_voter)) in members {
+        for (node, Seat { member, is_voter }) in members {
             if !is_voter || !member.in_memory || node == self.node {
                 continue;
             }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use super::{MembershipManager, refused, view::MembershipView};
 use crate::{
     agent::membership::planner::MembershipChange,
-    raft::{ConfigChange, Member, Membership},
+    raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
     runtime::lock,
     types::{Moment, NodeId},
@@ -45,7 +45,7 @@ pub(crate) enum Handover {
 impl MembershipManager {
     /// A request to leave names no start, so it counts for the one that is listed.
     pub(super) fn note_leaving(&self, node: NodeId) {
-        if let Some((member, _)) = self.consensus.membership().members.get(&node) {
+        if let Some(Seat { member, .. }) = self.consensus.membership().members.get(&node) {
             self.note_stopping(node, None, member.start_number);
         }
     }
@@ -88,7 +88,7 @@ impl MembershipManager {
             }
             let listed = view.membership.members.get(&node);
             let must_go =
-                listed.is_some_and(|(member, is_voter)| member.in_memory && (*is_voter || voters_min == 0));
+                listed.is_some_and(|seat| seat.member.in_memory && (seat.is_voter || voters_min == 0));
             match manager.change_for_stop(&view, node, voters_min) {
                 Some(change) => manager.execute(&view, change).await,
                 None if must_go || node == manager.node => {
@@ -107,7 +107,7 @@ impl MembershipManager {
 
     async fn note_goodbye(&self, view: &MembershipView, node: NodeId) -> Result<(), RequestError> {
         match view.membership.members.get(&node) {
-            Some((member, true)) if !member.learner_only => {
+            Some(Seat { member, is_voter: true }) if !member.learner_only => {
                 let member = Member { learner_only: true, ..member.clone() };
                 self.propose(view.term, &view.membership, ConfigChange::Set(node, member)).await
             }
@@ -121,7 +121,7 @@ impl MembershipManager {
         node: NodeId,
         voters_min: usize,
     ) -> Option<MembershipChange> {
-        let (member, _) = view.membership.members.get(&node)?;
+        let Seat { member, .. } = view.membership.members.get(&node)?;
         let cluster = view.cluster_view(self);
         match (member.in_memory, voters_min) {
             (true, 0) => cluster.stop_in_memory(node),

@@ -9,7 +9,7 @@ use std::{
 use super::{MembershipManager, not_leader, outages::Outages};
 use crate::{
     agent::membership::planner::{ClusterView, MemberView},
-    raft::{Member, Membership},
+    raft::{Member, Membership, Seat},
     rpc::RequestError,
     runtime::lock,
     types::{Moment, NodeId, limits::CAUGHT_UP_LAG_MAX},
@@ -64,7 +64,7 @@ impl MembershipView {
     }
 
     pub(super) fn count_voters(&self) -> usize {
-        self.membership.members.values().filter(|(_, is_voter)| *is_voter).count()
+        self.membership.members.values().filter(|seat| seat.is_voter).count()
     }
 
     /// Whether the member has been started again after the start with which it wants to be registered.
@@ -74,10 +74,7 @@ impl MembershipView {
 
     /// The name of the member's agent.
     pub(super) fn name(&self, node: NodeId) -> String {
-        self.membership
-            .members
-            .get(&node)
-            .map_or_else(|| node.to_string(), |(member, _)| member.agent.clone())
+        self.membership.members.get(&node).map_or_else(|| node.to_string(), |seat| seat.member.agent.clone())
     }
 
     pub(super) fn names(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
@@ -126,7 +123,7 @@ impl MembershipManager {
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
         let mut members = BTreeMap::new();
-        for (node, (member, is_voter)) in &membership.members {
+        for (node, Seat { member, is_voter }) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);
             let last_ack_age = ack_age(node);
             // Whether the other member answered later than this one. The leader has no acknowledgement of its own.
@@ -136,7 +133,7 @@ impl MembershipManager {
                 (None, _) => *other == self.node,
             };
             let find_newer = |is_same: &dyn Fn(&Member) -> bool| {
-                let is_newer = |(other, (other_member, _)): &(&NodeId, &(Member, bool))| {
+                let is_newer = |(other, Seat { member: other_member, .. }): &(&NodeId, &Seat)| {
                     *other != node && is_same(other_member) && answered_later(other)
                 };
                 membership
@@ -226,7 +223,7 @@ impl MembershipManager {
     fn log_reachability(&self, view: &MembershipView) {
         let mut unreachable = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
         unreachable.retain(|node| view.members.contains_key(node));
-        for (node, (member, _)) in &view.membership.members {
+        for (node, Seat { member, .. }) in &view.membership.members {
             let Some(state) = view.members.get(node).filter(|_| *node != self.node) else { continue };
             let silence = view.now.since(state.last_heard);
             let (agent, address) = (&member.agent, &member.addr);

@@ -20,6 +20,7 @@
 //! counts only until it is answered, not while it waits in the queue of its name.
 
 mod batch;
+mod retry;
 #[cfg(test)]
 #[path = "tests/command_queue.rs"]
 mod tests;

@@ -50,6 +50,7 @@ const PURE_CODE: &[&str] = &[
     "src/state_machine/",
     "src/expiry/",
     "src/raft/elections/",
+    "src/lease/command_queue/retry.rs",
     "src/agent/membership/planner.rs",
     "src/agent/fleet/answers.rs",
     "src/agent/forming/belonging/",

@@ -3,7 +3,7 @@
 //! [`Requester::ask`](crate::lease::Requester::ask) repeats a request until its timeout. So commands share one only if they have about
 //! the same time left. Those with much time are sent for at most [`ANSWER_TIME_MAX`] at a time, and without the ones that were given up
 //! meanwhile. Every repetition is harmless (rule L7). Each command keeps its own result, and knows by itself whether a copy may have had
-//! an effect.
+//! an effect. `retry.rs` decides which commands are sent again.
 //!
 //! The first copy is sent after each acquire has read the clock for its ttl (rule L1).
 
@@ -11,14 +11,20 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::{Command, CommandQueue, Lane, Queued, Wave};
+use super::{
+    Command, CommandQueue, Lane, Queued, Wave,
+    retry::{self, CommandState, EndedRequest, NextStep, RequestEnd},
+};
 use crate::{
     config::timers::ANSWER_TIME_MAX,
     lease::requester::Answer,
     rpc::{BatchedRequest, Call, RequestError, Responses},
     runtime::{self, BoxFuture, Either, Stopwatch},
     state_machine::Owner,
-    types::limits::{BATCHED_REQUESTS_MAX, RENEW_MAX},
+    types::{
+        Moment,
+        limits::{BATCHED_REQUESTS_MAX, RENEW_MAX},
+    },
 };
 
 /// The longest time for which a batch goes on after one of its callers has given up.
@@ -66,6 +72,18 @@ impl Queued {
             && other.fits_batch()
     }
 
+    /// Counts the time of a request that has ended now against the deadline.
+    fn end_request(&mut self, now: Moment) -> CommandState {
+        let time_before = self.deadline.last_remaining();
+        let time_left = self.deadline.remaining(now).unwrap_or_default();
+        CommandState {
+            is_acquire_with_id: matches!(self.command, Command::Ready(BatchedRequest::Acquire(_))),
+            may_have_effect: self.may_have_effect,
+            time_before,
+            time_left,
+        }
+    }
+
     fn finish(self, mut answer: Answer, wave: Option<Arc<Wave>>) {
         if self.may_have_effect && !answer.is_for_old_cluster {
             answer.result = answer.result.map_err(|failure| match failure {
@@ -93,6 +111,14 @@ fn timeout_of(commands: &[Queued]) -> Duration {
     let end_together =
         longest < BATCH_TIME_MAX && longest.saturating_sub(shortest) <= 2 * TIME_DIFFERENCE_MAX;
     if commands.len() == 1 || end_together { longest } else { shortest.min(ANSWER_TIME_MAX) }
+}
+
+fn end_of(answer: &Answer<Responses>) -> RequestEnd {
+    match answer.result {
+        Ok(_) => RequestEnd::Answered,
+        Err(_) if answer.is_for_old_cluster => RequestEnd::ForOldCluster,
+        Err(_) => RequestEnd::Failed,
+    }
 }
 
 /// Resolves when no caller waits for these commands any more.
@@ -140,7 +166,8 @@ impl Batch {
 
     async fn send_until_answered(&self, mut commands: Vec<Queued>) {
         loop {
-            let (began, began_at) = (Stopwatch::start(), self.queue.requester.clock().now());
+            let began = Stopwatch::start();
+            let began_at = self.queue.requester.clock().now();
             commands.retain_mut(|queued| {
                 queued.deadline.remaining(began_at);
                 !queued.is_given_up()
@@ -148,55 +175,49 @@ impl Batch {
             if commands.is_empty() {
                 return;
             }
-            let (timeout, count) = (timeout_of(&commands), commands.len());
-            let Some(Answer { result, repeated, is_for_old_cluster }) =
-                self.send_once(&mut commands, timeout).await
-            else {
-                continue;
-            };
+
+            let timeout = timeout_of(&commands);
+            let Some(answer) = self.send_once(&mut commands, timeout).await else { continue };
+
             let now = self.queue.requester.clock().now();
             // The stopwatch misses a suspend, and the clock may have gone back.
-            let has_timed_out = began.elapsed().max(now.since(began_at)) >= timeout / 2;
-            let (is_answered, mut goes_alone) = (result.is_ok(), false);
-            let wave =
-                (is_answered && count > 1 && self.lane != Lane::Renewals).then(|| self.queue.begin_wave());
-            let results = result.unwrap_or_else(|failure| vec![Err(failure); count]);
-            for (mut queued, result) in std::mem::take(&mut commands).into_iter().zip(results) {
-                let has_more_time = queued.deadline.last_remaining() > timeout;
-                let has_time = queued.deadline.remaining(now).is_some();
-                let is_sent_acquire = matches!(queued.command, Command::Ready(_)) && !queued.is_release();
-                let goes_on = match &result {
-                    Ok(_) => false,
-                    // Never all of them, because that is a failure of the request (`Response::into_result`).
-                    Err(failure) if is_answered => !matches!(failure, RequestError::Refused(_)),
-                    Err(failure) if is_for_old_cluster || matches!(failure, RequestError::Stopped(_)) => {
-                        false
-                    }
-                    // The caller begins again with another lease id, unless this one may have been granted.
-                    Err(failure) if failure.is_overload() && is_sent_acquire => {
-                        has_time && queued.may_have_effect
-                    }
-                    Err(failure) if has_timed_out && !matches!(failure, RequestError::Refused(_)) => {
-                        has_time && has_more_time
-                    }
-                    // An agent of an older release refuses a whole batch for one command, or every batch of a client.
-                    Err(_) => {
-                        goes_alone = count > 1;
-                        goes_alone
-                    }
-                };
-                if goes_on {
-                    queued.may_have_effect |= repeated
-                        || matches!(result, Err(RequestError::Unknown(_) | RequestError::Stopped(_)));
-                    commands.push(queued);
-                } else {
-                    queued.finish(Answer { result, repeated, is_for_old_cluster }, wave.clone());
-                }
-            }
-            if goes_alone {
+            let elapsed = began.elapsed().max(now.since(began_at));
+            let request = EndedRequest { end: end_of(&answer), commands: commands.len(), timeout, elapsed };
+            let must_split = self.finish_or_keep(&mut commands, &request, answer, now);
+            if must_split {
                 return self.send_each_alone(commands).await;
             }
         }
+    }
+
+    /// Gives the finished commands their results, and keeps the others. Returns whether each of those must be sent alone.
+    fn finish_or_keep(
+        &self,
+        commands: &mut Vec<Queued>,
+        request: &EndedRequest,
+        answer: Answer<Responses>,
+        now: Moment,
+    ) -> bool {
+        let Answer { result, repeated, is_for_old_cluster } = answer;
+        let begins_wave = result.is_ok() && request.commands > 1 && self.lane != Lane::Renewals;
+        let wave = if begins_wave { Some(self.queue.begin_wave()) } else { None };
+        let results = result.unwrap_or_else(|failure| vec![Err(failure); request.commands]);
+
+        let mut must_split = false;
+        for (mut queued, result) in std::mem::take(commands).into_iter().zip(results) {
+            let step = retry::decide(request, &queued.end_request(now), result.as_ref().err());
+            if step == NextStep::Finish {
+                queued.finish(Answer { result, repeated, is_for_old_cluster }, wave.clone());
+                continue;
+            }
+
+            // The next request knows nothing of this one, so its failure must not promise that nothing has happened.
+            queued.may_have_effect |=
+                repeated || matches!(result, Err(RequestError::Unknown(_) | RequestError::Stopped(_)));
+            must_split |= step == NextStep::SendAlone;
+            commands.push(queued);
+        }
+        must_split
     }
 
     /// Sends one request for the commands, which are of one lane. Acquires first need their lease ids. Returns `None` if it has

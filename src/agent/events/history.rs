@@ -218,9 +218,10 @@ impl HistoryLog {
         };
         while !tasks.is_stopping() {
             let next_index = self.lock().last_index + 1;
-            let new_event =
-                runtime::select2(self.replica.wait_for_applied(next_index), self.has_new_reason.notified());
-            runtime::select2(tasks.stopping(), new_event).await;
+            runtime::race(tasks.stopping(), drop)
+                .or(self.replica.wait_for_applied(next_index), drop)
+                .or(self.has_new_reason.notified(), drop)
+                .await;
             let pause = runtime::timeout(COLLECT_PAUSE, self.collect_whenever_many());
             runtime::select2(tasks.stopping(), pause).await;
             self.collect();

@@ -15,7 +15,7 @@ use crate::{
         node::Node,
         startup::{StartLimit, Startup},
     },
-    runtime::{self, Either},
+    runtime,
 };
 
 /// The pause after a failed start.
@@ -76,11 +76,10 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
 
 /// Waits until the node's cluster is lost. `None` if the agent stops first.
 async fn wait_for_loss(agent: &CurrentNode, node: &Node) -> Option<Loss> {
-    let stopped = runtime::select2(agent.tasks().stopping(), node.lifecycle().wait_until_stopped());
-    match runtime::select2(stopped, node.wait_until_cluster_is_lost()).await {
-        Either::First(_) => None,
-        Either::Second(loss) => Some(loss),
-    }
+    runtime::race(agent.tasks().stopping(), |()| None)
+        .or(node.lifecycle().wait_until_stopped(), |_| None)
+        .or(node.wait_until_cluster_is_lost(), Some)
+        .await
 }
 
 /// Ends the node's leases, its vote and its connections.

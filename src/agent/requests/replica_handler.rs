@@ -46,6 +46,20 @@ pub(super) struct ReplicaHandler {
     reporter: StatusReporter,
 }
 
+/// What ends the work on a request.
+enum RequestWake {
+    Read(Result<Response, RequestError>),
+    CutOff,
+    ChangesWhileBehind(Response),
+}
+
+/// What ends a read at the leader.
+enum LeaderRead<T> {
+    Answered(Result<T, RequestError>),
+    LeaderReplaced,
+    CaughtUp,
+}
+
 impl ReplicaHandler {
     pub(super) fn new(
         context: &NodeContext,
@@ -112,16 +126,17 @@ impl ReplicaHandler {
             self.handle_here(request, wait.map_or(left, |wait| wait.min(left)))
         };
         let is_wait = request.wait_time().is_some_and(|wait| !wait.is_zero());
-        let response = match runtime::select2(
-            self.read(within, here, at_leader),
-            runtime::select2(self.wait_until_cut_off(is_wait), self.changes_while_behind(request, within)),
-        )
-        .await
+
+        let response = match runtime::race(self.read(within, here, at_leader), RequestWake::Read)
+            .or(self.wait_until_cut_off(is_wait), |()| RequestWake::CutOff)
+            .or(self.changes_while_behind(request, within), RequestWake::ChangesWhileBehind)
+            .await
         {
-            Either::First(response) => Some(response?),
-            Either::Second(Either::First(())) => None,
-            Either::Second(Either::Second(changes)) => Some(changes),
+            RequestWake::Read(response) => Some(response?),
+            RequestWake::CutOff => None,
+            RequestWake::ChangesWhileBehind(changes) => Some(changes),
         };
+
         let is_cut_off = is_wait && *self.state.borrow() == ReplicaState::CutOff;
         response.filter(|response| !is_cut_off || is_news(response)).ok_or_else(|| {
             RequestError::Unavailable(
@@ -186,12 +201,16 @@ impl ReplicaHandler {
                 // A wait that a bad link has dropped would last for its whole time.
                 let catches_up =
                     async { drop(state.wait_for(|state| *state == ReplicaState::Current).await) };
-                let is_in_vain = runtime::select2(is_replaced, catches_up);
                 // Boxed, because it is rare, and would make the futures of all waiters larger.
-                match Box::pin(runtime::select2(at_leader(address, left), is_in_vain)).await {
-                    Either::First(result @ (Ok(_) | Err(RequestError::Refused(_)))) => return result,
-                    Either::Second(Either::Second(())) => continue,
-                    Either::First(Err(_)) | Either::Second(Either::First(_)) => {}
+                let read = Box::pin(
+                    runtime::race(at_leader(address, left), LeaderRead::Answered)
+                        .or(is_replaced, |_| LeaderRead::LeaderReplaced)
+                        .or(catches_up, |()| LeaderRead::CaughtUp),
+                );
+                match read.await {
+                    LeaderRead::Answered(result @ (Ok(_) | Err(RequestError::Refused(_)))) => return result,
+                    LeaderRead::CaughtUp => continue,
+                    LeaderRead::Answered(Err(_)) | LeaderRead::LeaderReplaced => {}
                 }
             }
             runtime::sleep(RETRY_PAUSE).await;

@@ -1,6 +1,6 @@
 //! Phase 7: makes the node a member, and waits until it can acquire leases. `membership/registration.rs` talks to the leader.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::identity, sync::Arc, time::Duration};
 
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     },
     error::StartError,
     rpc::{Call, RequestError},
-    runtime::{self, Either, injected_bug::injected},
+    runtime::{self, injected_bug::injected},
     types::{LeaseId, limits::RENEW_MAX},
 };
 
@@ -27,18 +27,21 @@ pub(super) async fn run(
     if let Some(store) = &startup.identity_store {
         startup.live.renewer.set_lock(store.kept_lock());
     }
-    let ended = runtime::select2(node.lifecycle().wait_until_stopped(), node.wait_until_cluster_is_lost());
-    match runtime::select2(become_member(startup, node, cluster), ended).await {
-        Either::First(registered) => registered?,
-        Either::Second(Either::First(reason)) => return Err(StartError::StoppedItself { reason }.into()),
-        Either::Second(Either::Second(loss)) => return Err(StartFailure::GivenUp(loss)),
-    }
+
+    runtime::race(become_member(startup, node, cluster), identity)
+        .or(node.lifecycle().wait_until_stopped(), |reason| Err(StartError::StoppedItself { reason }.into()))
+        .or(node.wait_until_cluster_is_lost(), |loss| Err(StartFailure::GivenUp(loss)))
+        .await?;
     startup.tasks.spawn(node.clone().keep_registered());
+
+    // Before the program can acquire anything, so that only guards of earlier starts are recorded.
     if startup.identity_store.is_some()
         && let Err(error) = EarlierGuards::record(node).await
     {
         tracing::warn!(%error, "a guard of this agent's last process refuses writers until the end of its ttl");
     }
+
+    // Leases may end early only if their process has certainly ended (rule L1).
     if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {
         injected!(LastStartNotExpired => return Ok(()));
         injected!(LateExpiryOfLastStart => startup.tasks.spawn(crate::agent::simulated::expire_leases_late(node.clone())));

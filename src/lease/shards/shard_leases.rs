@@ -61,6 +61,13 @@ enum Progress {
     Failed(ShardError),
 }
 
+/// Why the assignment is computed again.
+enum Wake {
+    StateChanged,
+    Advanced(Result<(), ShardError>),
+    RetryDue,
+}
+
 impl<'a> ShardLeases<'a> {
     pub(super) fn new(context: &'a WorkerContext) -> Self {
         let (slots, futures, failures, ended) = Default::default();
@@ -72,13 +79,17 @@ impl<'a> ShardLeases<'a> {
         let mut state = self.context.state.subscribe();
         loop {
             let retry_in = self.reconcile(&state.borrow_and_update());
-            let event = runtime::select2(state.changed(), self.advance());
             let retry = async {
                 if let Some(span) = retry_in { runtime::sleep(span).await } else { pending().await }
             };
-            if let Either::First(Either::Second(result)) = runtime::select2(event, retry).await {
+            let wake = runtime::race(state.changed(), |_| Wake::StateChanged)
+                .or(self.advance(), Wake::Advanced)
+                .or(retry, |()| Wake::RetryDue)
+                .await;
+            if let Wake::Advanced(result) = wake {
                 result?;
             }
+
             if let Ok(failure) = runtime::timeout(BATCH_TIME, self.keep_advancing()).await {
                 return failure;
             }

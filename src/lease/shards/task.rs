@@ -16,6 +16,13 @@ use crate::runtime::{self, Either};
 /// How long a worker that leaves waits for the end of its presence, before it recalls its shards anyway.
 const PRESENCE_HEAD_START: Duration = Duration::from_millis(200);
 
+/// Why a worker leaves its group.
+enum LeaveReason {
+    Closed,
+    Failed(ShardError),
+    Neglected,
+}
+
 pub(super) fn spawn(context: &Arc<WorkerContext>) {
     let end = EndOnDrop(context.clone());
     context.cluster.requester().spawn_abortable(Box::pin(async move {
@@ -28,18 +35,23 @@ async fn run(context: &WorkerContext) {
     let (group, inbox) = (context.group.name(), &context.inbox);
     let mut leases = ShardLeases::new(context);
     loop {
-        let work = runtime::select2(stay_present(context), leases.follow_assignment());
-        match runtime::select2(inbox.closed(), runtime::select2(work, inbox.neglected())).await {
-            Either::First(_) => {}
-            Either::Second(Either::First(Either::First(Err(error)) | Either::Second(Err(error)))) => {
+        let reason = runtime::race(inbox.closed(), |_| LeaveReason::Closed)
+            .or(stay_present(context), |Err(error)| LeaveReason::Failed(error))
+            .or(leases.follow_assignment(), |Err(error)| LeaveReason::Failed(error))
+            .or(inbox.neglected(), |()| LeaveReason::Neglected)
+            .await;
+        match reason {
+            LeaveReason::Closed => {}
+            LeaveReason::Failed(error) => {
                 tracing::warn!(%group, %error, "a worker has failed, and leaves its group");
                 inbox.close(Err(error));
             }
-            Either::Second(Either::Second(())) => tracing::warn!(
+            LeaveReason::Neglected => tracing::warn!(
                 %group,
                 "the program has not asked for its next shard for {UNTAKEN_MAX:?}; the worker leaves its group until it does"
             ),
         }
+
         step_out(context, &mut leases).await;
         if let Either::First(_) = runtime::select2(inbox.closed(), inbox.wanted()).await {
             return;

@@ -1,5 +1,7 @@
 //! `agent`: an agent in a process of its own.
 
+use std::convert::identity;
+
 use leasehold::{
     Agent, AgentBuilder, Quotas, Secret, Timing, Tls,
     diagnostics::{Diagnose as _, Diagnostic},
@@ -13,7 +15,7 @@ use crate::{
     error::{CliError, STORAGE_FAILED},
     http::HttpSettings,
     log, output, permissions,
-    runtime::{self, Either, select2},
+    runtime::{self, Either, never, race, select2},
     service_manager,
     signals::Signals,
     standard_error,
@@ -58,17 +60,19 @@ pub(super) async fn serve_until(
         }
     };
     service_manager::notify_started();
-    let background = select2(http.run(), async {
+
+    let reloads = async {
         loop {
             hangups.next().await;
             reload(&agent, &args, secret.as_ref(), tls.as_ref());
         }
-    });
-    let result = match select2(select2(run(&agent, &mut signals), end(&agent)), background).await {
-        Either::First(Either::First(result)) => result,
-        Either::First(Either::Second(())) => Ok(()),
-        Either::Second(Either::First(never) | Either::Second(never)) => match never {},
     };
+    let result = race(run(&agent, &mut signals), identity)
+        .or(end(&agent), Ok)
+        .or(http.run(), never)
+        .or(reloads, never)
+        .await;
+
     let closed = agent.try_shutdown().await;
     result.and(closed.map_err(|error| CliError::with_exit_code(STORAGE_FAILED, error)))
 }
@@ -93,6 +97,12 @@ fn reload(agent: &Agent, args: &AgentArgs, secret: Option<&Secret>, tls: Option<
         ),
         Ok(changed) => tracing::info!(changed, "read the permissions again"),
     }
+}
+
+/// Why an agent that was ready ends.
+enum End {
+    Signal(Signal),
+    StoppedItself(String),
 }
 
 async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
@@ -121,11 +131,14 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
             error.print();
         }
     });
-    let stopping = select2(signals.next(), agent.stopped());
-    let Either::First(stopped) = select2(stopping, service_manager::report_status(agent)).await;
-    stop(agent, if let Either::First(signal) = stopped { Some(signal) } else { None }).await;
-    match stopped {
-        Either::Second(reason) if !agent.has_left() => Err(CliError::with_exit_code(
+
+    let end = race(signals.next(), End::Signal)
+        .or(agent.stopped(), End::StoppedItself)
+        .or(service_manager::report_status(agent), never)
+        .await;
+    stop(agent, if let End::Signal(signal) = end { Some(signal) } else { None }).await;
+    match end {
+        End::StoppedItself(reason) if !agent.has_left() => Err(CliError::with_exit_code(
             STORAGE_FAILED,
             Diagnostic::of(format!("agent {} has stopped", status.agent))
                 .because(Diagnostic::new(reason))

@@ -1,6 +1,6 @@
 //! `watch`: prints every change as it happens.
 
-use std::io;
+use std::{convert::identity, io};
 
 use leasehold::{
     AgentName, Change, ChangeKind, EndReason, Name, Token, Watch, http::json, look_alike::escape,
@@ -13,7 +13,7 @@ use crate::{
     error::{CliError, describe_error, print_error},
     outages::report_outages,
     output,
-    runtime::{self, Either, select2},
+    runtime::{self, Either, never, race, select2},
     signals::Signals,
 };
 
@@ -63,15 +63,15 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
     } else if args.current {
         watch = watch.with_current_leases();
     }
-    let stop = select2(signals.next(), runtime::reader_closed(io::stdout()));
+
     // The watch itself retries silently.
     let outages = report_outages(&client, |message| print_error(&describe_error(message)));
-    let print = select2(print_changes(&mut watch, args.query.json), outages);
-    let result = match select2(print, stop).await {
-        Either::First(Either::First(result)) => result,
-        Either::First(Either::Second(never)) => match never {},
-        Either::Second(_) => Ok(()),
-    };
+    let result = race(print_changes(&mut watch, args.query.json), identity)
+        .or(outages, never)
+        .or(signals.next(), |_| Ok(()))
+        .or(runtime::reader_closed(io::stdout()), Ok)
+        .await;
+
     // A second signal ends the program at once.
     let _ = select2(client.close(), signals.next()).await;
     result

@@ -52,9 +52,15 @@ pub(crate) use self::args::{HELP, McpArgs};
 use self::{server::Server, session::Session};
 use crate::{
     error::CliError,
-    runtime::{Either, select2},
+    runtime::{Either, never, race, select2},
     signals::Signals,
 };
+
+/// Why the server ends.
+enum End {
+    Served(Result<(), CliError>),
+    Signal,
+}
 
 /// Serves one client on standard input and output. Then releases all claims.
 pub(crate) async fn mcp(args: McpArgs) -> Result<(), CliError> {
@@ -63,21 +69,26 @@ pub(crate) async fn mcp(args: McpArgs) -> Result<(), CliError> {
         Either::First(session) => Arc::new(session?),
         Either::Second(_) => return Ok(()),
     };
-    let background = select2(session.sweep(), select2(session.watch_revocations(), session.serve_hooks()));
-    let end = select2(serve(session.clone()), select2(signals.next(), background)).await;
-    let (served, has_signal) = match end {
-        Either::First(served) => (served, false),
-        Either::Second(_) => (Ok(()), true),
-    };
+
+    let end = race(serve(session.clone()), End::Served)
+        .or(signals.next(), |_| End::Signal)
+        .or(session.sweep(), never)
+        .or(session.watch_revocations(), never)
+        .or(session.serve_hooks(), never)
+        .await;
+
     // A second signal ends the program at once. A client may send the first one right after it has closed the input.
     let second_signal = async {
-        if !has_signal {
+        if !matches!(end, End::Signal) {
             signals.next().await;
         }
         signals.next().await
     };
     let _ = select2(session.close(), second_signal).await;
-    served
+    match end {
+        End::Served(result) => result,
+        End::Signal => Ok(()),
+    }
 }
 
 async fn serve(session: Arc<Session>) -> Result<(), CliError> {

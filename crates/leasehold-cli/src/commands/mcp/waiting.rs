@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Client, Clock as _, SystemClock};
+use leasehold::{AcquireError, Client, Clock as _, SystemClock};
 use rmcp::{
     Peer, RoleServer,
     model::{ProgressNotificationParam, ProgressToken},
@@ -14,10 +14,11 @@ use super::{
     place::{PLACES_MAX, Place},
     request::Request,
     session::{Answer, Session, TRY_AGAIN},
+    state::Claim,
 };
 use crate::{
     commands::claims::{overlaps::Overlaps, target::extents_of, text::quote_all},
-    runtime::{self, Either, select2, timeout},
+    runtime::{self, race, timeout},
 };
 
 /// How often a waiting call reports progress and looks for a deadlock.
@@ -40,6 +41,16 @@ enum Interruption {
     AlreadyClaimed(String),
 }
 
+/// What ends one wait of a call.
+enum Wake {
+    Cancelled,
+    Answered(Result<Claim, AcquireError>),
+    /// The task of the place has ended without an answer.
+    PlaceLost,
+    TimeOver,
+    Interrupted(Interruption),
+}
+
 impl Session {
     pub(super) async fn wait(
         &self,
@@ -52,24 +63,27 @@ impl Session {
         let mut end = std::pin::pin!(runtime::sleep(call.wait));
         loop {
             let watch = self.watch(client, &request, call, !place.has_reported_deadlock);
-            let turn = select2(&mut place.result, select2(&mut end, watch));
-            let Either::Second(turn) = select2(call.cancelled.cancelled(), turn).await else {
+            let wake = race(call.cancelled.cancelled(), |()| Wake::Cancelled)
+                .or(&mut place.result, |answer| answer.map_or(Wake::PlaceLost, Wake::Answered))
+                .or(&mut end, |()| Wake::TimeOver)
+                .or(watch, Wake::Interrupted)
+                .await;
+
+            match wake {
                 // The model doesn't read this answer. A lease that was granted at this moment is released.
-                return Err(CANCELLED.to_owned());
-            };
-            match turn {
-                Either::First(Ok(Ok(claim))) => {
+                Wake::Cancelled => return Err(CANCELLED.to_owned()),
+                Wake::Answered(Ok(claim)) => {
                     if let Some(answer) = self.accept_grant(claim, call).await {
                         return answer;
                     }
                     drop(place);
                     place = self.take_place(client, &request)?;
                 }
-                Either::First(Ok(Err(error))) => return Err(describe_failure(&error, &request)),
-                Either::First(Err(_)) => return Err(format!("The request has failed. {TRY_AGAIN}")),
-                Either::Second(Either::First(())) => return Err(self.keep_waiting(client, place).await),
-                Either::Second(Either::Second(Interruption::AlreadyClaimed(text))) => return Err(text),
-                Either::Second(Either::Second(Interruption::Deadlock(text))) => {
+                Wake::Answered(Err(error)) => return Err(describe_failure(&error, &request)),
+                Wake::PlaceLost => return Err(format!("The request has failed. {TRY_AGAIN}")),
+                Wake::TimeOver => return Err(self.keep_waiting(client, place).await),
+                Wake::Interrupted(Interruption::AlreadyClaimed(text)) => return Err(text),
+                Wake::Interrupted(Interruption::Deadlock(text)) => {
                     // The place stays, so that the other side finds the deadlock, too.
                     place.has_reported_deadlock = true;
                     return Err(format!("{text} {}", self.keep(place)));

@@ -21,7 +21,7 @@ use crate::{
     connect::{Connector, NotConnected},
     error::{CliError, NOT_ACQUIRED, UNAVAILABLE},
     outages::report_outages,
-    runtime::{self, Either, select2},
+    runtime::{self, Either, never, race, select2},
 };
 
 /// How long to look for an agent before the wait is reported, for each address.
@@ -166,11 +166,7 @@ async fn send(
         }
         report_queue(client, requested, reporter).await
     };
-    let reports = select2(queue, outages);
-    match select2(request.acquire(), reports).await {
-        Either::First(result) => result,
-        Either::Second(Either::First(never) | Either::Second(never)) => match never {},
-    }
+    race(request.acquire(), identity).or(queue, never).or(outages, never).await
 }
 
 /// The library's errors speak of one name. This adds the others.

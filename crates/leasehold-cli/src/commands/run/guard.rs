@@ -39,6 +39,7 @@
 
 use std::{
     collections::BTreeSet,
+    convert::identity,
     ffi::OsString,
     future::ready,
     os::{
@@ -67,7 +68,7 @@ use super::{
 use crate::{
     args::GuardArgs,
     error::CliError,
-    runtime::{Either, select2, sleep, timeout},
+    runtime::{Either, race, select2, sleep, timeout},
     signals::Signals,
 };
 
@@ -351,13 +352,11 @@ impl Guard {
         }
         let left = (self.deadline - (self.grace + self.margin)).since(SystemClock.now());
         let timer = sleep(left.clamp(FINAL_READ_TIME, CLOCK_CHECK_INTERVAL));
-        let signals = select2(self.child_changed.next(), self.terminal_wanted.next());
-        match select2(message, select2(signals, timer)).await {
-            Either::First(event) => event,
-            Either::Second(Either::First(Either::First(_))) => Event::ChildChanged,
-            Either::Second(Either::First(Either::Second(_))) => Event::TerminalWanted,
-            Either::Second(Either::Second(())) => Event::Timer,
-        }
+        race(message, identity)
+            .or(self.child_changed.next(), |_| Event::ChildChanged)
+            .or(self.terminal_wanted.next(), |_| Event::TerminalWanted)
+            .or(timer, |()| Event::Timer)
+            .await
     }
 
     /// Reaps ended processes, including orphans, and reports changes of the command. Returns whether the command has

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     args::{RunArgs, SignalTarget},
     error::{CliError, FAILURE, LEASE_LOST, describe_error, signal_exit_code},
-    runtime::{self, Either, select2},
+    runtime::{self, Either, race, select2},
     signals::Signals,
 };
 
@@ -178,13 +178,12 @@ impl Supervisor<'_> {
                     Either::Second(never) => match never {},
                 }
             };
-            let guard_or_signal = select2(self.guard.next_message(), signals.next());
-            let event = match select2(loss, select2(guard_or_signal, timer)).await {
-                Either::First(lost) => Event::LeaseLost(lost),
-                Either::Second(Either::First(Either::First(message))) => Event::Guard(message),
-                Either::Second(Either::First(Either::Second(signal))) => Event::Signal(signal),
-                Either::Second(Either::Second(())) => Event::Timer,
-            };
+            let event = race(loss, Event::LeaseLost)
+                .or(self.guard.next_message(), Event::Guard)
+                .or(signals.next(), Event::Signal)
+                .or(timer, |()| Event::Timer)
+                .await;
+
             match event {
                 Event::Guard(None) => return,
                 Event::Guard(Some(message)) => self.handle_message(message),

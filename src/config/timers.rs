@@ -27,6 +27,7 @@
 //! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover.rs` |
 //! | a learner replaces a silent voter; the voters shrink | 3.3 s + R; 30 s | `agent/membership/planner.rs` |
 //! | a silent connection is closed; connecting; a handshake | 3 s; 3 s; 6 s | `transport/tcp.rs` |
+//! | a stop gives up the write of the seal | 1 s | `storage/seal.rs` |
 //! | a lookup is given up | 30 s | `transport/lookups.rs` |
 
 use std::time::Duration;

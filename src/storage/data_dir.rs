@@ -34,7 +34,7 @@ use super::{
     format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
     owner::copy_owner,
-    seal::{self, SEAL},
+    seal::{self, SEAL, SEAL_TEMPORARY},
 };
 use crate::{
     runtime::KeptLock,
@@ -254,7 +254,10 @@ impl DataDir {
 
     /// Renews the seal at a stop. `last_group` is the last group of the log, if that was closed without an error.
     pub(super) fn seal_closed_log(&self, last_group: Option<u64>) {
-        self.seal_if_checked(&self.lock_state(), last_group);
+        let state = self.lock_state();
+        if let Some(identity) = self.identity_to_seal(&state) {
+            seal::renew_at_stop(&self.path, identity, last_group);
+        }
     }
 
     /// Lets another process use the directory, unless the lock is [kept](KeptLock). The identity can't be saved after this.
@@ -368,17 +371,15 @@ impl DataDir {
     /// Replaces the identity, and the seal that belongs to it.
     fn store_identity(&self, state: &mut DataDirState, new: IdentityFile) -> Result<(), StorageError> {
         state.identity_file = Some(self.write_identity_file(new)?);
-        self.seal_if_checked(state, None);
+        if let Some(identity) = self.identity_to_seal(state) {
+            seal::renew(&self.path, &identity);
+        }
         Ok(())
     }
 
     /// A new seal would hide a restore that the check has yet to judge, or has refused.
-    fn seal_if_checked(&self, state: &DataDirState, last_group: Option<u64>) {
-        if state.is_checked
-            && let Ok(identity) = self.writable_identity(state)
-        {
-            seal::renew(&self.path, &identity, last_group);
-        }
+    fn identity_to_seal(&self, state: &DataDirState) -> Option<IdentityFile> {
+        if state.is_checked { self.writable_identity(state).ok() } else { None }
     }
 
     /// Returns the content with the id of its new file.
@@ -471,8 +472,8 @@ fn unexpected_files(path: &Path) -> Result<Vec<String>, StorageError> {
     for item in fs::read_dir(path).map_err(failed())? {
         let name = item.map_err(failed())?.file_name();
         // An agent that was killed during its first start leaves the lock and a part of an identity. The root of a file
-        // system has `lost+found`.
-        if [LOCK, IDENTITY_TEMPORARY, "lost+found"].iter().all(|expected| name != *expected) {
+        // system has `lost+found`. A late write of the seal may create its file in a directory that was emptied.
+        if [LOCK, IDENTITY_TEMPORARY, SEAL_TEMPORARY, "lost+found"].iter().all(|expected| name != *expected) {
             found.push(format!("{name:?}"));
         }
     }

@@ -16,13 +16,25 @@
 //!   identity that it contains. So releases that don't know the seal can use the directory in between.
 //! - A seal that is missing, unreadable or damaged proves nothing. So it needs no sync, and its write may fail at any point.
 //!
+//! # A write that hangs at a stop
+//!
+//! The stop unlocks the directory without it. The write then changes no further name, but one of its steps may end after the next
+//! start. A late rename finds no file, because that start has removed it. Late content goes into the file that the write has created.
+//!
 //! Rejected: comparing times of change, because Kubernetes changes the owner of all files at each mount; comparing the times of
 //! creation of two files, because the clock may be set back; writing the identity at each stop, which would wait for two syncs.
 
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::{self, Read as _, Write as _},
     path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
+    thread,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +49,9 @@ use super::{
 use crate::codec;
 
 pub(super) const SEAL: &str = "seal";
-const SEAL_TEMPORARY: &str = "seal.new";
+pub(super) const SEAL_TEMPORARY: &str = "seal.new";
+/// A stop can't do without any wait, because the process may end right after it.
+const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The content of the file: encoded by the codec, with its crc32 at the end.
 #[derive(Serialize, Deserialize)]
@@ -51,21 +65,61 @@ struct Seal {
 }
 
 /// Replaces the seal of a data directory by a new file. Waits for no sync, and only logs a failure.
-pub(super) fn renew(dir: &Path, identity: &IdentityFile, last_group: Option<u64>) {
-    if let Err(error) = write(dir, identity, last_group) {
+pub(super) fn renew(dir: &Path, identity: &IdentityFile) {
+    log_failure(dir, write(dir, identity, None, || Ok(())));
+}
+
+/// As [`renew`], but gives up a write that hangs.
+pub(super) fn renew_at_stop(dir: &Path, identity: IdentityFile, last_group: Option<u64>) {
+    log_failure(dir, write_in_thread(dir, identity, last_group));
+}
+
+fn log_failure(dir: &Path, written: io::Result<()>) {
+    if let Err(error) = written {
         tracing::warn!(%error, path = ?dir.join(SEAL), "can't write the file that would reveal a restored backup");
     }
 }
 
-fn write(dir: &Path, identity: &IdentityFile, last_group: Option<u64>) -> io::Result<()> {
+fn write_in_thread(dir: &Path, identity: IdentityFile, last_group: Option<u64>) -> io::Result<()> {
+    let too_late = || io::Error::new(io::ErrorKind::TimedOut, "the disk has not answered in time");
+    let is_given_up = Arc::new(AtomicBool::new(false));
+    let check_in_time = {
+        let is_given_up = Arc::clone(&is_given_up);
+        move || if is_given_up.load(Ordering::SeqCst) { Err(too_late()) } else { Ok(()) }
+    };
+
+    // No blocking task, because a runtime waits for those when it is dropped.
+    let dir = dir.to_owned();
+    let (sender, written) = mpsc::sync_channel(1);
+    thread::Builder::new().name("leasehold-seal".to_owned()).spawn(move || {
+        let _ = sender.send(write(&dir, &identity, last_group, check_in_time));
+    })?;
+
+    written.recv_timeout(STOP_WAIT_MAX).unwrap_or_else(|_| {
+        is_given_up.store(true, Ordering::SeqCst);
+        Err(too_late())
+    })
+}
+
+/// Calls `check_in_time` before it changes a name. The directory may by then belong to another start, or hold a backup.
+pub(super) fn write(
+    dir: &Path,
+    identity: &IdentityFile,
+    last_group: Option<u64>,
+    mut check_in_time: impl FnMut() -> io::Result<()>,
+) -> io::Result<()> {
     let acknowledged_file = FileId::at(&dir.join(LOG).join(ACKNOWLEDGED))?;
 
-    // The old seal still exists, so the new one can't get its inode.
     let temporary = dir.join(SEAL_TEMPORARY);
+    check_in_time()?;
     let _ = fs::remove_file(&temporary);
+
+    // The old seal still exists, so the new one can't get its inode.
+    check_in_time()?;
     let mut file = File::create_new(&temporary)?;
 
     // The content comes last, because an interrupted rename can change the id of a file on Windows.
+    check_in_time()?;
     durable_files::rename(&temporary, &dir.join(SEAL))?;
     let seal = Seal { identity: identity.clone(), file: FileId::of(&file)?, acknowledged_file, last_group };
     file.write_all(&append_checksum(codec::encode(&seal)))
@@ -73,22 +127,25 @@ fn write(dir: &Path, identity: &IdentityFile, last_group: Option<u64>) -> io::Re
 
 /// Whether the seal proves that files of the directory were restored. `identity` is the content of its identity file.
 pub(super) fn is_broken(dir: &Path, identity: &IdentityFile) -> bool {
-    let Some(seal) = read(dir) else { return false };
+    let Some((seal, seal_file)) = read(dir) else { return false };
     if seal.identity != *identity {
         return false;
     }
 
     // A log that can't be read gets its own error when it is opened.
     let log_dir = dir.join(LOG);
-    let is_replaced =
-        |path: &Path, sealed: &FileId| FileId::at(path).is_ok_and(|found| !found.is_same(sealed));
+    let is_log_replaced =
+        FileId::at(&log_dir.join(ACKNOWLEDGED)).is_ok_and(|found| !found.is_same(&seal.acknowledged_file));
     let ends_before = |last_group| read_acknowledged(&log_dir).is_ok_and(|found| found < last_group);
-    is_replaced(&log_dir.join(ACKNOWLEDGED), &seal.acknowledged_file)
-        || is_replaced(&dir.join(SEAL), &seal.file)
-        || seal.last_group.is_some_and(ends_before)
+    is_log_replaced || !seal_file.is_same(&seal.file) || seal.last_group.is_some_and(ends_before)
 }
 
-fn read(dir: &Path) -> Option<Seal> {
-    let bytes = fs::read(dir.join(SEAL)).ok()?;
-    codec::decode(verify_checksum(&bytes).ok()?).ok()
+/// The seal, and the file that it is in. Opens the file only once, because a late rename may replace it meanwhile.
+fn read(dir: &Path) -> Option<(Seal, FileId)> {
+    let mut file = File::open(dir.join(SEAL)).ok()?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes).ok()?;
+
+    let seal = codec::decode(verify_checksum(&bytes).ok()?).ok()?;
+    Some((seal, FileId::of(&file).ok()?))
 }

@@ -61,6 +61,7 @@ const RULES: &[Rule] = &[
         reason: "ARCHITECTURE.md lists all threads, with their owners",
         exceptions: &[
             ("src/storage/disk_journal.rs", "the writer thread"),
+            ("src/storage/seal.rs", "a write that a stop may leave behind"),
             ("src/runtime/host.rs", "the runtime of agents and clients, beside that of the program"),
             ("src/runtime/kept_lock.rs", "keeps file locks until a lease has expired"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),

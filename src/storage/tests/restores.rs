@@ -4,7 +4,11 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::{
-    storage::{DataDir, IdentityStore as _, StoredIdentity, identity_file::FileId},
+    storage::{
+        DataDir, IdentityStore as _, StoredIdentity,
+        identity_file::{FileId, IdentityFile},
+        seal,
+    },
     types::{AgentName, ClusterId, NodeId},
 };
 
@@ -146,5 +150,70 @@ async fn seal_that_cannot_be_written_fails_neither_a_stop_nor_a_start() {
     assert!(!disk.is_copy().await);
 
     disk.run_beyond_backup().await.1.close().await.unwrap();
+    assert!(!disk.is_copy().await);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn seal_that_hangs_holds_up_neither_the_stop_nor_the_next_start() {
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+    let disk = Disk::new();
+    let (_, journal) = disk.run_beyond_backup().await;
+
+    // The log has this file open. Only the write of the seal opens it again, and that hangs at a pipe without a writer.
+    let acknowledged = disk.data.join("log/acknowledged");
+    let aside = disk.root.path().join("acknowledged");
+    let pipe = disk.root.path().join("pipe");
+    mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    fs::rename(&acknowledged, &aside).unwrap();
+    fs::hard_link(&pipe, &acknowledged).unwrap();
+    let closed = crate::runtime::timeout(std::time::Duration::from_secs(60), journal.close()).await;
+    assert!(matches!(closed, Ok(Ok(()))), "the stop has failed, or waits for the seal");
+
+    fs::rename(&aside, &acknowledged).unwrap();
+    assert!(!disk.is_copy().await);
+
+    // The write goes on. If it sealed the pipe, the log would count as replaced.
+    let _writer = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    disk.wait_for_a_new_creation_time();
+    assert!(!disk.is_copy().await);
+    disk.replace_log_by_backup();
+    assert!(disk.is_copy().await, "the seal of the start is lost");
+}
+
+#[tokio::test]
+async fn late_step_of_a_write_leaves_the_seal_of_the_next_start() {
+    for hung_step in 1..=3 {
+        let disk = Disk::new();
+        disk.run_beyond_backup().await.1.close().await.unwrap();
+        let path = disk.data.join("identity");
+        let identity = IdentityFile::decode(&path, &fs::read(&path).unwrap()).unwrap();
+
+        // The step begins in time, and takes effect after the next start.
+        let mut step = 0;
+        let written = seal::write(&disk.data, &identity, None, || {
+            step += 1;
+            if step == hung_step {
+                let next = DataDir::open(&disk.data).unwrap();
+                next.load_identity().unwrap();
+                assert!(!next.last_start().is_copy, "step {hung_step}");
+                next.next_start_number().unwrap();
+            }
+            if step <= hung_step { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
+        });
+        assert!(written.is_err(), "step {hung_step}");
+
+        assert!(!disk.is_copy().await, "step {hung_step}");
+        disk.replace_log_by_backup();
+        assert!(disk.is_copy().await, "step {hung_step}");
+    }
+}
+
+#[tokio::test]
+async fn emptied_directory_starts_beside_the_file_of_a_late_write() {
+    let disk = Disk::new();
+    fs::create_dir(&disk.data).unwrap();
+    fs::write(disk.data.join("seal.new"), "").unwrap();
     assert!(!disk.is_copy().await);
 }

@@ -10,6 +10,8 @@
 //! | `before-host-NAME-…` | a directory that was not chosen, and has made room for that link |
 //!
 //! A directory of another name is never renamed. On a network's disk it isn't adopted either, because it may be another machine's.
+//! The directory of the present name must make room if it loses: an older release opens only that path, and would grant its smaller
+//! tokens. Links inside of it wouldn't do, because clients lock the directory itself, and a server replaces the file `endpoint`.
 //!
 //! No choice can give a name two holders: all of these directories share their claims (`claims.rs`).
 

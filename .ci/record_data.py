@@ -6,58 +6,35 @@ Writes `data.tar.gz`, and `data.json` with what the program reported just before
 kind of state twice: under `snapshot/` in a snapshot, and under `log/` in the log entries after it.
 """
 
-import http.client
 import json
-import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests/common"))
+from http_agent import HttpAgent
 
 DAY_MS = 24 * 60 * 60 * 1000
-TOKEN = "the-token-of-this-recording-0123456789"
 KINDS = ["held", "shared", "permits", "revoked", "delayed", "job", "failed-job", "größe 1"]
 KINDS += ["set-a", "set-b", "tree", "tree/file", "any-a", "any-b", "free", "late-job"]
 KINDS += ["group/shards/workers", "group/shards/0", "group/shards/1"]
 
 
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return f"127.0.0.1:{free.getsockname()[1]}"
-
-
-class Agent:
-    def __init__(self, program: str, folder: Path) -> None:
-        self.program, self.address, self.http = program, free_address(), free_address()
-        self.connections = threading.local()
+class Recorder:
+    def __init__(self, agent: HttpAgent) -> None:
+        self.http = agent.http
+        self.cluster = agent.cluster
         self.lease_ids: dict[str, str] = {}
-        (folder / "token").write_text(TOKEN)
-        flags = ["--name", "released", "--listen", self.address, "--founder", self.address]
-        flags += ["--data-dir", "data", "--http", self.http, "--http-token-file", "token"]
-        flags += ["--memory-ttl-max", "1ms"]
-        self.process = subprocess.Popen([program, "agent", *flags], cwd=folder, stdout=subprocess.PIPE)
-        assert self.process.stdout and self.process.stdout.readline().startswith(b"ready ")
-
-    def command(self, *args: str) -> list[Any]:
-        lines = subprocess.check_output([self.program, *args, "--json", "--connect", self.address])
-        return [json.loads(line) for line in lines.splitlines()]
 
     def post(self, path: str, **body: object) -> None:
-        if not hasattr(self.connections, "http"):
-            self.connections.http = http.client.HTTPConnection(self.http)
-        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-        self.connections.http.request("POST", f"/v1/{path}", json.dumps(body), headers)
-        answer = self.connections.http.getresponse()
-        text = answer.read()
-        assert answer.status < 300, text
+        status, answer = self.http.request(f"/v1/{path}", body)
+        assert 200 <= status < 300, answer
 
     def acquire(self, name: str, agent: str, **options: object) -> str:
-        # A new connection, because the agent closes an idle one.
-        self.connections = threading.local()
         lease_id = self.lease_ids[f"{name} {agent}"] = f"a5c3e1f7b9d24680{len(self.lease_ids) + 1:016x}"
         request = {"name": None if "any_of" in options else name, "ttl_ms": DAY_MS, **options}
         self.post("acquire", agent=agent, lease_id=lease_id, **request)
@@ -72,14 +49,14 @@ class Agent:
         for agent in ["anna", "bert", "cleo"]:
             self.acquire(f"{prefix}/permits", agent, mode="permits", permits=2, wait_ms=1)
         self.acquire(f"{prefix}/revoked", "anna")
-        self.command("revoke", f"{prefix}/revoked", "--reason", "maintenance", "--as", "operator")
+        self.cluster.query("revoke", f"{prefix}/revoked", "--reason", "maintenance", "--as", "operator")
         for name, exit_code in [("job", 0), ("failed-job", 3)]:
             lease_id = self.acquire(f"{prefix}/{name}", "anna", once_per_ms=366 * DAY_MS)
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
         self.create_sets_and_shards(prefix)
         self.acquire(f"{prefix}/delayed", "anna", ttl_ms=3000, lock_delay_ms=DAY_MS)
-        while not self.command("holder", f"{prefix}/delayed")[0]["lock_delay"]:
+        while not self.cluster.query("holder", f"{prefix}/delayed")[0]["lock_delay"]:
             time.sleep(0.2)
 
     def create_sets_and_shards(self, prefix: str) -> None:
@@ -105,30 +82,33 @@ class Agent:
 
 
 def main() -> None:
-    program, target = str(Path(sys.argv[1]).resolve()), Path(sys.argv[2]).resolve()
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        agent = Agent(program, folder)
-        try:
-            agent.command("memory-budget", "300")
-            agent.create_every_kind("snapshot")
-            # Commands can share a log entry, so their number doesn't say when the snapshot comes.
-            written = 0
-            with ThreadPoolExecutor(4) as pool:
-                while not any((folder / "data/snapshots").iterdir()):
-                    list(pool.map(agent.write_two_entries, range(written, written + 200)))
-                    written += 200
-            agent.create_every_kind("log")
-            names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
-            reports = {
-                "status": agent.command("status")[0],
-                "names": [agent.command("holder", name)[0] for name in names],
-                "history": agent.command("history", "snapshot/job"),
-                "lease_ids": agent.lease_ids,
-            }
-        finally:
-            agent.process.kill()
-            agent.process.wait()
+    program = Path(sys.argv[1]).resolve()
+    target = Path(sys.argv[2]).resolve()
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        recorder = Recorder(HttpAgent(stack, folder, program, "released"))
+        cluster = recorder.cluster
+        cluster.query("memory-budget", "300")
+        recorder.create_every_kind("snapshot")
+
+        # Commands can share a log entry, so their number doesn't say when the snapshot comes.
+        written = 0
+        with ThreadPoolExecutor(4) as pool:
+            while not any((cluster.data_dir(0) / "snapshots").iterdir()):
+                list(pool.map(recorder.write_two_entries, range(written, written + 200)))
+                written += 200
+        recorder.create_every_kind("log")
+
+        names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
+        reports = {
+            "status": cluster.query("status")[0],
+            "names": [cluster.query("holder", name)[0] for name in names],
+            "history": cluster.query("history", "snapshot/job"),
+            "lease_ids": recorder.lease_ids,
+        }
+        cluster.kill_agents()
+
+        cluster.data_dir(0).rename(folder / "data")
         (target / "data.json").write_text(json.dumps(reports, indent=1, ensure_ascii=False) + "\n")
         subprocess.run(["tar", "--sparse", "-czf", target / "data.tar.gz", "data"], cwd=folder, check=True)
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import subprocess
 
-from conftest import TIMEOUT_S, Agent, tool
+from conftest import TIMEOUT_S, tool
+from http_agent import HttpAgent
 from playwright.sync_api import expect, sync_playwright
 
 SHOWN = {
@@ -27,13 +28,13 @@ SHOWN = {
 }
 
 
-def test_page_tells_look_alike_names_apart(agent: Agent) -> None:
+def test_page_tells_look_alike_names_apart(agent: HttpAgent) -> None:
     for name in SHOWN:
-        agent.acquire(name, holder="ada ")
+        agent.acquire("ada ", name=name)
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=tool("chromium")).new_page()
         expect.set_options(timeout=TIMEOUT_S * 1000)
-        page.goto(f"http://{agent.http}/")
+        page.goto(agent.url)
         expect(page.locator("#leases button")).to_have_count(len(SHOWN))
         expected = sorted(SHOWN.values())
         assert sorted(page.locator("#leases button").all_inner_texts()) == expected

@@ -11,27 +11,32 @@ from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, Agent, free_address, program, tool
+from conftest import TIMEOUT_S, tool
+from http_agent import HttpAgent
+from loopback_cluster import free_addresses
+from processes import Process, wait_for
 
 
 @pytest.fixture
-def nginx(agent: Agent, tmp_path: Path) -> Iterator[str]:
-    address = free_address()
+def nginx(agent: HttpAgent, tmp_path: Path) -> str:
+    (address,) = free_addresses(1)
     # The default folders need root.
     folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
     (tmp_path / "nginx.conf").write_text(
         "daemon off; master_process off; pid nginx.pid; events {}"
         f"http {{ access_log off; {folders} "
-        f"server {{ listen {address}; location / {{ proxy_pass http://{agent.http}; }} }} }}"
+        f"server {{ listen {address}; location / {{ proxy_pass {agent.url}; }} }} }}"
     )
-    with program(tool("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr") as process:
-        while True:
-            assert process.poll() is None, "nginx has ended"
-            with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0:
-                    break
-            time.sleep(0.01)
-        yield address
+    command = [tool("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"]
+    server = Process(agent.cluster.stack, tmp_path / "nginx", *command)
+
+    def is_listening() -> bool:
+        server.assert_running()
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0
+
+    wait_for("nginx", is_listening)
+    return address
 
 
 @contextmanager
@@ -55,17 +60,17 @@ def next_block(stream: HTTPResponse) -> dict[str, str]:
     return fields
 
 
-def test_event_arrives_while_the_watch_is_open(agent: Agent, nginx: str) -> None:
+def test_event_arrives_while_the_watch_is_open(agent: HttpAgent, nginx: str) -> None:
     with watch(nginx, {}) as stream:
         assert next_block(stream).keys() == {"id"}
-        agent.acquire("orders/eu")
+        agent.acquire("ada", name="orders/eu")
         assert json.loads(next_block(stream)["data"])["name"] == "orders/eu"
 
 
-def test_watch_that_is_cut_before_its_first_event_misses_nothing(agent: Agent, nginx: str) -> None:
+def test_watch_that_is_cut_before_its_first_event_misses_nothing(agent: HttpAgent, nginx: str) -> None:
     with watch(nginx, {}) as stream:
         start = next_block(stream)
-    agent.acquire("orders/eu")
+    agent.acquire("ada", name="orders/eu")
     with watch(nginx, {"Last-Event-ID": start["id"]}) as stream:
         assert next_block(stream) == start
         event = json.loads(next_block(stream)["data"])

@@ -6,13 +6,14 @@ import os
 import subprocess
 from pathlib import Path
 
-from conftest import Agent, tool
+from conftest import tool
+from http_agent import HttpAgent
 
 
-def test_server_agrees_with_its_document(agent: Agent, tmp_path: Path) -> None:
+def test_server_agrees_with_its_document(agent: HttpAgent, tmp_path: Path) -> None:
     subprocess.run(
         [
-            tool("schemathesis"), "run", f"http://{agent.http}/v1/openapi.json", "--url", f"http://{agent.http}",
+            tool("schemathesis"), "run", f"{agent.url}/v1/openapi.json", "--url", agent.url,
             "--header", f"Authorization: Bearer {agent.token}", "--checks", "all", "--continue-on-failure",
             "--max-examples", os.environ.get("LEASEHOLD_EXAMPLES", "100"), "--suppress-health-check", "all",
             # Its answer never ends.

@@ -1,30 +1,19 @@
 """Machines on one switch. Each is a network namespace, and so is the switch, so no packet leaves. Needs root."""
 
-import ctypes
 import itertools
 import json
-import os
 import subprocess
 import threading
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from network import CLONE_NEWNET, Host
-from processes import TIMEOUT_SECONDS, Process, wait_for
+from network import Namespace
+from processes import PRINT_TOKEN, TIMEOUT_SECONDS, Process, wait_for
 
 
-class Machine(Host):
+class Machine(Namespace):
     """At first it has only loopback."""
-
-    def enter_namespace(self) -> int:
-        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "can't create a network namespace; run this as root")
-        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-
-    def ip(self, *commands: str) -> None:
-        self.call(lambda: subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True))
 
     def move(self, address: str) -> None:
         """Replaces its addresses."""
@@ -97,7 +86,7 @@ class Lan:
 
     def form(self, machine: Machine, agents: list[Process], **variables: str) -> list[dict[str, str]]:
         self.output(machine, "init", "--lan", **variables)
-        return [ready(agent) for agent in agents]
+        return [agent.ready() for agent in agents]
 
     def members(self, machine: Machine, **variables: str) -> list[dict[str, Any]]:
         """Empty while the cluster doesn't answer."""
@@ -115,18 +104,4 @@ class Lan:
         return wait_for("the voters", find)
 
     def token(self, machine: Machine, *flags: str, **variables: str) -> int:
-        command = ["sh", "-c", "echo $LEASEHOLD_TOKEN"]
-        return int(self.output(machine, "run", "job", *flags, "--", *command, **variables))
-
-
-def ready(agent: Process) -> dict[str, str]:
-    """The fields of an agent's first line."""
-    return dict(field.split("=", 1) for field in agent.wait_for_output("\n").split()[1:])
-
-
-def wait_for_log(process: Process, *texts: str) -> None:
-    def has_line() -> bool:
-        process.assert_running()
-        return any(all(text in line for text in texts) for line in process.stderr.read_text().splitlines())
-
-    wait_for(f"{texts} in {process.stderr}", has_line)
+        return int(self.output(machine, "run", "job", *flags, *PRINT_TOKEN, **variables))

@@ -1,7 +1,7 @@
 """Machines with data directories go on when all of them get new addresses."""
 
 import pytest
-from machines import Lan, Machine, ready
+from machines import Lan, Machine
 from processes import Process
 
 HOLD = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exec cat"]
@@ -40,7 +40,7 @@ def test_members_and_leases_stay(lan: Lan, change: str, restart: bool) -> None:
         agent.kill()
     renumber(everything, change)
     for agent in start(lan, machines) if restart else []:
-        ready(agent)
+        agent.ready()
 
     assert identities(lan.wait_for_voters(laptop, machines)) == identities(before)
     assert token in lan.output(laptop, "holder", "job", "--lan", "--json")
@@ -56,6 +56,6 @@ def test_data_directory_keeps_its_name_at_another_port(lan: Lan) -> None:
     agent.stop()
     newcomer = lan.agent(machine, "--listen", f"0.0.0.0:{before['address'].rpartition(':')[2]}")
     lan.wait_until_waiting(machine)
-    after = ready(*start(lan, [machine]))
-    assert after["address"] != before["address"] == ready(newcomer)["address"]
+    after = start(lan, [machine])[0].ready()
+    assert after["address"] != before["address"] == newcomer.ready()["address"]
     assert [after[key] for key in ("agent", "node")] == [before[key] for key in ("agent", "node")]

@@ -4,7 +4,7 @@ import json
 import socket
 import sys
 
-from machines import Lan, ready, wait_for_log
+from machines import Lan
 from processes import TIMEOUT_SECONDS
 
 
@@ -18,7 +18,7 @@ def test_agents_init_and_clients_need_only_the_secret(lan: Lan) -> None:
     for _ in range(3):
         assert lan.output(laptop, "status", "--lan", "--json").count('"reachable":true') == 3
     code, _, errors = lan.run(laptop, "init", "--lan")
-    assert code == 1 and ready(agents[0])["cluster"] in errors
+    assert code == 1 and agents[0].ready()["cluster"] in errors
 
     (lan.folder / "lan.toml").write_text("lan = true")
     plain, with_lan = (lan.output(laptop, "ticket", "backup", *flags) for flags in [[], ["--lan"]])
@@ -67,7 +67,7 @@ def test_agents_share_a_machine_that_has_a_bridge_for_containers(lan: Lan) -> No
             "link set inside up",
         )
     lan.form(shared, [lan.agent(shared), lan.agent(shared)])
-    ready(lan.agent(other))
+    lan.agent(other).ready()
     lan.wait_for_voters(other, [shared, shared, other])
 
 
@@ -75,7 +75,7 @@ def test_machine_without_a_network_gets_one(lan: Lan) -> None:
     alone, (other,) = lan.unplugged_machine(), lan.machines(1)
     lan.form(alone, [lan.agent(alone), lan.agent(alone)])
     lan.plug_in(alone, f"{alone.address}/24")
-    ready(lan.agent(other))
+    lan.agent(other).ready()
     lan.wait_for_voters(other, [alone, alone, other])
 
 
@@ -95,7 +95,7 @@ def test_agent_in_memory_takes_the_place_of_its_killed_process(lan: Lan) -> None
     lan.wait_for_voters(machines[0], machines)
     for machine, agent, fields in zip(machines, agents, before, strict=True):
         agent.kill()
-        again = ready(lan.agent(machine))
+        again = lan.agent(machine).ready()
         assert (again["agent"], again["cluster"]) == (fields["agent"], fields["cluster"])
 
 
@@ -113,13 +113,13 @@ def test_messages_name_multicast_and_what_to_use_without_it(lan: Lan) -> None:
     assert code == 2 and "multicast" in errors and "--discover" in errors, errors
     agents = [lan.agent(filtered), lan.agent(unplugged)]
     for agent, cause in zip(agents, ["firewall", "no network interface"], strict=True):
-        wait_for_log(agent, cause, "multicast", "--discover")
+        agent.wait_for_log(cause, "multicast", "--discover")
     agents[1].stop()
     for machine, cause in [(filtered, "firewall"), (unplugged, "no network interface")]:
         code, _, errors = lan.run(machine, "status", "--lan")
         assert code == 1 and all(text in errors for text in [cause, "multicast", "--connect"]), errors
     filtered.pass_multicast()
-    ready(agents[0])
+    agents[0].ready()
 
 
 PYTHON = """
@@ -143,4 +143,4 @@ def test_python_has_agents_and_clients_also_after_a_fork(lan: Lan) -> None:
     here, there = lan.machines(2)
     agent, program = lan.agent(there), lan.spawn(here, sys.executable, "-c", PYTHON)
     assert program.process.wait(TIMEOUT_SECONDS) == 0, program.stderr.read_text()
-    assert program.stdout.read_text().split() == ["True", "True", ready(agent)["cluster"]]
+    assert program.stdout.read_text().split() == ["True", "True", agent.ready()["cluster"]]

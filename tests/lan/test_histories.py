@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from machines import Lan, Machine, ready, wait_for_log
+from machines import Lan, Machine
 from processes import Process
 
 
@@ -27,9 +27,9 @@ def test_same_members_go_on_when_their_addresses_come_late(lan: Lan) -> None:
         machine.ip("address flush dev eth0")
     agents = start_all(lan, machines)
     for agent, machine in zip(agents, machines, strict=True):
-        wait_for_log(agent, "waiting for other members")
+        agent.wait_for_log("waiting for other members")
         machine.move(machine.address)
-    assert [ready(agent)["node"] for agent in agents] == [agent["node"] for agent in before]
+    assert [agent.ready()["node"] for agent in agents] == [agent["node"] for agent in before]
 
 
 def test_directory_of_a_trial_is_never_ready_in_its_old_cluster(lan: Lan) -> None:
@@ -38,7 +38,7 @@ def test_directory_of_a_trial_is_never_ready_in_its_old_cluster(lan: Lan) -> Non
     lan.form(laptop, [trial])
     trial.stop()
     (real,) = lan.form(server, [start(lan, server, "real")])
-    assert ready(start(lan, laptop, "trial"))["cluster"] == real["cluster"]
+    assert start(lan, laptop, "trial").ready()["cluster"] == real["cluster"]
 
 
 def test_lost_majority_joins_the_recovered_cluster(lan: Lan) -> None:
@@ -52,7 +52,7 @@ def test_lost_majority_joins_the_recovered_cluster(lan: Lan) -> None:
     recovered = json.loads(lan.output(machines[0], "disaster-recovery", "recover", *flags))["cluster"]
     agents = start_all(lan, machines)
     assert "starting" not in lan.output(machines[0], "status", "--lan", "--wait", "60s")
-    assert {ready(agent)["cluster"] for agent in agents} == {recovered}
+    assert {agent.ready()["cluster"] for agent in agents} == {recovered}
     assert list((lan.folder / "data-1").glob("before-member-*"))
 
 
@@ -67,11 +67,11 @@ def test_machines_from_one_image_all_join_and_keep_their_new_names(lan: Lan, is_
     for copy in (1, 2):
         shutil.copytree(lan.folder / "data-0", lan.folder / f"data-{copy}")
     agents = start_all(lan, machines)
-    members = [ready(agent) for agent in agents] if is_member else lan.form(machines[0], agents)
+    members = [agent.ready() for agent in agents] if is_member else lan.form(machines[0], agents)
     assert len({member["agent"] for member in members}) == 3
     lan.wait_for_voters(machines[0], machines)
     agents[2].stop()
-    assert ready(start(lan, machines[2], 2))["agent"] == members[2]["agent"]
+    assert start(lan, machines[2], 2).ready()["agent"] == members[2]["agent"]
 
 
 def test_name_that_the_user_gave_stays_in_a_copy(lan: Lan) -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from machines import Lan, Machine, ready
+from machines import Lan, Machine
 from processes import TIMEOUT_SECONDS, Process, wait_for
 
 GROUP = ("224.0.0.251", 5353)
@@ -53,7 +53,7 @@ def test_secret_is_replaced_while_the_agents_run(lan: Lan) -> None:
             agent.process.send_signal(signal.SIGHUP)
 
     give_agents(f"{new},{old}")
-    ready(lan.agent(machines[2], SECRET=new))
+    lan.agent(machines[2], SECRET=new).ready()
     assert lan.token(machines[2], SECRET="", TICKET=old_ticket) < lan.token(machines[2], "--lan", SECRET=new)
     give_agents(new)
     wait_for("the old secret's end", lambda: "only agents with another" in lan.run(machines[2], "leases", "--lan")[2])
@@ -124,4 +124,4 @@ def test_announcement_tells_little_and_many_false_ones_keep_no_agent_out(lan: La
 
         wait_for("a new thread for mDNS", has_dropped_its_cache)
     lan.output(second, "init", "--lan", CLUSTER_NAME="private-fleet")
-    assert ready(lan.agent(second, CLUSTER_NAME="private-fleet"))["cluster"] == ready(agent)["cluster"]
+    assert lan.agent(second, CLUSTER_NAME="private-fleet").ready()["cluster"] == agent.ready()["cluster"]

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from machines import Lan, Machine, ready, wait_for_log
+from machines import Lan, Machine
 from processes import TIMEOUT_SECONDS, Process, wait_for
 
 UNITS = Path(__file__).resolve().parents[2] / "deploy/systemd"
@@ -67,7 +67,7 @@ def test_agents_and_jobs_find_each_other_under_their_units(lan: Lan) -> None:
 def test_unit_that_forbids_netlink_is_named(lan: Lan) -> None:
     (machine,) = lan.machines(1)
     agent = spawn_without(lan, machine, {socket.AF_NETLINK}, "agent", "--lan")
-    wait_for_log(agent, "WARN", "can't list the network interfaces", "AF_NETLINK", "RestrictAddressFamilies")
+    agent.wait_for_log("WARN", "can't list the network interfaces", "AF_NETLINK", "RestrictAddressFamilies")
 
 
 @pytest.mark.parametrize("http", ["127.0.0.1:7180", "127.0.0.1:7150", "localhost:7150", "[::]:7150"])
@@ -79,7 +79,7 @@ def test_agent_leaves_the_port_of_http_free(lan: Lan, http: str) -> None:
         for other in set(range(7100, 7200)) - {port, port + 1}:
             taken.enter_context(machine.call(lambda other=other: socket.create_server(("", other))))
         agent = lan.agent(machine, "--http", http)
-        wait_for_log(agent, "listening for HTTP")
+        agent.wait_for_log("listening for HTTP")
         (fields,) = lan.form(machine, [agent])
     assert fields["address"] == f"{machine.address}:{port + 1}"
 
@@ -107,7 +107,7 @@ def test_interface_beyond_the_limit_is_used_when_it_appears(lan: Lan) -> None:
     lan.wait_until_waiting(crowded)
     lan.form(other, [lan.agent(other)])
     lan.plug_in(crowded, f"{crowded.address}/24")
-    assert ready(agent)["address"].startswith(f"{crowded.address}:")
+    assert agent.ready()["address"].startswith(f"{crowded.address}:")
 
 
 def test_interface_that_mdns_cannot_use_is_named_although_others_work(lan: Lan) -> None:
@@ -117,9 +117,9 @@ def test_interface_that_mdns_cannot_use_is_named_although_others_work(lan: Lan) 
     add_networks(crowded, range(16))
     agents = [lan.agent(crowded), lan.agent(other)]
     lan.form(other, agents)
-    wait_for_log(agents[0], "WARN", "on net14, net15:", "igmp_max_memberships")
+    agents[0].wait_for_log("WARN", "on net14, net15:", "igmp_max_memberships")
     limit_memberships(crowded, 20)
-    wait_for_log(agents[0], "works on all network interfaces")
+    agents[0].wait_for_log("works on all network interfaces")
 
 
 def test_client_names_the_limit_and_blames_no_firewall(lan: Lan) -> None:
@@ -134,7 +134,7 @@ def test_port_that_is_taken_for_one_version_of_ip_is_named(lan: Lan) -> None:
     with machine.call(lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)) as exclusive:
         exclusive.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         exclusive.bind(("::", 5353))
-        wait_for_log(lan.agent(machine), "WARN", "can't open UDP port 5353 for IPv6")
+        lan.agent(machine).wait_for_log("WARN", "can't open UDP port 5353 for IPv6")
 
 
 def test_lone_agent_blames_no_firewall_once_a_client_has_found_it(lan: Lan) -> None:

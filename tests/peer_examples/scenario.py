@@ -1,4 +1,4 @@
-"""What both examples must survive. Their peers run with default settings on the hosts of tests/real_hosts/.
+"""What both examples must survive. Their peers run with default settings on hosts of tests/common/network.py.
 
 The test learns everything from the lines that the peers print, and from the counter's folder.
 

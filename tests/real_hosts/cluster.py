@@ -13,14 +13,12 @@ from typing import Any
 
 from http_client import HttpClient
 from network import Network
-from processes import Process, wait_for
+from processes import HOLD, Process, wait_for
 
 AGENTS, OUTSIDE = [0, 1, 2], 3
 PORT, HTTP_PORT = 7100, 7180
 TTL_SECONDS = 10
 FOR_EVER = 1e6
-# The command ends when its input is closed.
-HOLD = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exec cat"]
 
 
 class Cluster:
@@ -77,7 +75,7 @@ class Cluster:
             if index not in self.agents:
                 self.spawn_agent(index)
         for index in AGENTS:
-            self.agents[index].wait_for_output("ready ")
+            self.agents[index].ready()
             self.acquire(index)
 
     def slow_disk(self, index: int, seconds: float) -> None:

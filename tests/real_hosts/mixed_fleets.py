@@ -3,63 +3,39 @@
 The checks of rollbacks follow "Rolling back" in docs/upgrades.md. They need a release with an older format.
 """
 
-import json
-import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import HOLD
-from network import Network
-from processes import TIMEOUT_SECONDS, Process, wait_for
+from loopback_cluster import LoopbackCluster
+from processes import HOLD, PRINT_TOKEN, TIMEOUT_SECONDS, Process, wait_for
 
 # Longer than the default of `--memory-ttl-max`.
 TTL_MAX = "12s"
 FIRST_THREE = slice(0, 3)
 
 
-class Fleet:
-    """Six agents on the loopback of a host of their own."""
-
-    def __init__(self, stack: ExitStack, folder: Path, client: Path, in_memory: bool = False) -> None:
-        self.stack = stack
-        self.folder = folder
-        self.client = client
-        self.in_memory = in_memory
-        self.host = Network(stack, 1).hosts[0]
-        self.addresses = [f"127.0.0.1:{7100 + index}" for index in range(6)]
-        self.agents: dict[int, Process] = {}
+class Fleet(LoopbackCluster):
+    """Agents with discovery. Each has its own program, and lists a part of the addresses."""
 
     def spawn(self, index: int, program: Path, listed: slice, *more_flags: str) -> Process:
-        name = f"agent-{index}"
-        flags = ["--name", name, "--listen", self.addresses[index]]
-        flags += [] if self.in_memory else ["--data-dir", str(self.folder / name)]
-        flags += ["--discover", ",".join(self.addresses[listed]), "--expect", "3"]
+        flags = ["--discover", ",".join(self.addresses[listed]), "--expect", "3"]
         flags += ["--cluster-name", "mixed", "--ttl-max", TTL_MAX, *more_flags]
-        self.agents[index] = Process(self.stack, self.folder / name, program, "agent", *flags, host=self.host)
-        return self.agents[index]
+        return self.spawn_agent(index, *flags, program=program)
 
     def start(self, programs: dict[int, Path], listed: slice, *flags: str) -> set[str]:
         """Returns the clusters in which these agents have become ready."""
-        for index, program in programs.items():
-            self.spawn(index, program, listed, *flags)
-        lines = [self.agents[index].wait_for_output("\n") for index in programs]
-        return {line.split("cluster=")[1].split()[0] for line in lines}
-
-    def output(self, index: int, command: str, *args: str) -> str:
-        words = [str(self.client), command, "--connect", self.addresses[index], *args]
-        done = self.host.call(lambda: subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_SECONDS))
-        return done.stdout
+        agents = [self.spawn(index, program, listed, *flags) for index, program in programs.items()]
+        return {agent.ready()["cluster"] for agent in agents}
 
     def clusters(self, index: int) -> list[str | None]:
         """The cluster of each member that this agent knows."""
-        return [json.loads(line).get("cluster") for line in self.output(index, "status", "--json").splitlines()]
+        return [status.get("cluster") for status in self.statuses("--connect", self.addresses[index])]
 
     def token(self, index: int) -> int:
-        return int(self.output(index, "run", "job", "--ttl", TTL_MAX, "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"))
+        return int(self.output("run", "job", "--connect", self.addresses[index], "--ttl", TTL_MAX, *PRINT_TOKEN))
 
     def format_version(self) -> int:
         """The newest format that a member uses, by the agents that answer."""
-        statuses = map(json.loads, self.output(0, "status", "--json").splitlines())
+        statuses = self.statuses("--connect", self.addresses[0])
         return max((status.get("format_version", 0) for status in statuses), default=0)
 
     def restart(self, programs: dict[int, Path], *flags: str) -> None:
@@ -71,20 +47,18 @@ class Fleet:
 
     def wait_until_ready(self, index: int) -> None:
         addresses = ",".join({*self.addresses[FIRST_THREE], self.addresses[index]})
-        words = [self.client, "status", "--wait", f"{TIMEOUT_SECONDS}s", "--connect", addresses]
-        done = self.host.call(lambda: subprocess.run(words, capture_output=True, text=True))
-        assert done.returncode == 0, done.stdout + done.stderr
+        self.output("status", "--wait", f"{TIMEOUT_SECONDS}s", "--connect", addresses)
 
     def hold(self, program: Path) -> Process:
         """A client that holds a lease until the end, and exits if it loses it."""
         words = ["run", "orders", "--connect", ",".join(self.addresses[FIRST_THREE]), "--ttl", TTL_MAX]
-        holder = Process(self.stack, self.folder / "holder", program, *words, *HOLD, host=self.host)
+        holder = self.client("holder", *words, *HOLD, program=program)
         holder.wait_for_output("\n")
         return holder
 
     def check_lease(self, holder: Process) -> None:
         holder.assert_running()
-        lease = json.loads(self.output(0, "holder", "orders", "--json"))
+        (lease,) = self.query("holder", "orders", "--connect", self.addresses[0])
         assert lease["token"] == holder.stdout.read_text().strip()
 
 
@@ -93,8 +67,7 @@ def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:
     first = {0: old, 1: new, 2: old}
     (older,) = fleet.start(first, slice(0, 3))
     tokens = [fleet.token(0)]
-    for index in first:
-        fleet.agents[index].kill()
+    fleet.kill_agents()
     assert fleet.start(first, slice(0, 3)) == {older}
     tokens.append(fleet.token(1))
 

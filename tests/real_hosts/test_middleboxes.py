@@ -7,8 +7,9 @@ import time
 from contextlib import suppress
 
 import pytest
-from cluster import AGENTS, HOLD, OUTSIDE, PORT, TTL_SECONDS, Cluster
+from cluster import AGENTS, OUTSIDE, PORT, TTL_SECONDS, Cluster
 from network import CUT, Link
+from processes import HOLD
 from progress import token_of
 
 

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 import sys
 import sysconfig
 import textwrap
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
 import leasehold
 import pytest
+from loopback_cluster import LoopbackCluster
+from loopback_cluster import free_addresses as free_addresses
+from processes import Process
 
 AGENT = Path(__file__).with_name("agent.py")
 LONG = 600
@@ -26,7 +28,6 @@ QUIET = "import logging; logging.getLogger('leasehold').addHandler(logging.NullH
 """The first line of a program whose warnings don't count as errors."""
 
 _T = TypeVar("_T")
-_reserved_ports: list[socket.socket] = []
 
 
 def command_line() -> str:
@@ -36,27 +37,12 @@ def command_line() -> str:
     return str(program)
 
 
-def free_addresses(count: int) -> list[str]:
-    """Addresses that nothing listens on. They stay bound, so that the system gives their ports to no other test."""
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        each.bind(("127.0.0.1", 0))
-    _reserved_ports.extend(sockets)
-    return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-
-
 def pytest_configure() -> None:
     """No test uses the settings of the developer's own clusters."""
     for variable in [variable for variable in os.environ if variable.startswith("LEASEHOLD_")]:
         del os.environ[variable]
     # Otherwise each of the many programs would compile all of its imports again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-
-
-def pytest_unconfigure() -> None:
-    for each in _reserved_ports:
-        each.close()
 
 
 def connect(addresses: str | list[str], **options: Any) -> leasehold.Client:
@@ -137,29 +123,23 @@ class Program:
         self.process.communicate()
 
 
-class Agents:
-    """A cluster whose agents are Python processes."""
+class Agents(LoopbackCluster):
+    """A running cluster whose founders are Python processes."""
 
-    def __init__(self, folder: Path, count: int) -> None:
-        self.addresses = free_addresses(count)
-        self._folder = folder
-        self.programs = [self._program(number) for number in range(count)]
-        for program in self.programs:
-            assert program.line() == "ready"
+    def __init__(self, stack: ExitStack, folder: Path, size: int) -> None:
+        super().__init__(stack, folder, Path(command_line()), size)
+        for index in range(size):
+            self.spawn_in_python(index)
+        self.wait_for_agents()
 
-    def _program(self, number: int) -> Program:
-        name = f"agent-{number}"
-        return Program(
-            str(AGENT), name, self.addresses[number], ",".join(self.addresses), str(self._folder / name)
-        )
+    def spawn_in_python(self, index: int) -> Process:
+        name = self.names[index]
+        settings = [name, self.addresses[index], self.all_addresses, str(self.data_dir(index))]
+        self.agents[index] = Process(self.stack, self.folder / name, sys.executable, AGENT, *settings)
+        return self.agents[index]
 
-    def restart(self, number: int) -> None:
-        self.programs[number] = self._program(number)
-        assert self.programs[number].line() == "ready"
-
-    def stop(self) -> None:
-        for program in self.programs:
-            program.kill()
+    def restart(self, index: int) -> None:
+        self.spawn_in_python(index).ready()
 
 
 def wait_for_waiters(client: leasehold.Client, name: str, count: int) -> bool:
@@ -169,17 +149,15 @@ def wait_for_waiters(client: leasehold.Client, name: str, count: int) -> bool:
 @pytest.fixture(scope="session")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
     """One agent, for all tests that kill none. More would only cost time."""
-    cluster = Agents(tmp_path_factory.mktemp("agents"), 1)
-    yield cluster
-    cluster.stop()
+    with ExitStack() as stack:
+        yield Agents(stack, tmp_path_factory.mktemp("agents"), 1)
 
 
 @pytest.fixture
 def mortal_agents(tmp_path: Path) -> Iterator[Agents]:
     """Three agents, for one test."""
-    cluster = Agents(tmp_path, 3)
-    yield cluster
-    cluster.stop()
+    with ExitStack() as stack:
+        yield Agents(stack, tmp_path, 3)
 
 
 @pytest.fixture

@@ -82,7 +82,7 @@ def test_lease_ends_without_the_cluster(mortal_agents: Agents, name: str) -> Non
     client = connect(mortal_agents.addresses)
     lease = client.lock(name, ttl=1.5).acquire()
     assert isinstance(lease, Lease)
-    mortal_agents.stop()
+    mortal_agents.kill_agents()
     assert lease.lost.wait(timeout=PATIENCE)
     assert "no renewal was answered" in str(lease.lost.reason)
 
@@ -91,20 +91,20 @@ def test_release_without_an_answer_has_an_unknown_effect(mortal_agents: Agents, 
     with connect(mortal_agents.addresses) as client:
         lease = client.lock(name, ttl=LONG).acquire()
         assert isinstance(lease, Lease)
-        for program in mortal_agents.programs:
-            os.kill(program.pid, signal.SIGSTOP)
-            os.waitpid(program.pid, os.WUNTRACED)
+        for agent in mortal_agents.agents.values():
+            os.kill(agent.process.pid, signal.SIGSTOP)
+            os.waitpid(agent.process.pid, os.WUNTRACED)
         with pytest.raises(leasehold.UnknownEffect, match="the name is free within"):
             lease.release()
         assert not lease.owned()
-        for program in mortal_agents.programs:
-            os.kill(program.pid, signal.SIGCONT)
+        for agent in mortal_agents.agents.values():
+            os.kill(agent.process.pid, signal.SIGCONT)
 
 
 def test_lease_survives_the_death_of_an_agent(mortal_agents: Agents, name: str) -> None:
     with connect(mortal_agents.addresses) as client, client.lock(name, ttl=LONG) as lease:
         for number in range(3):
-            mortal_agents.programs[number].kill()
+            mortal_agents.agents[number].kill()
             mortal_agents.restart(number)
             lease.check()
         lease.extend()

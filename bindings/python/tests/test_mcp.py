@@ -238,7 +238,7 @@ def test_ten_clients_never_claim_a_file_twice_while_agents_are_killed(
         nonlocal kills
         for number in [0, 1, 2, 0]:
             await asyncio.sleep(1)
-            mortal_agents.programs[number].kill()
+            mortal_agents.agents[number].kill()
             kills += 1
             await asyncio.sleep(1)
             await asyncio.to_thread(mortal_agents.restart, number)

@@ -4,31 +4,20 @@ from __future__ import annotations
 
 import json
 import re
-import secrets
 import shutil
-import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
-from http.client import HTTPConnection
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from conftest import LONG, PATIENCE, command_line, free_addresses
+from conftest import PATIENCE, command_line, free_addresses
+from http_agent import HttpAgent
+from loopback_cluster import NO_BOOTSTRAP_WAIT, LoopbackCluster
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium")
 TIMEOUT_MS = PATIENCE * 1_000
-
-
-@contextmanager
-def program(*args: str) -> Iterator[subprocess.Popen[str]]:
-    with subprocess.Popen([command_line(), *args], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 @pytest.fixture
@@ -47,45 +36,10 @@ def page() -> Iterator[Page]:
     assert not errors
 
 
-@dataclass
-class HttpAgent:
-    address: str
-    token: str
-
-    @property
-    def url(self) -> str:
-        return f"http://{self.address}/"
-
-    def post(self, path: str, status: int, **body: object) -> None:
-        connection = HTTPConnection(self.address, timeout=PATIENCE)
-        connection.request("POST", path, json.dumps(body), {"Authorization": f"Bearer {self.token}"})
-        answer = connection.getresponse()
-        assert answer.status == status, answer.read()
-        connection.close()
-
-    def acquire(self, agent: str, status: int = 200, **options: object) -> str:
-        """Returns the lease id."""
-        lease_id = secrets.token_hex(16)
-        self.post("/v1/acquire", status, agent=agent, lease_id=lease_id, ttl_ms=LONG * 1_000, **options)
-        return lease_id
-
-    def queue(self, agent: str, **options: object) -> str:
-        return self.acquire(agent, 202, wait_ms=1, **options)
-
-    def release(self, lease_id: str, exit_code: int = 0) -> None:
-        self.post("/v1/release", 204, lease_id=lease_id, exit_code=exit_code)
-
-
 @pytest.fixture
 def agent(tmp_path: Path) -> Iterator[HttpAgent]:
-    (address, http), token = free_addresses(2), secrets.token_hex(16)
-    (tmp_path / "token").write_text(token)
-    with program(
-        "agent", "--name", "agent-0", "--listen", address, "--founder", address, "--data-dir", f"{tmp_path}/data",
-        "--memory-ttl-max", "1ms", "--http", http, "--http-token-file", f"{tmp_path}/token",
-    ) as process:  # fmt: skip
-        assert process.stdout and process.stdout.readline().startswith("ready ")
-        yield HttpAgent(http, token)
+    with ExitStack() as stack:
+        yield HttpAgent(stack, tmp_path, Path(command_line()))
 
 
 def column(page: Page, table: str, label: str) -> Locator:
@@ -99,24 +53,18 @@ def brightness(page: Page, css_property: str) -> float:
 
 
 def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_path: Path) -> None:
-    addresses, pages = free_addresses(3), free_addresses(3)
-    founders = ",".join(addresses)
+    pages = free_addresses(3)
     with ExitStack() as stack:
-        agents = [
-            stack.enter_context(
-                program("agent", "--name", f"agent-{i}", "--listen", addresses[i], "--http", pages[i],
-                        "--founder", founders, "--data-dir", f"{tmp_path}/{i}", "--memory-ttl-max", "1s",
-                        "--ttl", "50s")
-            )
-            for i in range(3)
-        ]  # fmt: skip
-        for agent in agents:
-            assert agent.stdout and agent.stdout.readline().startswith("ready ")
-        run = ("run", "orders", "--connect", founders, "--as")
-        holder = stack.enter_context(program(*run, "ada", "--", "sh", "-c", "echo held; sleep 300"))
-        assert holder.stdout and holder.stdout.readline() == "held\n"
-        stack.enter_context(program(*run, "bob", "--", "sleep", "300"))
-        refused = subprocess.run([command_line(), *run, "eve", "--no-wait", "--", "true"], capture_output=True)
+        cluster = LoopbackCluster(stack, tmp_path, Path(command_line()), 3)
+        for index, address in enumerate(pages):
+            cluster.spawn_founder(index, "--http", address, "--ttl", "50s")
+        cluster.wait_for_agents()
+
+        run = ("run", "orders", "--as")
+        holder = cluster.client("ada", *run, "ada", "--", "sh", "-c", "echo held; sleep 300")
+        assert holder.wait_for_output("\n") == "held\n"
+        cluster.client("bob", *run, "bob", "--", "sleep", "300")
+        refused = cluster.run(*run, "eve", "--no-wait", "--", "true")
         assert refused.returncode == 75, refused
 
         # Only the agent that refused the request knows about it, and each page shows it.
@@ -145,7 +93,7 @@ def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_pat
         page.keyboard.type("x")
         expect(page.get_by_text("No lease with such a name is held.")).to_be_visible()
 
-        agents[2].kill()
+        cluster.agents[2].kill()
         expect(page.get_by_text("check that the agent runs")).to_be_visible()
         expect(page.get_by_role("alert")).to_contain_text("The leader doesn't hear agent-2")
         page.set_viewport_size({"width": 360, "height": 640})
@@ -153,33 +101,31 @@ def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_pat
 
 
 def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Page, tmp_path: Path) -> None:
-    *addresses, http = free_addresses(5)
+    (http,) = free_addresses(1)
     with ExitStack() as stack:
+        cluster = LoopbackCluster(stack, tmp_path, Path(command_line()), 4)
 
-        def start(index: int) -> subprocess.Popen[str]:
+        def start(index: int) -> None:
             flags = {0: ["--http", http], 3: ["--learner-only"]}.get(index, [])
-            return stack.enter_context(
-                program("agent", "--name", f"agent-{index}", "--listen", addresses[index], "--memory-ttl-max", "1ms",
-                        "--founder", ",".join(addresses[:3]), "--data-dir", f"{tmp_path}/{index}", *flags)
-            )  # fmt: skip
+            cluster.spawn_agent(index, "--founder", ",".join(cluster.addresses[:3]), *NO_BOOTSTRAP_WAIT, *flags)
 
-        agents = [start(index) for index in range(4)]
-        for agent in agents:
-            assert agent.stdout and agent.stdout.readline().startswith("ready ")
+        for index in range(4):
+            start(index)
+        cluster.wait_for_agents()
         page.goto(f"http://{http}/")
         tolerance = page.locator("#tolerance")
         expect(tolerance).to_have_text("The cluster grants, and survives 1 more failure.")
-        agents[1].kill()
+        cluster.agents[1].kill()
         expect(tolerance).to_have_text("The cluster grants, and survives 0 more failures instead of 1.")
-        agents[2].kill()
-        agents[3].kill()
+        cluster.agents[2].kill()
+        cluster.agents[3].kill()
         expect(tolerance).to_have_text("This agent hears no majority, and grants nothing.")
         needed = re.compile(r"1 of these voters must return: agent-[12], agent-[12]\.")
         expect(page.get_by_role("alert")).to_contain_text(needed)
         expect(column(page, "members", "Role")).to_have_text(["voter", "voter", "voter", "learner"])
 
         # An agent that starts without a majority knows them, too.
-        agents[0].kill()
+        cluster.agents[0].kill()
         expect(tolerance).to_be_empty()
         start(0)
         voters = re.compile(r"voters must run: agent-[012], agent-[012], agent-[012]; start them ")

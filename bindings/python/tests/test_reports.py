@@ -72,7 +72,7 @@ def test_members_are_those_that_run_until_a_dead_one_is_removed(mortal_agents: A
             with pytest.raises(leasehold.Rejected) as refused:
                 asyncio.run(client.aremove_member(spelling))
             assert "no member" not in str(refused.value)
-        mortal_agents.programs[2].kill()
+        mortal_agents.agents[2].kill()
 
         def is_removed() -> bool:
             # It is refused until the leader has noticed the death.

@@ -11,11 +11,19 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from network import Host
+from network import Namespace
 
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 120
+# Commands for `leasehold run`. The second one ends when its input is closed.
+PRINT_TOKEN = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]
+HOLD = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exec cat"]
+
+
+def clean_environment() -> dict[str, str]:
+    """No process gets the settings of the developer's own clusters."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("LEASEHOLD_")}
 
 
 def wait_for(what: str, find: Callable[[], T | None], seconds: float = TIMEOUT_SECONDS) -> T:
@@ -49,14 +57,13 @@ class Process:
         stack: ExitStack,
         files: Path,
         *command: str | Path,
-        host: Host | None = None,
+        host: Namespace | None = None,
         variables: Mapping[str, str] | None = None,
         pipe: int | None = None,
     ) -> None:
         """With a pipe, standard error goes there."""
         self.stdout, self.stderr = files.with_suffix(".out"), files.with_suffix(".log")
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("LEASEHOLD_")}
-        environment |= variables or {}
+        environment = {**clean_environment(), **(variables or {})}
         with self.stdout.open("w") as stdout, self.stderr.open("a") as stderr:
             streams = {"stdin": subprocess.PIPE, "stdout": stdout, "stderr": pipe or stderr}
             start = partial(subprocess.Popen, command, env=environment, **streams)
@@ -75,6 +82,22 @@ class Process:
 
         wait_for(f"{text!r} from {self.stdout.stem}", is_printed, seconds)
         return self.stdout.read_text()
+
+    def wait_for_log(self, *texts: str) -> None:
+        """Waits for one line with all of the texts."""
+
+        def has_line() -> bool:
+            self.assert_running()
+            return any(all(text in line for text in texts) for line in self.stderr.read_text().splitlines())
+
+        wait_for(f"{texts} in {self.stderr}", has_line)
+
+    def ready(self) -> dict[str, str]:
+        """Waits for an agent's first line, and returns its fields."""
+        line = self.wait_for_output("\n").splitlines()[0]
+        word, *fields = line.split()
+        assert word == "ready", line
+        return dict(field.split("=", 1) for field in fields)
 
     def kill(self) -> None:
         self.process.kill()

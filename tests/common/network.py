@@ -46,29 +46,45 @@ class Link:
 HEALTHY, CUT = Link(), Link(loss=1)
 
 
-class Host:
-    """A network namespace. One thread lives in it, and creates its processes and sockets."""
+class Namespace:
+    """A network namespace with only loopback. One thread lives in it, and creates its processes and sockets."""
 
     def __init__(self, stack: ExitStack, index: int) -> None:
         self.address = f"10.78.0.{index + 1}"
+        """For the device that connects it to others."""
         self.thread = stack.enter_context(ThreadPoolExecutor(1))
-        self.device = self.call(self.enter_namespace)
-        stack.callback(os.close, self.device)
+        self.call(self.enter)
+        self.ip("link set lo up")
 
-    def enter_namespace(self) -> int:
+    @staticmethod
+    def enter() -> None:
         if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), "can't create a network namespace; run this as root")
-        device = os.open("/dev/net/tun", os.O_RDWR)
-        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"tun0", IFF_TUN | IFF_NO_PI))
-        commands = f"link set lo up\naddress add {self.address}/24 dev tun0\nlink set tun0 up\n"
-        subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
-        return device
 
     def call(self, function: Callable[[], T]) -> T:
         return self.thread.submit(function).result()
 
+    def ip(self, *commands: str) -> None:
+        self.call(lambda: subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True))
+
     def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
         return self.call(lambda: socket.socket(type=kind))
+
+
+class Host(Namespace):
+    """A namespace with a TUN device."""
+
+    def __init__(self, stack: ExitStack, index: int) -> None:
+        super().__init__(stack, index)
+        self.device = self.call(self.open_device)
+        stack.callback(os.close, self.device)
+        self.ip(f"address add {self.address}/24 dev tun0", "link set tun0 up")
+
+    @staticmethod
+    def open_device() -> int:
+        device = os.open("/dev/net/tun", os.O_RDWR)
+        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"tun0", IFF_TUN | IFF_NO_PI))
+        return device
 
 
 class Network:

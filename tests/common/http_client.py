@@ -1,4 +1,4 @@
-"""JSON over HTTP, to a server on the loopback interface of a host."""
+"""JSON over HTTP, to a server on the loopback interface of a namespace or of this machine."""
 
 import http.client
 import json
@@ -6,7 +6,7 @@ import socket
 import threading
 from typing import Any
 
-from network import Host
+from network import Namespace
 
 ANSWER_SECONDS = 60
 
@@ -14,10 +14,15 @@ ANSWER_SECONDS = 60
 class HttpClient:
     """Each thread keeps one connection."""
 
-    def __init__(self, host: Host, port: int, token: str | None = None) -> None:
+    def __init__(self, host: Namespace | None, port: int, token: str | None = None) -> None:
         self.host, self.port = host, port
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.own = threading.local()
+        self.connections: list[http.client.HTTPConnection] = []
+
+    def close(self) -> None:
+        for connection in self.connections:
+            connection.close()
 
     def request(self, path: str, body: object = None) -> tuple[int, Any]:
         """The status and the answer. The status is 0 if there was none. With a body, it is a POST."""
@@ -35,9 +40,10 @@ class HttpClient:
     def send(self, path: str, body: object) -> tuple[int, Any]:
         if not hasattr(self.own, "connection"):
             connection = self.own.connection = http.client.HTTPConnection("127.0.0.1", self.port)
+            self.connections.append(connection)
             # It would connect outside of the host.
             connection.auto_open = 0
-            connection.sock = self.host.socket()
+            connection.sock = self.host.socket() if self.host else socket.socket()
             connection.sock.settimeout(ANSWER_SECONDS)
             connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.sock.connect(("127.0.0.1", self.port))

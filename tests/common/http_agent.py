@@ -1,0 +1,44 @@
+"""A cluster of one agent on loopback, with leases over HTTP."""
+
+import secrets
+import uuid
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from http_client import HttpClient
+from loopback_cluster import LoopbackCluster, free_addresses
+
+# Longer than any test.
+TTL_MS = 600_000
+
+
+class HttpAgent:
+    """It is ready at once. The end of the `ExitStack` kills it."""
+
+    def __init__(self, stack: ExitStack, folder: Path, program: Path, name: str = "agent-0") -> None:
+        (self.address,) = free_addresses(1)
+        self.url = f"http://{self.address}"
+        self.token = secrets.token_hex(16)
+        port = int(self.address.rpartition(":")[2])
+        self.http = stack.enter_context(closing(HttpClient(None, port, self.token)))
+
+        (folder / "token").write_text(self.token)
+        self.cluster = LoopbackCluster(stack, folder, program, 1)
+        self.cluster.names = [name]
+        self.cluster.start_founders("--http", self.address, "--http-token-file", str(folder / "token"))
+
+    def post(self, path: str, status: int, **body: object) -> None:
+        found, answer = self.http.request(path, body)
+        assert found == status, f"{found}: {answer}"
+
+    def acquire(self, agent: str, status: int = 200, **options: object) -> str:
+        """Returns the lease id."""
+        lease_id = str(uuid.uuid4())
+        self.post("/v1/acquire", status, agent=agent, lease_id=lease_id, ttl_ms=TTL_MS, **options)
+        return lease_id
+
+    def queue(self, agent: str, **options: object) -> str:
+        return self.acquire(agent, 202, wait_ms=1, **options)
+
+    def release(self, lease_id: str, exit_code: int = 0) -> None:
+        self.post("/v1/release", 204, lease_id=lease_id, exit_code=exit_code)

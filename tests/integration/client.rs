@@ -4,76 +4,24 @@ use std::{sync::Arc, time::Duration};
 
 use leasehold::{
     AcquireError, Agent, AgentName, ChangeKind, Client, ConnectError, InProcessNetwork, LossReason,
-    ManualClock, Moment, Released, RenewError, RevokeError, Timing, TransferError, TransferTo,
+    ManualClock, Moment, Released, RenewError, RevokeError, TransferError, TransferTo,
 };
 
-use crate::cluster::fixture::{ask_until, first_cluster_timing, simulate_time};
+use crate::cluster::fixture::{Cluster, first_cluster_timing, simulate_time};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TTL: Duration = Duration::from_millis(900);
 /// In real time, the machine may stall.
 const TCP_TTL: Duration = Duration::from_secs(4);
-const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
-/// Three agents: inside this process and in memory, or over TCP on free ports and with data directories.
-struct Cluster {
-    network: Option<InProcessNetwork>,
-    addresses: Vec<String>,
-    agents: Vec<Agent>,
-    _dir: tempfile::TempDir,
+async fn start_in_process() -> Cluster {
+    let mut cluster = Cluster::new_in_process(3).with_ttl(TTL);
+    cluster.timing.memory_ttl_max = Duration::ZERO;
+    cluster.start_with(|_, builder| builder.start_within(TIMEOUT)).await
 }
 
-impl Cluster {
-    async fn in_process() -> Self {
-        Self::start(Some(InProcessNetwork::new(1)), ADDRESSES.map(str::to_owned).to_vec()).await
-    }
-
-    async fn over_tcp() -> Self {
-        Self::start(None, crate::cluster::fixture::free_addresses(3)).await
-    }
-
-    async fn start(network: Option<InProcessNetwork>, addresses: Vec<String>) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let timing = match network {
-            Some(_) => Timing { ttl: TTL, memory_ttl_max: Duration::ZERO, ..Timing::fast_lan() },
-            None => Timing { ttl: TCP_TTL, ..first_cluster_timing() },
-        };
-        let starts = addresses.iter().enumerate().map(|(at, address)| {
-            let builder = Agent::builder(format!("agent-{at}"))
-                .listen(address)
-                .founders(addresses.clone())
-                .timing(timing)
-                .start_within(TIMEOUT);
-            match &network {
-                Some(network) => builder.network(network),
-                None => builder.data_dir(dir.path().join(at.to_string())),
-            }
-            .start()
-        });
-        let agents = futures_util::future::try_join_all(starts).await.unwrap();
-        Self { network, addresses, agents, _dir: dir }
-    }
-
-    async fn client(&self, name: &str) -> Client {
-        let builder = Client::builder(name).agents(self.addresses.clone()).connect_within(TIMEOUT);
-        match &self.network {
-            Some(network) => builder.network(network),
-            None => builder,
-        }
-        .connect()
-        .await
-        .unwrap()
-    }
-
-    /// Waits until one waiter is in the queue of this name.
-    async fn wait_for_waiter(&self, name: &str) {
-        let holder = async || self.agents[2].holder(name).await.unwrap();
-        ask_until("a waiter", async || holder().await.is_some_and(|holder| holder.waiters == 1)).await;
-    }
-
-    async fn stop(self) {
-        futures_util::future::join_all(self.agents.iter().map(Agent::shutdown)).await;
-    }
+async fn start_over_tcp() -> Cluster {
+    Cluster::new_durable(3).with_ttl(TCP_TTL).start_with(|_, builder| builder.start_within(TIMEOUT)).await
 }
 
 #[tokio::test]
@@ -105,10 +53,10 @@ async fn refusal_of_a_full_agent_is_reported_although_the_last_address_is_dead()
 async fn lost_lease_can_be_released_before_the_cluster_lets_it_expire() {
     const LONG: Duration = Duration::from_secs(3_600);
     simulate_time();
-    let cluster = Cluster::in_process().await;
+    let cluster = start_in_process().await;
     let clock = Arc::new(ManualClock::at(Moment::ZERO));
-    let builder = Client::builder("sleeper").agents(ADDRESSES).connect_within(TIMEOUT).clock(clock.clone());
-    let client = builder.network(cluster.network.as_ref().unwrap()).connect().await.unwrap();
+    let builder = cluster.client("sleeper").connect_within(TIMEOUT).clock(clock.clone());
+    let client = builder.connect().await.unwrap();
     let lease = client.lease("a").ttl(LONG).acquire().await.unwrap();
     clock.advance(LONG);
     assert!(matches!(lease.check().unwrap_err().reason, LossReason::RenewalTimeout { .. }));
@@ -128,7 +76,7 @@ async fn lost_lease_can_be_released_before_the_cluster_lets_it_expire() {
 }
 
 async fn check_acquire_renew_and_release(cluster: Cluster) {
-    let (one, other) = (cluster.client("one").await, cluster.client("other").await);
+    let (one, other) = (cluster.connect("one").await, cluster.connect("other").await);
     let ttl = cluster.agents[0].timing().ttl;
     assert_eq!(one.timing().ttl, ttl, "a client has the cluster's timing");
 
@@ -151,7 +99,7 @@ async fn check_acquire_renew_and_release(cluster: Cluster) {
         let other = other.clone();
         async move { other.lease("x").ttl(Duration::from_secs(60)).wait_at_most(TIMEOUT).acquire().await }
     });
-    cluster.wait_for_waiter("x").await;
+    cluster.wait_for_waiters(2, "x", 1).await;
     let first = lease.token();
     drop(lease);
     let second = waiting.await.unwrap().unwrap();
@@ -171,11 +119,11 @@ async fn check_acquire_renew_and_release(cluster: Cluster) {
 #[tokio::test]
 async fn close_continues_when_its_future_is_dropped() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let client = cluster.client("c").await;
+    let cluster = start_in_process().await;
+    let client = cluster.connect("c").await;
     let lease = client.lease("x").ttl(Duration::from_secs(60)).acquire().await.unwrap();
     for address in &cluster.addresses {
-        cluster.network.as_ref().unwrap().isolate(address);
+        cluster.network().isolate(address);
     }
     let mut closing = Box::pin(client.close());
     assert!(futures_util::poll!(&mut closing).is_pending());
@@ -183,7 +131,7 @@ async fn close_continues_when_its_future_is_dropped() {
     assert_eq!(lease.lost().await.reason, LossReason::ClientClosed);
     tokio::time::timeout(TIMEOUT, client.close()).await.unwrap();
     for address in &cluster.addresses {
-        cluster.network.as_ref().unwrap().rejoin(address);
+        cluster.network().rejoin(address);
     }
     cluster.stop().await;
 }
@@ -195,8 +143,8 @@ fn client_can_be_closed_after_its_runtime_has_shut_down() {
         || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (first, second) = (runtime(), runtime());
     let (cluster, client) = first.block_on(async {
-        let cluster = Cluster::over_tcp().await;
-        let client = cluster.client("c").await;
+        let cluster = start_over_tcp().await;
+        let client = cluster.connect("c").await;
         (cluster, client)
     });
     first.shutdown_timeout(TIMEOUT);
@@ -210,8 +158,8 @@ fn client_can_be_closed_after_its_runtime_has_shut_down() {
 #[tokio::test]
 async fn revoked_lease_is_released_when_a_manual_renewal_is_rejected() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (one, other) = (cluster.client("one").await, cluster.client("other").await);
+    let cluster = start_in_process().await;
+    let (one, other) = (cluster.connect("one").await, cluster.connect("other").await);
     let request = one.lease("x").ttl(Duration::from_secs(60)).without_renewal();
     let lease = request.acquire().await.unwrap();
     other.revoke("x", "maintenance").await.unwrap();
@@ -236,12 +184,12 @@ async fn revoked_lease_is_released_when_a_manual_renewal_is_rejected() {
 #[tokio::test]
 async fn revoked_lease_with_manual_release_is_held_until_it_is_released() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (one, other) = (cluster.client("one").await, cluster.client("other").await);
+    let cluster = start_in_process().await;
+    let (one, other) = (cluster.connect("one").await, cluster.connect("other").await);
     let ttl = Duration::from_secs(60);
     let lease = one.lease("x").ttl(ttl).manual_release().acquire().await.unwrap();
     let next = tokio::spawn(other.lease("x").ttl(ttl).acquire());
-    cluster.wait_for_waiter("x").await;
+    cluster.wait_for_waiters(2, "x", 1).await;
     other.revoke("x", "maintenance").await.unwrap();
     lease.renew().await.unwrap_err();
     assert!(matches!(lease.lost().await.reason, LossReason::Revoked { .. }));
@@ -259,17 +207,17 @@ async fn revoked_lease_with_manual_release_is_held_until_it_is_released() {
 #[tokio::test]
 async fn client_acquires_renews_and_releases_in_process() {
     simulate_time();
-    check_acquire_renew_and_release(Cluster::in_process().await).await;
+    check_acquire_renew_and_release(start_in_process().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_acquires_renews_and_releases_over_tcp() {
-    check_acquire_renew_and_release(Cluster::over_tcp().await).await;
+    check_acquire_renew_and_release(start_over_tcp().await).await;
 }
 
 /// Makes the client's agent unavailable. The client must keep its lease and connect to another agent.
 async fn check_failover(cluster: Cluster, disable: impl AsyncFnOnce(&Cluster, &Agent, &str)) {
-    let client = cluster.client("c").await;
+    let client = cluster.connect("c").await;
     let ttl = client.timing().ttl.max(Duration::from_secs(2));
     let lease = client.lease("x").ttl(ttl).acquire().await.unwrap();
     let connected_to = client.status().await.unwrap().address;
@@ -286,21 +234,21 @@ async fn check_failover(cluster: Cluster, disable: impl AsyncFnOnce(&Cluster, &A
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_keeps_its_lease_when_its_agent_shuts_down_over_tcp() {
-    check_failover(Cluster::over_tcp().await, async |_, agent, _| agent.shutdown().await).await;
+    check_failover(start_over_tcp().await, async |_, agent, _| agent.shutdown().await).await;
 }
 
 #[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_shuts_down_in_process() {
     simulate_time();
-    check_failover(Cluster::in_process().await, async |_, agent, _| agent.shutdown().await).await;
+    check_failover(start_in_process().await, async |_, agent, _| agent.shutdown().await).await;
 }
 
 /// The connection stays open, but no response arrives.
 #[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_is_isolated() {
     simulate_time();
-    check_failover(Cluster::in_process().await, async |cluster, _, address| {
-        cluster.network.as_ref().unwrap().isolate(address);
+    check_failover(start_in_process().await, async |cluster, _, address| {
+        cluster.network().isolate(address);
     })
     .await;
 }
@@ -309,9 +257,9 @@ async fn client_keeps_its_lease_when_its_agent_is_isolated() {
 #[tokio::test]
 async fn client_keeps_its_lease_when_its_agent_loses_the_quorum() {
     simulate_time();
-    check_failover(Cluster::in_process().await, async |cluster, _, address| {
+    check_failover(start_in_process().await, async |cluster, _, address| {
         for other in cluster.addresses.iter().filter(|other| *other != address) {
-            cluster.network.as_ref().unwrap().cut_both(address, other);
+            cluster.network().cut_both(address, other);
         }
     })
     .await;
@@ -320,16 +268,16 @@ async fn client_keeps_its_lease_when_its_agent_loses_the_quorum() {
 #[tokio::test]
 async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
+    let cluster = start_in_process().await;
     let lease = cluster.agents[2].lease("x").acquire().await.unwrap();
-    let client = cluster.client("c").await;
+    let client = cluster.connect("c").await;
     let waiting = tokio::spawn({
         let client = client.clone();
         async move { client.lease("x").ttl(Duration::from_secs(3)).wait_at_most(TIMEOUT).acquire().await }
     });
-    cluster.wait_for_waiter("x").await;
-    assert_eq!(client.status().await.unwrap().address, "a:1");
-    cluster.network.as_ref().unwrap().isolate("a:1");
+    cluster.wait_for_waiters(2, "x", 1).await;
+    assert_eq!(client.status().await.unwrap().address, cluster.addresses[0]);
+    cluster.isolate(0);
     // The client renews its place in the queue for longer than the ttl.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let first = lease.token();
@@ -338,7 +286,7 @@ async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
     let second = waiting.await.unwrap().unwrap();
     assert!(second.token() > first);
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    cluster.network.as_ref().unwrap().heal_all();
+    cluster.network().heal_all();
     client.close().await;
     cluster.stop().await;
 }
@@ -346,8 +294,8 @@ async fn waiting_client_is_granted_the_lease_although_its_agent_was_isolated() {
 #[tokio::test]
 async fn isolated_client_loses_its_lease_before_the_next_grant() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (one, other) = (cluster.client("one").await, cluster.client("other").await);
+    let cluster = start_in_process().await;
+    let (one, other) = (cluster.connect("one").await, cluster.connect("other").await);
     let lease = one.lease("x").ttl(Duration::from_secs(2)).acquire().await.unwrap();
     let waiting = async {
         let second = other.lease("x").wait_at_most(TIMEOUT).acquire().await.unwrap();
@@ -355,8 +303,8 @@ async fn isolated_client_loses_its_lease_before_the_next_grant() {
         second
     };
     let isolation = async {
-        cluster.wait_for_waiter("x").await;
-        cluster.network.as_ref().unwrap().isolate("one");
+        cluster.wait_for_waiters(2, "x", 1).await;
+        cluster.network().isolate("one");
         lease.lost().await
     };
     let (second, lost) = tokio::join!(waiting, isolation);
@@ -389,18 +337,17 @@ async fn connect_error_names_the_addresses_and_every_invalid_setting() {
 #[tokio::test]
 async fn clients_follow_their_agents_to_a_new_cluster() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (one, other) = (cluster.client("one").await, cluster.client("other").await);
+    let mut cluster = start_in_process().await;
+    let (one, other) = (cluster.connect("one").await, cluster.connect("other").await);
     let held = one.lease("x").ttl(Duration::from_secs(300)).acquire().await.unwrap();
     let mut watch = other.watch("x").await.unwrap();
     let waiting = tokio::spawn({
         let other = other.clone();
         async move { other.acquire("x").await.unwrap() }
     });
-    cluster.wait_for_waiter("x").await;
-    let (network, addresses) = (cluster.network.clone(), cluster.addresses.clone());
-    cluster.stop().await;
-    let cluster = Cluster::start(network, addresses).await;
+    cluster.wait_for_waiters(2, "x", 1).await;
+    cluster.stop_all().await;
+    cluster.start_all().await;
 
     let lease = tokio::time::timeout(TIMEOUT, waiting).await.expect("the waiter hangs").unwrap();
     assert!(lease.token() > held.token());
@@ -418,16 +365,16 @@ async fn clients_follow_their_agents_to_a_new_cluster() {
 #[tokio::test]
 async fn waiter_without_an_agent_learns_which_addresses_were_tried() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (holder, waiter) = (cluster.client("holder").await, cluster.client("waiter").await);
+    let cluster = start_in_process().await;
+    let (holder, waiter) = (cluster.connect("holder").await, cluster.connect("waiter").await);
     let _held = holder.acquire("x").await.unwrap();
     let waiting = tokio::spawn({
         let waiter = waiter.clone();
         async move { waiter.lease("x").ttl(TIMEOUT).wait_at_most(Duration::from_secs(2)).acquire().await }
     });
-    cluster.wait_for_waiter("x").await;
+    cluster.wait_for_waiters(2, "x", 1).await;
     for address in &cluster.addresses {
-        cluster.network.as_ref().unwrap().refuse("waiter", address);
+        cluster.network().refuse("waiter", address);
     }
     let error = waiting.await.unwrap().unwrap_err();
     assert!(matches!(error, AcquireError::Unknown { .. }), "{error}");
@@ -461,8 +408,8 @@ async fn client_never_switches_to_another_cluster() {
 #[tokio::test]
 async fn watch_reports_each_change_once_when_its_agent_shuts_down() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let (watcher, writer) = (cluster.client("watcher").await, cluster.client("writer").await);
+    let cluster = start_in_process().await;
+    let (watcher, writer) = (cluster.connect("watcher").await, cluster.connect("writer").await);
     let mut watch = watcher.watch_prefix("x/").await.unwrap();
     let watching = tokio::spawn(async move {
         let (mut tokens, mut last) = (Vec::new(), 0);
@@ -503,8 +450,8 @@ async fn watch_reports_each_change_once_when_its_agent_shuts_down() {
 #[tokio::test]
 async fn concurrent_renewals_get_their_own_results() {
     simulate_time();
-    let cluster = Cluster::in_process().await;
-    let client = cluster.client("worker").await;
+    let cluster = start_in_process().await;
+    let client = cluster.connect("worker").await;
     let acquires = ["a", "b", "c"].map(|name| client.lease(name).without_renewal().acquire());
     let leases = futures_util::future::try_join_all(acquires).await.unwrap();
     cluster.agents[0].revoke("a", "a test").await.unwrap();

@@ -10,65 +10,41 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::{join_all, try_join_all};
-use leasehold::{Agent, AgentBuilder, Client, ClientBuilder, Lease, Role, Secret, Ticket, Timing, Tls};
-use tempfile::TempDir;
+use futures_util::future::join_all;
+use leasehold::{AgentBuilder, Client, ClientBuilder, Lease, Role, Secret, Ticket, Tls};
 
-use crate::{cluster::fixture::free_addresses, tls::certificates::Authority};
+use crate::{
+    cluster::fixture::{Cluster, ask_until},
+    tls::certificates::Authority,
+};
 
 /// No certificate could have these as host names.
 const NAMES: [&str; 3] = ["Host/127.0.0.1:7101", "b ü%2F?#", "c"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-struct Cluster {
-    addresses: Vec<String>,
-    agents: Vec<Agent>,
-    dir: TempDir,
+async fn start_cluster(size: usize, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) -> Cluster {
+    Cluster::new_durable(size).named(&NAMES).with_ttl(TIMEOUT).start_with(configure).await
 }
 
-impl Cluster {
-    async fn start(size: usize, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) -> Self {
-        let mut cluster =
-            Self { addresses: free_addresses(size), agents: Vec::new(), dir: tempfile::tempdir().unwrap() };
-        let starts = (0..size).map(|index| configure(index, cluster.builder(index)).start());
-        cluster.agents = try_join_all(starts).await.unwrap();
-        cluster
+/// Restarts one agent after the other with new settings. After each, all of them must grant leases.
+async fn restart_each(cluster: &mut Cluster, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) {
+    for index in 0..cluster.agents.len() {
+        cluster.agents[index].shutdown().await;
+        cluster.agents[index] = configure(index, cluster.builder(index)).start().await.unwrap();
+        assert_all_grant(cluster).await;
     }
+}
 
-    fn builder(&self, index: usize) -> AgentBuilder {
-        let timing = Timing { ttl: TIMEOUT, memory_ttl_max: Duration::ZERO, ..Timing::default() };
-        let builder = Agent::builder(NAMES[index]).listen(&self.addresses[index]).founders(&self.addresses);
-        builder.data_dir(self.dir.path().join(index.to_string())).timing(timing).start_within(TIMEOUT)
+async fn assert_all_grant(cluster: &Cluster) {
+    for agent in &cluster.agents {
+        let lease = agent.lease("probe").wait_at_most(TIMEOUT).acquire().await.unwrap();
+        lease.release().await.unwrap();
     }
+}
 
-    /// Restarts one agent after the other with new settings. After each, all of them must grant leases.
-    async fn restart_each(&mut self, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) {
-        for index in 0..self.agents.len() {
-            self.agents[index].shutdown().await;
-            self.agents[index] = configure(index, self.builder(index)).start().await.unwrap();
-            self.assert_all_grant().await;
-        }
-    }
-
-    async fn assert_all_grant(&self) {
-        for agent in &self.agents {
-            let lease = agent.lease("probe").wait_at_most(TIMEOUT).acquire().await.unwrap();
-            lease.release().await.unwrap();
-        }
-    }
-
-    fn client(&self, name: &str) -> ClientBuilder {
-        Client::builder(name).agents(&self.addresses)
-    }
-
-    fn ticket(&self, secret: &Secret, name: &str, role: Role) -> Ticket {
-        secret.ticket(name, role, &self.addresses, HOUR).unwrap().reveal().parse().unwrap()
-    }
-
-    async fn stop(self) {
-        join_all(self.agents.iter().map(Agent::shutdown)).await;
-    }
+fn ticket_for(cluster: &Cluster, secret: &Secret, name: &str, role: Role) -> Ticket {
+    secret.ticket(name, role, &cluster.addresses, HOUR).unwrap().reveal().parse().unwrap()
 }
 
 async fn connect(builder: ClientBuilder) -> Client {
@@ -88,17 +64,9 @@ async fn assert_refused(builder: impl Fn() -> ClientBuilder, reason: &str) {
     }
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !condition().await {
-        assert!(began.elapsed() < TIMEOUT, "timeout: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// Asserts that the holder reaches the leader, which still has the lease.
 async fn assert_renewed(lease: &Lease) {
-    until("the lease is renewed", async || {
+    ask_until("the lease is renewed", async || {
         lease.check().unwrap();
         lease.renew().await.is_ok()
     })
@@ -121,10 +89,11 @@ fn private_part(text: &str) -> &str {
 async fn secret_admits_members_and_a_ticket_only_its_role() {
     let secret = Secret::generate();
     // Each agent derives the authority by itself.
-    let cluster = Cluster::start(3, |_, builder| builder.secret(secret.reveal().parse().unwrap())).await;
+    let cluster = start_cluster(3, |_, builder| builder.secret(secret.reveal().parse().unwrap())).await;
     let operator = connect(cluster.client(&"é".repeat(60)).secret(secret.clone())).await;
-    let worker = connect(Client::from_ticket(cluster.ticket(&secret, "jobs/Worker:1", Role::Client))).await;
-    let reader = connect(Client::from_ticket(cluster.ticket(&secret, "monitor", Role::Reader))).await;
+    let worker =
+        connect(Client::from_ticket(ticket_for(&cluster, &secret, "jobs/Worker:1", Role::Client))).await;
+    let reader = connect(Client::from_ticket(ticket_for(&cluster, &secret, "monitor", Role::Reader))).await;
 
     let lease = worker.acquire("x").await.unwrap();
     assert_eq!(reader.holder("x").await.unwrap().unwrap().agent.as_str(), "jobs/Worker:1");
@@ -144,9 +113,9 @@ async fn secret_admits_members_and_a_ticket_only_its_role() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn others_are_refused_with_the_reason() {
     let (secret, other) = (Secret::generate(), Secret::generate());
-    let cluster = Cluster::start(1, |_, builder| builder.secret(secret.clone())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(secret.clone())).await;
     assert_refused(|| cluster.client("c").secret(other.clone()), "different secrets").await;
-    let foreign = cluster.ticket(&other, "c", Role::Client);
+    let foreign = ticket_for(&cluster, &other, "c", Role::Client);
     assert_refused(|| Client::from_ticket(foreign.clone()), "different secrets").await;
     assert_refused(|| cluster.client("c"), "give this client the cluster's secret").await;
 
@@ -162,7 +131,7 @@ async fn others_are_refused_with_the_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ticket_ends_also_on_an_open_connection() {
     let secret = Secret::generate();
-    let cluster = Cluster::start(1, |_, builder| builder.secret(secret.clone())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(secret.clone())).await;
     // On a busy machine, a short ticket may end before it is used.
     let mut valid_for = Duration::from_secs(2);
     let (ticket, client) = loop {
@@ -173,8 +142,10 @@ async fn ticket_ends_also_on_an_open_connection() {
         }
         valid_for *= 2;
     };
-    until("the agent refuses the client", async || client.status_of(&cluster.addresses[0]).await.is_err())
-        .await;
+    ask_until("the agent refuses the client", async || {
+        client.status_of(&cluster.addresses[0]).await.is_err()
+    })
+    .await;
     assert_refused(|| Client::from_ticket(ticket.clone()), "the ticket is invalid: it has expired at").await;
     client.close().await;
     cluster.stop().await;
@@ -187,7 +158,7 @@ async fn stored_secret_and_ticket_stay_valid() {
     let ticket: Ticket = ticket.parse().unwrap();
     assert_eq!((ticket.name().as_str(), ticket.role()), ("backup", Role::Client));
     assert_eq!(ticket.addresses(), ["app:7100", "10.0.0.1:7100"]);
-    let cluster = Cluster::start(1, |_, builder| builder.secret(secret.parse().unwrap())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(secret.parse().unwrap())).await;
     let client = connect(Client::from_ticket(ticket).agents(&cluster.addresses)).await;
     client.acquire("x").await.unwrap().release().await.unwrap();
     client.close().await;
@@ -203,21 +174,21 @@ async fn lease_is_kept_while_the_secret_is_replaced() {
         write_secrets(&path, &[&old]);
         (Secret::from_file(&path).unwrap(), path)
     });
-    let cluster = Cluster::start(3, |index, builder| builder.secret(files[index].0.clone())).await;
+    let cluster = start_cluster(3, |index, builder| builder.secret(files[index].0.clone())).await;
     let client = connect(cluster.client("worker").secret(files[3].0.clone())).await;
     let held = client.acquire("x").await.unwrap();
-    let old_ticket = cluster.ticket(&files[0].0, "old", Role::Client);
+    let old_ticket = ticket_for(&cluster, &files[0].0, "old", Role::Client);
     let replace_all = async |secrets: &[&Secret]| {
         for (secret, path) in &files {
             write_secrets(path, secrets);
             secret.reload().unwrap();
-            cluster.assert_all_grant().await;
+            assert_all_grant(&cluster).await;
             assert_renewed(&held).await;
         }
     };
 
     replace_all(&[&new, &old]).await;
-    let new_ticket = cluster.ticket(&files[0].0, "new", Role::Client);
+    let new_ticket = ticket_for(&cluster, &files[0].0, "new", Role::Client);
     let with_old = connect(Client::from_ticket(old_ticket.clone())).await;
     let with_new = connect(Client::from_ticket(new_ticket)).await;
     connect(cluster.client("late").secret(old.clone())).await.close().await;
@@ -226,8 +197,10 @@ async fn lease_is_kept_while_the_secret_is_replaced() {
     replace_all(&[&new]).await;
     assert_refused(|| Client::from_ticket(old_ticket.clone()), "different secrets").await;
     assert_refused(|| cluster.client("late").secret(old.clone()), "different secrets").await;
-    until("the old connection is closed", async || with_old.status_of(&cluster.addresses[0]).await.is_err())
-        .await;
+    ask_until("the old connection is closed", async || {
+        with_old.status_of(&cluster.addresses[0]).await.is_err()
+    })
+    .await;
     assert_renewed(&held).await;
     assert_eq!(with_new.holder("x").await.unwrap().unwrap().token, held.token());
     join_all([&client, &with_old, &with_new].map(Client::close)).await;
@@ -243,20 +216,21 @@ async fn cluster_moves_from_certificates_to_a_secret_while_it_runs() {
         Tls::from_pem(authority.pem.clone(), issued.cert, issued.key)
     };
     let member = |index: usize, builder: AgentBuilder| builder.tls(tls(Role::Member, NAMES[index]));
-    let mut cluster = Cluster::start(3, member).await;
+    let mut cluster = start_cluster(3, member).await;
     let client = connect(cluster.client("both").tls(tls(Role::Client, "both")).secret(secret.clone())).await;
     let held = client.acquire("x").await.unwrap();
 
     // That flag has no effect with certificates.
-    cluster
-        .restart_each(|index, builder| member(index, builder).secret(secret.clone()).danger_plaintext())
-        .await;
+    restart_each(&mut cluster, |index, builder| {
+        member(index, builder).secret(secret.clone()).danger_plaintext()
+    })
+    .await;
     assert_renewed(&held).await;
     connect(cluster.client("old").tls(tls(Role::Client, "old"))).await.close().await;
-    connect(Client::from_ticket(cluster.ticket(&secret, "new", Role::Client))).await.close().await;
+    connect(Client::from_ticket(ticket_for(&cluster, &secret, "new", Role::Client))).await.close().await;
     assert_refused(|| cluster.client("plain"), "it speaks TLS, and this side does not").await;
 
-    cluster.restart_each(|_, builder| builder.secret(secret.clone())).await;
+    restart_each(&mut cluster, |_, builder| builder.secret(secret.clone())).await;
     assert_renewed(&held).await;
     assert_refused(|| cluster.client("old").tls(tls(Role::Client, "old")), "not signed by an authority")
         .await;
@@ -267,12 +241,12 @@ async fn cluster_moves_from_certificates_to_a_secret_while_it_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_moves_from_plaintext_to_a_secret_while_it_runs() {
     let secret = Secret::generate();
-    let mut cluster = Cluster::start(3, |_, builder| builder).await;
+    let mut cluster = start_cluster(3, |_, builder| builder).await;
     assert_refused(|| cluster.client("strict").secret(secret.clone()), "does not use TLS").await;
     let client = connect(cluster.client("both").secret(secret.clone()).danger_plaintext()).await;
     let held = client.acquire("x").await.unwrap();
 
-    cluster.restart_each(|_, builder| builder.secret(secret.clone()).danger_plaintext()).await;
+    restart_each(&mut cluster, |_, builder| builder.secret(secret.clone()).danger_plaintext()).await;
     assert_renewed(&held).await;
     connect(cluster.client("old")).await.close().await;
     connect(cluster.client("strict").secret(secret.clone())).await.close().await;
@@ -280,7 +254,7 @@ async fn cluster_moves_from_plaintext_to_a_secret_while_it_runs() {
     assert_refused(|| cluster.client("other").secret(other.clone()).danger_plaintext(), "different secrets")
         .await;
 
-    cluster.restart_each(|_, builder| builder.secret(secret.clone())).await;
+    restart_each(&mut cluster, |_, builder| builder.secret(secret.clone())).await;
     assert_renewed(&held).await;
     assert_refused(|| cluster.client("old"), "it speaks TLS, and this side does not").await;
     client.close().await;
@@ -293,9 +267,9 @@ async fn list_of_names_applies_to_tickets_and_excludes_plaintext() {
     let configure = |_, builder: AgentBuilder| {
         builder.secret(secret.clone()).danger_plaintext().allow(Role::Client, ["listed"])
     };
-    let cluster = Cluster::start(1, configure).await;
-    connect(Client::from_ticket(cluster.ticket(&secret, "listed", Role::Client))).await.close().await;
-    let other = cluster.ticket(&secret, "other", Role::Client);
+    let cluster = start_cluster(1, configure).await;
+    connect(Client::from_ticket(ticket_for(&cluster, &secret, "listed", Role::Client))).await.close().await;
+    let other = ticket_for(&cluster, &secret, "other", Role::Client);
     assert_refused(|| Client::from_ticket(other.clone()), "not among the names that are allowed").await;
     assert_refused(|| cluster.client("listed"), "it speaks TLS, and this side does not").await;
     cluster.stop().await;
@@ -338,18 +312,18 @@ fn agent_follows_its_file_and_logs_no_secret() {
     let ticket = runtime.worker_threads(2).enable_all().build().unwrap().block_on(async {
         // Only the threads of this runtime have the subscriber.
         let secret = || Secret::from_file(&path).unwrap();
-        let cluster = Cluster::start(1, |_, builder| builder.share_runtime(true).secret(secret())).await;
-        let ticket = cluster.ticket(&new, "c", Role::Client);
+        let cluster = start_cluster(1, |_, builder| builder.share_runtime(true).secret(secret())).await;
+        let ticket = ticket_for(&cluster, &new, "c", Role::Client);
         // The last character is missing.
         std::fs::write(&path, new.reveal().split_at(new.reveal().len() - 1).0).unwrap();
-        until("the agent warns", async || {
+        ask_until("the agent warns", async || {
             assert_refused(|| Client::from_ticket(ticket.clone()), "different secrets").await;
             log.text().contains("the old secret stays in use")
         })
         .await;
         connect(cluster.client("c").secret(old.clone())).await.close().await;
         write_secrets(&path, &[&new]);
-        until("the agent has the new secret", async || {
+        ask_until("the agent has the new secret", async || {
             Client::from_ticket(ticket.clone()).connect_within(Duration::from_secs(2)).connect().await.is_ok()
         })
         .await;

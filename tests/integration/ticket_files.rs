@@ -5,35 +5,38 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Agent, Client, Role, Secret, Ticket, Timing};
+use leasehold::{Client, Role, Secret, Ticket};
 use tempfile::TempDir;
 
-use crate::cluster::fixture::free_addresses;
+use crate::cluster::fixture::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SHORT: Duration = Duration::from_secs(2);
 
-struct Cluster {
-    agent: Agent,
+/// Writes tickets for one agent to a file.
+struct Issuer {
+    address: String,
     secret: Secret,
     dir: TempDir,
 }
 
-impl Cluster {
-    async fn start() -> Self {
-        let (secret, addresses, dir) = (Secret::generate(), free_addresses(1), tempfile::tempdir().unwrap());
-        let timing = Timing { ttl: TIMEOUT, memory_ttl_max: Duration::ZERO, ..Timing::default() };
-        let agent = Agent::builder("a").listen(&addresses[0]).founders(&addresses).timing(timing);
-        let agent = agent.data_dir(dir.path().join("data")).secret(secret.clone()).start().await.unwrap();
-        Self { agent, secret, dir }
-    }
+async fn start_cluster() -> (Cluster, Issuer) {
+    let secret = Secret::generate();
+    let cluster = Cluster::new_durable(1)
+        .with_ttl(TIMEOUT)
+        .start_with(|_, builder| builder.secret(secret.clone()))
+        .await;
+    let issuer = Issuer { address: cluster.addresses[0].clone(), secret, dir: tempfile::tempdir().unwrap() };
+    (cluster, issuer)
+}
 
+impl Issuer {
     fn file(&self) -> PathBuf {
         self.dir.path().join("ticket")
     }
 
     fn issue(&self, name: &str, role: Role, valid_for: Duration) {
-        let ticket = self.secret.ticket(name, role, [self.agent.status().address], valid_for).unwrap();
+        let ticket = self.secret.ticket(name, role, [&self.address], valid_for).unwrap();
         replace(&self.file(), ticket.reveal());
     }
 
@@ -65,49 +68,48 @@ async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
 
 #[tokio::test]
 async fn expired_ticket_is_named_until_its_file_has_a_new_one_for_the_same_client() {
-    let cluster = Cluster::start().await;
-    let (client, address) = (cluster.client_with_short_ticket().await, cluster.agent.status().address);
-    cluster.issue("another", Role::Client, TIMEOUT);
+    let (cluster, issuer) = start_cluster().await;
+    let client = issuer.client_with_short_ticket().await;
+    issuer.issue("another", Role::Client, TIMEOUT);
     let refusal = until("the agent refuses the ticket", async || {
-        let error = client.status_of(&address).await.err()?.to_string();
+        let error = client.status_of(&issuer.address).await.err()?.to_string();
         error.contains("the ticket of service has expired").then_some(error)
     })
     .await;
-    assert!(refusal.contains(cluster.file().to_str().unwrap()), "{refusal}");
+    assert!(refusal.contains(issuer.file().to_str().unwrap()), "{refusal}");
     assert!(refusal.contains(&client.expired_credentials().unwrap()), "{refusal}");
 
-    cluster.issue("service", Role::Client, TIMEOUT);
-    until("the client has the new ticket", async || client.status_of(&address).await.ok()).await;
+    issuer.issue("service", Role::Client, TIMEOUT);
+    until("the client has the new ticket", async || client.status_of(&issuer.address).await.ok()).await;
     assert_eq!(client.expired_credentials(), None);
     client.acquire("orders").await.unwrap().release().await.unwrap();
-    cluster.agent.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn client_starts_with_the_present_ticket_of_the_file_unless_that_is_unusable() {
-    let cluster = Cluster::start().await;
+    let (cluster, issuer) = start_cluster().await;
     let connect =
         async |ticket: &Ticket| Client::from_ticket(ticket.clone()).connect_within(TIMEOUT).connect().await;
-    let foreign =
-        Secret::generate().ticket("service", Role::Client, [cluster.agent.status().address], TIMEOUT);
-    replace(&cluster.file(), foreign.unwrap().reveal());
-    let old = Ticket::from_file(cluster.file()).unwrap();
+    let foreign = Secret::generate().ticket("service", Role::Client, &cluster.addresses, TIMEOUT);
+    replace(&issuer.file(), foreign.unwrap().reveal());
+    let old = Ticket::from_file(issuer.file()).unwrap();
     assert!(connect(&old).await.is_err());
-    cluster.issue("service", Role::Client, TIMEOUT);
+    issuer.issue("service", Role::Client, TIMEOUT);
     connect(&old).await.unwrap().close().await;
 
-    let good = Ticket::from_file(cluster.file()).unwrap();
+    let good = Ticket::from_file(issuer.file()).unwrap();
     let spoil: [&dyn Fn(); 3] = [
-        &|| replace(&cluster.file(), &good.reveal()[..100]),
-        &|| cluster.issue("service", Role::Reader, TIMEOUT),
-        &|| std::fs::remove_file(cluster.file()).unwrap(),
+        &|| replace(&issuer.file(), &good.reveal()[..100]),
+        &|| issuer.issue("service", Role::Reader, TIMEOUT),
+        &|| std::fs::remove_file(issuer.file()).unwrap(),
     ];
     for spoil in spoil {
         spoil();
         let client = connect(&good).await.unwrap();
         client.acquire("orders").await.unwrap().release().await.unwrap();
     }
-    cluster.agent.shutdown().await;
+    cluster.stop().await;
 }
 
 #[test]

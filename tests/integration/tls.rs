@@ -9,18 +9,17 @@ use std::{path::Path, time::Duration};
 use certificates::Authority;
 use leasehold::{
     Agent, AgentBuilder, Client, ConfigFault, ConnectError, LeasePermissions, Permissions, Role, StartError,
-    Timing, Tls, TlsFault,
+    Tls, TlsFault,
 };
 use tempfile::TempDir;
 
-use crate::cluster::fixture::{first_cluster_timing, free_addresses, wait_for_renewal};
+use crate::cluster::fixture::{Cluster, free_addresses, wait_for_renewal};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-struct Cluster {
-    addresses: Vec<String>,
-    agents: Vec<Agent>,
+/// An authority, and the files of the certificates that it has issued.
+struct Issuer {
     member_tls: Vec<Tls>,
     authority: Authority,
     dir: TempDir,
@@ -32,48 +31,32 @@ fn write_certificate(dir: &Path, authority: &Authority, ca: &str, role: &str, na
     Tls::from_files(ca, cert, key)
 }
 
-fn timing() -> Timing {
-    Timing { ttl: Duration::from_secs(4), ..first_cluster_timing() }
-}
-
-impl Cluster {
-    async fn start(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> Self {
-        let (addresses, authority, dir) =
-            (free_addresses(NAMES.len()), Authority::new(), tempfile::tempdir().unwrap());
-        let timing = timing();
-        let mut starts = Vec::new();
-        let mut member_tls = Vec::new();
-        for (name, address) in NAMES.iter().zip(&addresses) {
-            let tls = write_certificate(dir.path(), &authority, &authority.pem, "member", name);
-            member_tls.push(tls.clone());
-            let builder = Agent::builder(*name).listen(address).founders(addresses.clone()).tls(tls);
-            let builder = builder.data_dir(dir.path().join(name));
-            starts.push(configure(builder.timing(timing).start_within(TIMEOUT)).start());
-        }
-        let agents = futures_util::future::try_join_all(starts).await.unwrap();
-        Self { addresses, agents, member_tls, authority, dir }
-    }
-
-    /// A certificate of the cluster's authority.
+impl Issuer {
     fn issue(&self, role: &str, name: &str) -> Tls {
         write_certificate(self.dir.path(), &self.authority, &self.authority.pem, role, name)
     }
 
-    async fn client(&self, role: &str, name: &str) -> Client {
-        let builder = Client::builder(name).agents(self.addresses.clone()).tls(self.issue(role, name));
-        builder.connect_within(TIMEOUT).connect().await.unwrap()
+    /// Connects a client with a new certificate.
+    async fn connect(&self, cluster: &Cluster, role: &str, name: &str) -> Client {
+        cluster.client(name).tls(self.issue(role, name)).connect_within(TIMEOUT).connect().await.unwrap()
     }
+}
 
-    async fn stop(self) {
-        futures_util::future::join_all(self.agents.iter().map(Agent::shutdown)).await;
-    }
+async fn start_cluster(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Issuer) {
+    let mut issuer =
+        Issuer { member_tls: Vec::new(), authority: Authority::new(), dir: tempfile::tempdir().unwrap() };
+    issuer.member_tls = NAMES.iter().map(|name| issuer.issue("member", name)).collect();
+
+    let cluster = Cluster::new_durable(NAMES.len()).named(&NAMES).with_ttl(Duration::from_secs(4));
+    let cluster = cluster.start_with(|n, builder| configure(builder.tls(issuer.member_tls[n].clone()))).await;
+    (cluster, issuer)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_are_granted_over_tls_and_each_role_has_its_permissions() {
-    let cluster = Cluster::start(|builder| builder).await;
-    let (client, reader) =
-        (cluster.client("client", "worker").await, cluster.client("reader", "monitor").await);
+    let (cluster, issuer) = start_cluster(|builder| builder).await;
+    let client = issuer.connect(&cluster, "client", "worker").await;
+    let reader = issuer.connect(&cluster, "reader", "monitor").await;
     let lease = cluster.agents[0].acquire("x").await.unwrap();
     assert_eq!(reader.holder("x").await.unwrap().unwrap().agent.as_str(), "a");
     let (next, ()) = tokio::join!(client.acquire("x"), async { drop(lease.release().await.unwrap()) });
@@ -111,21 +94,21 @@ async fn leases_are_granted_over_tls_and_each_role_has_its_permissions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
-    let cluster = Cluster::start(|builder| builder).await;
-    let worker = cluster.issue("client", "worker");
-    let builder = Client::builder("worker").agents(cluster.addresses.clone()).tls(worker.clone());
+    let (cluster, issuer) = start_cluster(|builder| builder).await;
+    let worker = issuer.issue("client", "worker");
+    let builder = cluster.client("worker").tls(worker.clone());
     let client = builder.connect_within(TIMEOUT).connect().await.unwrap();
     let held = client.acquire("x").await.unwrap();
     let token = held.token();
     let new = Authority::new();
-    let both = format!("{}{}", cluster.authority.pem, new.pem);
+    let both = format!("{}{}", issuer.authority.pem, new.pem);
     let all_certificates = || {
-        let members = NAMES.iter().zip(&cluster.member_tls).map(|(name, tls)| ("member", *name, tls));
+        let members = NAMES.iter().zip(&issuer.member_tls).map(|(name, tls)| ("member", *name, tls));
         members.chain([("client", "worker", &worker)])
     };
-    for (ca, authority) in [(&both, &cluster.authority), (&both, &new), (&new.pem, &new)] {
+    for (ca, authority) in [(&both, &issuer.authority), (&both, &new), (&new.pem, &new)] {
         for (role, name, tls) in all_certificates() {
-            write_certificate(cluster.dir.path(), authority, ca, role, name);
+            write_certificate(issuer.dir.path(), authority, ca, role, name);
             assert!(tls.reload().unwrap());
         }
         // The first renewal may have been sent before the change.
@@ -133,8 +116,8 @@ async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
         wait_for_renewal(&held).await;
     }
     assert_eq!(client.holder("x").await.unwrap().unwrap().token, token);
-    let old = write_certificate(cluster.dir.path(), &cluster.authority, &both, "client", "late");
-    let builder = Client::builder("late").agents(cluster.addresses.clone()).tls(old);
+    let old = write_certificate(issuer.dir.path(), &issuer.authority, &both, "client", "late");
+    let builder = cluster.client("late").tls(old);
     let error = builder.connect_within(Duration::from_secs(3)).connect().await.err().unwrap();
     assert!(error.to_string().contains("trusts another certificate authority"), "{error}");
     held.release().await.unwrap();
@@ -144,11 +127,11 @@ async fn lease_is_kept_while_the_certificate_authority_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_certificate_files_are_read_without_a_reload_call() {
-    let cluster = Cluster::start(|builder| builder).await;
-    let before = cluster.member_tls[0].certificate().unwrap().fingerprint;
-    cluster.issue("member", "a");
+    let (cluster, issuer) = start_cluster(|builder| builder).await;
+    let before = issuer.member_tls[0].certificate().unwrap().fingerprint;
+    issuer.issue("member", "a");
     let began = std::time::Instant::now();
-    while cluster.member_tls[0].certificate().unwrap().fingerprint == before {
+    while issuer.member_tls[0].certificate().unwrap().fingerprint == before {
         assert!(began.elapsed() < TIMEOUT, "the files were not read again");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -157,20 +140,20 @@ async fn changed_certificate_files_are_read_without_a_reload_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_allowed_names_may_connect() {
-    let cluster =
-        Cluster::start(|builder| builder.allow(Role::Member, NAMES).allow(Role::Client, ["worker"])).await;
-    cluster.client("client", "worker").await.close().await;
-    cluster.client("reader", "anybody").await.close().await;
-    let tls = cluster.issue("client", "other");
-    let builder = Client::builder("other").agents(cluster.addresses.clone()).tls(tls);
+    let (cluster, issuer) =
+        start_cluster(|builder| builder.allow(Role::Member, NAMES).allow(Role::Client, ["worker"])).await;
+    issuer.connect(&cluster, "client", "worker").await.close().await;
+    issuer.connect(&cluster, "reader", "anybody").await.close().await;
+    let tls = issuer.issue("client", "other");
+    let builder = cluster.client("other").tls(tls);
     let error = builder.connect_within(Duration::from_secs(3)).connect().await.err().unwrap();
     assert!(error.to_string().contains("not among the names that are allowed"), "{error}");
     let [listen] = <[String; 1]>::try_from(free_addresses(1)).unwrap();
-    let tls = cluster.issue("member", "d");
+    let tls = issuer.issue("member", "d");
     let joining = Agent::builder("d").listen(&listen).join(cluster.addresses.clone()).tls(tls);
     let joined = joining
-        .data_dir(cluster.dir.path().join("d"))
-        .timing(timing())
+        .data_dir(issuer.dir.path().join("d"))
+        .timing(cluster.timing)
         .start_within(Duration::from_secs(1))
         .start()
         .await;
@@ -188,8 +171,8 @@ async fn client_uses_only_permitted_leases_until_it_is_excluded() {
     let permissions = Permissions::default()
         .certificate(Role::Client, "worker".parse().unwrap(), leases)
         .certificate(Role::Client, "other".parse().unwrap(), LeasePermissions::all());
-    let cluster = Cluster::start(|builder| builder.permissions(permissions.clone())).await;
-    let worker = cluster.client("client", "worker").await;
+    let (cluster, issuer) = start_cluster(|builder| builder.permissions(permissions.clone())).await;
+    let worker = issuer.connect(&cluster, "client", "worker").await;
     let lease = worker.acquire("orders/1").await.unwrap();
     let _job = cluster.agents[0].acquire("jobs").await.unwrap();
     for error in [
@@ -215,7 +198,7 @@ async fn client_uses_only_permitted_leases_until_it_is_excluded() {
     assert!(error.contains("may not revoke all of them") && set.check().is_ok(), "{error}");
 
     // Its connections are closed, so it can't renew the lease. Other clients don't notice.
-    let other = cluster.client("client", "other").await;
+    let other = issuer.connect(&cluster, "client", "other").await;
     let kept = other.acquire("x").await.unwrap();
     let permissions =
         Permissions::default().certificate(Role::Client, "other".parse().unwrap(), LeasePermissions::all());

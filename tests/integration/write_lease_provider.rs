@@ -16,13 +16,13 @@ use std::{
 };
 
 use leasehold::{
-    Access, Agent, Client, Error, InProcessNetwork, LeaseGuard, LocalLease, RaftLease, Result, Timing,
-    WriteLease, WriteLeaseProvider, conformance::Conformance,
+    Access, Error, LeaseGuard, LocalLease, RaftLease, Result, Timing, WriteLease, WriteLeaseProvider,
+    conformance::Conformance,
 };
 
-use crate::cluster::fixture::simulate_time;
+use crate::cluster::fixture::{Cluster, simulate_time};
 
-const TTL: Duration = Duration::from_secs(2);
+pub(crate) const TTL: Duration = Duration::from_secs(2);
 /// The lock table's dates differ from the library's by the real time between the starts of their clocks. This is far more.
 const TABLE_TTL: Duration = Duration::from_secs(200);
 
@@ -130,47 +130,26 @@ fn lock_table_suite(provider: fn(third_party::LockTableLease) -> Box<dyn WriteLe
     Conformance::new(TABLE_TTL, connect).contention(TABLE_TTL * 5).tokens_from(third_party::token)
 }
 
-/// A cluster of three agents in simulated time. Two of them write.
-pub(crate) struct RaftSetup {
-    pub(crate) network: InProcessNetwork,
-    pub(crate) agents: Vec<Agent>,
+/// A cluster of three agents in simulated time, and the write leases of the first two for the same resource.
+pub(crate) async fn start_two_writers() -> (Cluster, WriteLease, WriteLease) {
+    let cluster = start_cluster(3).await;
+    let [a, b] =
+        [0, 1].map(|n| WriteLease::Raft(RaftLease::new(&cluster.agents[n], "graph.db").unwrap().ttl(TTL)));
+    (cluster, a, b)
 }
 
-impl RaftSetup {
-    pub(crate) const TTL: Duration = TTL;
-
-    /// Returns two write leases for the same resource.
-    pub(crate) async fn start() -> (Self, WriteLease, WriteLease) {
-        let setup = Self::start_agents(&["a:1", "b:1", "c:1"]).await;
-        let writer = |agent| WriteLease::Raft(RaftLease::new(agent, "graph.db").unwrap().ttl(Self::TTL));
-        let (a, b) = (writer(&setup.agents[0]), writer(&setup.agents[1]));
-        (setup, a, b)
-    }
-
-    async fn start_agents(founders: &[&str]) -> Self {
-        let network = InProcessNetwork::new(1);
-        let start = |at: &&str| {
-            Agent::builder(*at)
-                .listen(*at)
-                .founders(founders.iter().copied())
-                .network(&network)
-                .timing(Timing::fast_lan())
-                .start()
-        };
-        let agents = futures_util::future::try_join_all(founders.iter().map(start)).await.unwrap();
-        Self { network, agents }
-    }
-
-    pub(crate) async fn client(&self, name: &str) -> Client {
-        Client::builder(name).agents(["a:1"]).network(&self.network).connect().await.unwrap()
-    }
+/// Its ttl is not [`TTL`], so the tests notice a write lease that ignores its own.
+async fn start_cluster(size: usize) -> Cluster {
+    let mut cluster = Cluster::new_in_process(size).with_ttl(Timing::default().ttl);
+    cluster.start_all().await;
+    cluster
 }
 
 #[tokio::test]
 async fn raft_lease_conforms() {
     simulate_time();
-    let (setup, _, _) = RaftSetup::start().await;
-    let (agents, next) = (setup.agents.clone(), AtomicUsize::new(0));
+    let cluster = start_cluster(3).await;
+    let (agents, next) = (cluster.agents.clone(), AtomicUsize::new(0));
     let connect = move |resource: &str| {
         let agent = &agents[next.fetch_add(1, Ordering::Relaxed) % agents.len()];
         WriteLease::Raft(RaftLease::new(agent, resource).unwrap().ttl(TTL))
@@ -181,8 +160,8 @@ async fn raft_lease_conforms() {
 #[tokio::test]
 async fn raft_lease_of_a_client_conforms() {
     simulate_time();
-    let setup = RaftSetup::start_agents(&["a:1"]).await;
-    let (clients, next) = ([setup.client("one").await, setup.client("two").await], AtomicUsize::new(0));
+    let cluster = start_cluster(1).await;
+    let (clients, next) = ([cluster.connect("one").await, cluster.connect("two").await], AtomicUsize::new(0));
     let connect = move |resource: &str| {
         let client = &clients[next.fetch_add(1, Ordering::Relaxed) % clients.len()];
         WriteLease::Raft(RaftLease::new(client, resource).unwrap().ttl(TTL))
@@ -193,10 +172,10 @@ async fn raft_lease_of_a_client_conforms() {
 #[tokio::test]
 async fn reader_finds_the_metadata_of_a_writer_that_is_only_a_client() {
     simulate_time();
-    let setup = RaftSetup::start_agents(&["a:1"]).await;
+    let cluster = start_cluster(1).await;
     // Only the lease keeps this client running.
-    let lease = RaftLease::new(&Arc::new(setup.client("writer").await), "orders").unwrap().ttl(TTL);
-    let reader = setup.client("reader").await;
+    let lease = RaftLease::new(&Arc::new(cluster.connect("writer").await), "orders").unwrap().ttl(TTL);
+    let reader = cluster.connect("reader").await;
     let writer = async || {
         reader.holder("orders").await.unwrap().map(|writer| (writer.agent.to_string(), writer.metadata))
     };
@@ -247,7 +226,7 @@ impl WriteLeaseProvider for ReacquiringLease {
 #[tokio::test]
 async fn tokens_of_raft_guards_are_found_by_lease_id_and_increase() {
     simulate_time();
-    let (setup, a, _) = RaftSetup::start().await;
+    let (cluster, a, _) = start_two_writers().await;
     let WriteLease::Raft(lease) = &a else { panic!("{a:?}") };
     assert_eq!(format!("{a:?}"), "WriteLease::Raft { name: graph.db }");
     let guard = a.acquire().await.unwrap();
@@ -255,10 +234,10 @@ async fn tokens_of_raft_guards_are_found_by_lease_id_and_increase() {
     let by_id = LeaseGuard { lease_id: guard.lease_id.clone(), expires_at: guard.expires_at };
     assert_eq!(lease.token(&by_id), Some(first));
     // A second provider for the same name, as after a restart, can renew and release the lease by its id alone.
-    let other = RaftLease::new(&setup.agents[2], "graph.db").unwrap();
+    let other = RaftLease::new(&cluster.agents[2], "graph.db").unwrap();
     other.heartbeat(&by_id).await.unwrap();
     assert_eq!(other.token(&by_id), Some(first));
-    let elsewhere = RaftLease::new(&setup.agents[2], "another.db").unwrap();
+    let elsewhere = RaftLease::new(&cluster.agents[2], "another.db").unwrap();
     elsewhere.heartbeat(&by_id).await.unwrap_err();
     assert_eq!(elsewhere.token(&by_id), None);
     other.release(guard).await.unwrap();
@@ -271,8 +250,8 @@ async fn tokens_of_raft_guards_are_found_by_lease_id_and_increase() {
 #[tokio::test]
 async fn client_renews_and_releases_a_guard_from_elsewhere_only_on_its_own_name() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
-    let client = setup.client("successor").await;
+    let (cluster, a, b) = start_two_writers().await;
+    let client = cluster.connect("successor").await;
     let guard = a.acquire().await.unwrap();
     let token = a.token(&guard);
 

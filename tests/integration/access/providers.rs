@@ -9,10 +9,8 @@ use leasehold::{
 use super::faulty_provider::{Call, CallOutcome, FaultyProvider, new_access, with_timeout};
 use crate::{
     cluster::fixture::simulate_time,
-    write_lease_provider::{LOCAL_LEASES, RaftSetup},
+    write_lease_provider::{LOCAL_LEASES, TTL, start_two_writers},
 };
-
-const TTL: Duration = Duration::from_secs(2);
 
 async fn write_when_free(access: &Access) -> WriteGuard {
     with_timeout(access.write_when_free()).await.unwrap()
@@ -46,14 +44,14 @@ async fn read_only_access_works_beside_a_writer_and_gives_no_guard() {
 #[tokio::test]
 async fn isolated_writer_loses_its_guard_before_the_next_grant() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
+    let (cluster, a, b) = start_two_writers().await;
     let (a, b) = (Access::read_write(a), Access::read_write(b));
     let old = with_timeout(a.write()).await.unwrap();
-    setup.network.isolate("a:1");
+    cluster.isolate(0);
     old.check().unwrap();
     let new = write_when_free(&b).await;
     let lost = old.check().unwrap_err();
-    assert_eq!(lost.reason, LossReason::RenewalTimeout { ttl: RaftSetup::TTL });
+    assert_eq!(lost.reason, LossReason::RenewalTimeout { ttl: TTL });
     assert_eq!(lost, old.lost().await);
     assert_eq!((lost.lease.as_str(), lost.token), ("WriteLease::Raft { name: graph.db }", old.token()));
     assert!(new.token() > old.token());
@@ -97,26 +95,25 @@ async fn time_of_a_slow_acquire_is_subtracted_from_the_ttl() {
 #[tokio::test]
 async fn guard_reports_the_holder_and_the_reason_from_its_agent() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
+    let (cluster, a, b) = start_two_writers().await;
     let guard = with_timeout(Access::read_write(a).write()).await.unwrap();
     let Err(Error::Acquire(AcquireError::Held { holder, .. })) = Access::read_write(b).write().await else {
         panic!("the second `write` must fail")
     };
-    assert_eq!((holder.agent.as_str(), Some(holder.token)), ("a:1", guard.token()));
-    setup.agents[0].shutdown().await;
+    assert_eq!((holder.agent.as_str(), Some(holder.token)), ("agent-0", guard.token()));
+    cluster.agents[0].shutdown().await;
     assert_eq!(with_timeout(guard.lost()).await.reason, LossReason::AgentStopped);
 }
 
 #[tokio::test]
 async fn guard_keeps_its_agent_running_after_all_other_handles_are_dropped() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
+    let (cluster, a, b) = start_two_writers().await;
     let (a, b) = (Access::read_write(a), Access::read_write(b));
     let guard = with_timeout(a.write()).await.unwrap();
     drop(a);
-    let RaftSetup { agents, network: _network } = setup;
-    let others = agents.into_iter().skip(1).collect::<Vec<_>>();
-    guard.guard(tokio::time::sleep(RaftSetup::TTL * 5 / 4)).await.unwrap();
+    let others = cluster.agents.into_iter().skip(1).collect::<Vec<_>>();
+    guard.guard(tokio::time::sleep(TTL * 5 / 4)).await.unwrap();
     drop(guard);
     write_when_free(&b).await.check().unwrap();
     futures_util::future::join_all(others.iter().map(Agent::shutdown)).await;

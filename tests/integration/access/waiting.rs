@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::faulty_provider::{
     Call, CallOutcome::*, FaultyProvider, SECOND, TTL, is_near, new_access, with_timeout,
 };
-use crate::{cluster::fixture::simulate_time, write_lease_provider::RaftSetup};
+use crate::{cluster::fixture::simulate_time, write_lease_provider::start_two_writers};
 
 /// Checks that the call has timed out. Returns the reason of the last refusal, and whether it may have had an effect.
 fn timed_out(result: Result<WriteGuard>) -> (String, bool) {
@@ -65,12 +65,12 @@ async fn clones_of_an_access_take_turns_in_their_order() {
 #[tokio::test]
 async fn writers_of_a_cluster_queue_in_their_order() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
+    let (cluster, a, b) = start_two_writers().await;
     let guard = Access::read_write(a).write().await.unwrap();
     let mut accesses = vec![Access::read_write(b)];
     for name in ["one", "two", "three"] {
         accesses.push(Access::read_write(WriteLease::Raft(
-            RaftLease::new(&setup.client(name).await, "graph.db").unwrap(),
+            RaftLease::new(&cluster.connect(name).await, "graph.db").unwrap(),
         )));
     }
     assert_eq!(order_of_turns(guard, accesses).await, [0, 1, 2, 3]);
@@ -101,9 +101,9 @@ async fn time_limit_bounds_the_wait_and_an_attempt_gets_one_more_second() {
 #[tokio::test]
 async fn waiter_leaves_the_queue_of_the_cluster_when_its_time_ends_or_its_access_is_closed() {
     simulate_time();
-    let (setup, a, b) = RaftSetup::start().await;
+    let (cluster, a, b) = start_two_writers().await;
     let (_guard, waiter) = (Access::read_write(a).write().await.unwrap(), Access::read_write(b));
-    let waiters = async || setup.agents[0].holder("graph.db").await.unwrap().unwrap().waiters;
+    let waiters = async || cluster.agents[0].holder("graph.db").await.unwrap().unwrap().waiters;
     assert!(!timed_out(waiter.write_within(SECOND * 5).await).1);
     assert_eq!(waiters().await, 0);
 

@@ -5,7 +5,7 @@
 
 use std::{future::Future, path::PathBuf, time::Duration};
 
-use leasehold::{Agent, AgentBuilder, InProcessNetwork, Lease, MemberRole, Timing};
+use leasehold::{Agent, AgentBuilder, Client, ClientBuilder, InProcessNetwork, Lease, MemberRole, Timing};
 
 use crate::{addresses, open_files};
 
@@ -70,12 +70,17 @@ pub fn first_cluster_timing() -> Timing {
     Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() }
 }
 
+fn numbered_names(count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("agent-{n}")).collect()
+}
+
 /// Agents that bootstrap a cluster together. They are identified by their position in `agents`.
 pub struct Cluster {
     pub network: Option<InProcessNetwork>,
     pub addresses: Vec<String>,
     pub agents: Vec<Agent>,
     pub timing: Timing,
+    names: Vec<String>,
     folder: Option<tempfile::TempDir>,
 }
 
@@ -96,6 +101,7 @@ impl Cluster {
             addresses: (0..count).map(|n| format!("agent-{n}:7101")).collect(),
             agents: Vec::new(),
             timing: Timing { ttl: Duration::from_secs(2), ..Timing::fast_lan() },
+            names: numbered_names(count),
             folder: None,
         }
     }
@@ -121,8 +127,25 @@ impl Cluster {
             addresses: free_addresses(count),
             agents: Vec::new(),
             timing: first_cluster_timing(),
+            names: numbered_names(count),
             folder: Some(tempfile::tempdir().unwrap()),
         }
+    }
+
+    /// Gives the agents these names instead of numbered ones.
+    pub fn named(self, names: &[&str]) -> Self {
+        Self { names: names.iter().map(|name| (*name).to_owned()).collect(), ..self }
+    }
+
+    pub fn with_ttl(mut self, ttl: Duration) -> Self {
+        self.timing.ttl = ttl;
+        self
+    }
+
+    /// Starts all agents. `configure` gets the number and the builder of each.
+    pub async fn start_with(mut self, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) -> Self {
+        self.start_all_with(configure).await;
+        self
     }
 
     pub fn data_dir(&self, n: usize) -> Option<PathBuf> {
@@ -130,7 +153,7 @@ impl Cluster {
     }
 
     pub fn builder(&self, n: usize) -> AgentBuilder {
-        let mut builder = Agent::builder(format!("agent-{n}"))
+        let mut builder = Agent::builder(self.names[n].as_str())
             .listen(&self.addresses[n])
             .founders(self.addresses.clone())
             .timing(self.timing)
@@ -145,7 +168,11 @@ impl Cluster {
     }
 
     pub async fn start_all(&mut self) {
-        let starts = (0..self.addresses.len()).map(|n| self.builder(n).start());
+        self.start_all_with(|_, builder| builder).await;
+    }
+
+    async fn start_all_with(&mut self, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) {
+        let starts = (0..self.addresses.len()).map(|n| configure(n, self.builder(n)).start());
         self.agents = futures_util::future::try_join_all(starts).await.unwrap();
     }
 
@@ -153,6 +180,24 @@ impl Cluster {
         let agents = std::mem::take(&mut self.agents);
         let shutdowns = agents.iter().map(Agent::shutdown);
         with_timeout("the shutdown of all agents", futures_util::future::join_all(shutdowns)).await;
+    }
+
+    /// Stops all agents, and removes their data directories.
+    pub async fn stop(mut self) {
+        self.stop_all().await;
+    }
+
+    /// The builder of a client that has the addresses of all agents.
+    pub fn client(&self, name: &str) -> ClientBuilder {
+        let builder = Client::builder(name).agents(&self.addresses);
+        match &self.network {
+            Some(network) => builder.network(network),
+            None => builder,
+        }
+    }
+
+    pub async fn connect(&self, name: &str) -> Client {
+        self.client(name).connect_within(TIMEOUT).connect().await.unwrap()
     }
 
     /// Waits until an agent leads, and returns its number.

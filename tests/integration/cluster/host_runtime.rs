@@ -8,9 +8,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use leasehold::{
-    Access, AgentBuilder, Client, ClientBuilder, Lease, LossReason, RaftLease, WriteLease, local::Local,
-};
+use leasehold::{Access, AgentBuilder, Lease, LossReason, RaftLease, WriteLease, local::Local};
 use tokio::runtime::{Builder, Runtime};
 
 use super::fixture::{Cluster, wait_until, with_timeout};
@@ -46,15 +44,7 @@ impl Drop for Blocked {
 }
 
 fn start(host: &Runtime, size: usize, configure: impl Fn(AgentBuilder) -> AgentBuilder) -> Cluster {
-    let mut cluster = Cluster::new_durable(size);
-    cluster.timing.ttl = TTL;
-    let starts = (0..size).map(|n| configure(cluster.builder(n)).start());
-    cluster.agents = host.block_on(try_join_all(starts)).unwrap();
-    cluster
-}
-
-fn client(cluster: &Cluster, name: &str) -> ClientBuilder {
-    Client::builder(name).agents(&cluster.addresses)
+    host.block_on(Cluster::new_durable(size).with_ttl(TTL).start_with(|_, builder| configure(builder)))
 }
 
 /// Waits without the lease's own runtime.
@@ -66,7 +56,7 @@ fn loss(lease: &Lease) -> LossReason {
 fn blocked_runtime_stops_neither_renewals_nor_votes() {
     let (host, elsewhere) = (runtime(), runtime());
     let cluster = start(&host, 3, |agent| agent);
-    let own = host.block_on(client(&cluster, "own").connect()).unwrap();
+    let own = host.block_on(cluster.client("own").connect()).unwrap();
     let access = Access::read_write(WriteLease::Raft(RaftLease::new(&cluster.agents[0], "guard").unwrap()));
     let guard = host.block_on(access.write()).unwrap();
     let handles = cluster.agents.iter().map(|agent| &**agent).chain([&*own]);
@@ -74,7 +64,7 @@ fn blocked_runtime_stops_neither_renewals_nor_votes() {
         host.block_on(try_join_all(handles.map(|handle| handle.acquire(handle.name().as_str())))).unwrap();
 
     let _blocked = Blocked::new(&host);
-    let other = elsewhere.block_on(client(&cluster, "other").connect()).unwrap();
+    let other = elsewhere.block_on(cluster.client("other").connect()).unwrap();
     leases.push(elsewhere.block_on(other.acquire("other")).unwrap());
     thread::sleep(TTL * 5 / 4);
     leases.iter().for_each(|lease| lease.check().unwrap());
@@ -86,7 +76,7 @@ fn agents_and_clients_that_share_a_blocked_runtime_lose_their_leases() {
     let (host, elsewhere) = (runtime(), runtime());
     let (embedded, remote) =
         (start(&host, 1, |agent| agent.share_runtime(true)), start(&elsewhere, 1, |it| it));
-    let own = host.block_on(client(&remote, "own").share_runtime(true).connect()).unwrap();
+    let own = host.block_on(remote.client("own").share_runtime(true).connect()).unwrap();
     let leases = host.block_on(try_join_all([embedded.agents[0].acquire("a"), own.acquire("a")])).unwrap();
     let _blocked = Blocked::new(&host);
     for lease in &leases {
@@ -98,8 +88,8 @@ fn agents_and_clients_that_share_a_blocked_runtime_lose_their_leases() {
 fn hung_program_gives_its_leases_up_and_goes_on_voting() {
     let (host, elsewhere) = (runtime(), runtime());
     let cluster = start(&host, 3, |agent| agent.hung_after(HUNG_AFTER));
-    let own = host.block_on(client(&cluster, "own").hung_after(HUNG_AFTER).connect()).unwrap();
-    let other = elsewhere.block_on(client(&cluster, "other").connect()).unwrap();
+    let own = host.block_on(cluster.client("own").hung_after(HUNG_AFTER).connect()).unwrap();
+    let other = elsewhere.block_on(cluster.client("other").connect()).unwrap();
     let agent = &cluster.agents[0];
     let leases = host.block_on(try_join_all([agent.acquire("agent"), own.acquire("client")])).unwrap();
     let long = host.block_on(agent.lease("long").ttl(LONG).acquire()).unwrap();
@@ -143,7 +133,7 @@ fn runtime_that_is_only_busy_is_not_hung() {
 fn hung_worker_stays_out_of_its_group_until_it_runs_again() {
     let (host, elsewhere) = (runtime(), runtime());
     let cluster = start(&elsewhere, 1, |agent| agent);
-    let own = host.block_on(client(&cluster, "own").hung_after(HUNG_AFTER).connect()).unwrap();
+    let own = host.block_on(cluster.client("own").hung_after(HUNG_AFTER).connect()).unwrap();
     let hung = host.block_on(own.shards("orders", 1).join()).unwrap();
     let shard = host.block_on(hung.next()).unwrap().unwrap();
     let spare = elsewhere.block_on(cluster.agents[0].shards("orders", 1).join()).unwrap();

@@ -17,11 +17,7 @@ fn with_short_timeouts(builder: AgentBuilder) -> AgentBuilder {
 impl Cluster {
     /// Starts a cluster that replaces and removes silent members quickly.
     async fn start_with_short_timeouts(count: usize) -> Self {
-        let mut cluster = Self::new_in_process(count);
-        let starts = (0..count).map(|n| with_short_timeouts(cluster.builder(n)).start());
-        cluster.agents =
-            with_timeout("the bootstrap", futures_util::future::try_join_all(starts)).await.unwrap();
-        cluster
+        Self::new_in_process(count).start_with(|_, builder| with_short_timeouts(builder)).await
     }
 
     /// The builder of an agent that joins this cluster.

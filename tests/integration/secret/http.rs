@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::{Cluster, TIMEOUT};
+use super::{TIMEOUT, start_cluster};
 
 const TOKEN: &str = "0123456789:abcdef";
 
@@ -115,7 +115,7 @@ impl ServerCertVerifier for Browser {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_forward_reads_as_on_loopback_and_others_need_the_token() {
     let secret = Secret::generate();
-    let cluster = Cluster::start(1, |_, builder| builder.secret(secret.clone())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(secret.clone())).await;
     let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN)).await;
     let forwarded = || plain("127.0.0.1", "127.0.0.1", port);
     assert!(send(forwarded().await, "GET /", "", 200).await.contains("<h1>leasehold</h1>"));
@@ -141,7 +141,7 @@ async fn port_forward_reads_as_on_loopback_and_others_need_the_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_asks_for_the_token_and_only_reads_with_it() {
-    let cluster = Cluster::start(1, |_, builder| builder.secret(Secret::generate())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(Secret::generate())).await;
     let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN).protect_reads()).await;
     let browser = async || encrypted(plain("127.0.0.1", "127.0.0.1", port).await, Arc::new(Browser)).await;
     let password = |text: &str| format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("me:{text}")));
@@ -156,7 +156,7 @@ async fn browser_asks_for_the_token_and_only_reads_with_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_of_an_agent_is_valid_whatever_a_clock_says() {
     let secret = Secret::generate();
-    let cluster = Cluster::start(1, |_, builder| builder.secret(secret.clone())).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(secret.clone())).await;
     let port = listen(HttpApi::new(&cluster.agents[0])).await;
     let stream = encrypted(plain("127.0.0.1", "127.0.0.1", port).await, verifier_of(&secret)).await;
     let certificate = &stream.get_ref().1.peer_certificates().unwrap()[0];
@@ -171,7 +171,7 @@ async fn certificate_of_an_agent_is_valid_whatever_a_clock_says() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_keep_plaintext_while_the_cluster_moves_to_a_secret() {
-    let cluster = Cluster::start(1, |_, builder| builder.secret(Secret::generate()).danger_plaintext()).await;
+    let cluster = start_cluster(1, |_, builder| builder.secret(Secret::generate()).danger_plaintext()).await;
     let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN).danger_plaintext()).await;
     let other = || plain("127.0.0.6", "127.0.0.2", port);
     send(other().await, "GET /v1/leases", "", 401).await;

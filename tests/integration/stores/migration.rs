@@ -5,7 +5,10 @@ use std::path::Path;
 use leasehold::{Access, RaftLease, Result, Token, WriteGuard, WriteLease};
 
 use super::{connect, ttl};
-use crate::{cluster::fixture::simulate_time, write_lease_provider::RaftSetup};
+use crate::{
+    cluster::fixture::simulate_time,
+    write_lease_provider::{TTL, start_two_writers},
+};
 
 /// A process, with the leases that it needs in its step of the migration.
 struct Writer {
@@ -45,11 +48,11 @@ fn token(guards: &[WriteGuard]) -> Token {
 async fn writers_of_neighbouring_steps_exclude_each_other() {
     simulate_time();
     let folder = tempfile::tempdir().unwrap();
-    let (setup, _, _) = RaftSetup::start().await;
+    let (cluster, _, _) = start_two_writers().await;
     let old = |path: &Path| Some(Access::read_write(connect("FILE", path.to_str().unwrap(), "write.lock")));
     let new = |agent: usize| {
-        let lease = RaftLease::new(&setup.agents[agent], "orders").unwrap();
-        Some(Access::read_write(WriteLease::Raft(lease.ttl(RaftSetup::TTL))))
+        let lease = RaftLease::new(&cluster.agents[agent], "orders").unwrap();
+        Some(Access::read_write(WriteLease::Raft(lease.ttl(TTL))))
     };
     // Two processes in each step.
     let only_old = || Writer { old: old(folder.path()), new: None };

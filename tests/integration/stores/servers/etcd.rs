@@ -19,12 +19,12 @@ use super::{
 /// An attempt has a quarter of it.
 const TTL: Duration = Duration::from_secs(40);
 
-struct Cluster {
+struct EtcdServers {
     members: Vec<OwnServer>,
     _peer_ports: Vec<Port>,
 }
 
-impl Cluster {
+impl EtcdServers {
     async fn start(size: usize) -> Self {
         let url = |port: &Port| format!("http://127.0.0.1:{}", port.number);
         let peer_ports: Vec<Port> = (0..size).map(|_| Port::reserve()).collect();
@@ -80,7 +80,7 @@ async fn assert_no_request_fails(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_while_one_member_of_three_is_silent_or_dead() {
     let _alone = ALONE.lock().await;
-    let cluster = Cluster::start(3).await;
+    let cluster = EtcdServers::start(3).await;
     let (proxies, mut endpoints) = ([1, 2, 3].map(FaultProxy::new), Vec::new());
     for (proxy, member) in proxies.iter().zip(&cluster.members) {
         endpoints.push(proxy.add_agent("member", &member.address()).await.unwrap());
@@ -107,7 +107,7 @@ async fn no_request_fails_while_one_member_of_three_is_silent_or_dead() {
 
 #[tokio::test]
 async fn wrong_settings_are_not_retryable_but_a_dead_cluster_is() {
-    let cluster = Cluster::start(1).await;
+    let cluster = EtcdServers::start(1).await;
     let address = cluster.members[0].address();
     use_once(&cluster.lease("a")).await;
     assert_refused(
@@ -145,7 +145,7 @@ const APP: &str = "app:s%2Ce%40c%2Fr%3Fe%25t";
 
 #[tokio::test]
 async fn holder_logs_in_when_the_cluster_asks_for_it_and_again_when_its_login_has_ended() {
-    let cluster = Cluster::start(1).await;
+    let cluster = EtcdServers::start(1).await;
     let address = cluster.members[0].address();
     let lease =
         |user: &str| StoreLease::etcd(&format!("http://{user}@{address}"), "a").unwrap().ttl(TTL * 10);

@@ -1,12 +1,9 @@
 """An object in a real S3 server, as a store for `orders.py`. A proxy holds each request of a holder until its turn."""
 
-import http.client
 import os
 import re
 import secrets
-import threading
-from contextlib import closing, nullcontext, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import suppress
 
 import boto3
 from botocore.config import Config
@@ -15,63 +12,46 @@ from leasehold import FencedObject, StaleToken, Unavailable, UnknownEffect
 from line_process import LineProcess
 from object_users import DRIVER
 from orders import FIRST_ENTRY, FIRST_TOKEN, NoAnswer, Refused
+from scripted_s3 import ScriptedS3
 
 BUCKET = "orders"
 
 
-def client_for(address):
+def client_for(url):
     """The client repeats a request whose answer is lost, as the SDK's default does, but without a pause."""
 
     def pause_before_retry(attempts, caught_exception, **_):
         return 0 if caught_exception and attempts < 3 else None
 
     config = Config(retries={"total_max_attempts": 1})
-    client = boto3.client("s3", endpoint_url=f"http://{address}", config=config)
+    client = boto3.client("s3", endpoint_url=url, config=config)
     client.meta.events.register_first("needs-retry.s3", pause_before_retry)
     return client
 
 
-class GateHandler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
-
-    def handle(self):
-        with suppress(NoAnswer, ConnectionError):
-            super().handle()
-
-    def forward(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        # The other holder never uses the key of a probe, so its order doesn't matter.
-        is_probe = not self.path.endswith(self.server.key)
-        with nullcontext() if is_probe else self.server.holder.request(self.command, is_write=self.command == "PUT"):
-            del self.headers["Expect"]
-            # A server may close a connection after a refusal, which would add a fault that the search hasn't chosen.
-            with closing(http.client.HTTPConnection(self.server.target)) as upstream:
-                upstream.request(self.command, self.path, body or None, dict(self.headers))
-                answer = upstream.getresponse()
-                content = answer.read()
-
-        self.send_response_only(answer.status)
-        for name, value in answer.getheaders():
-            if name.lower() not in ("connection", "content-length", "transfer-encoding"):
-                self.send_header(name, value)
-        self.send_header("Content-Length", len(content))
-        self.end_headers()
-        self.wfile.write(content)
-
-    do_DELETE = do_GET = do_HEAD = do_POST = do_PUT = forward
-
-
-class Gate(ThreadingHTTPServer):
+class Gate:
     """One holder's way to the server, in both languages."""
 
-    def __init__(self, target):
-        super().__init__(("127.0.0.1", 0), GateHandler)
-        self.target = target
-        self.address = f"127.0.0.1:{self.server_port}"
-        self.client = client_for(self.address)
+    def __init__(self, server):
+        self.proxy = ScriptedS3(server)
+        self.proxy.default = self.forward_in_turn
+        self.client = client_for(self.proxy.url)
         self.driver = LineProcess(DRIVER)
-        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+    def forward_in_turn(self, request):
+        # The other holder never uses the key of a probe, so its order doesn't matter.
+        if not request.path.endswith(self.key):
+            return request.forward()
+        try:
+            with self.holder.request(request.method, is_write=request.method == "PUT"):
+                return request.forward()
+        except NoAnswer:
+            return None
+
+    def close(self):
+        self.driver.kill()
+        self.client.close()
+        self.proxy.close()
 
 
 class S3Store:
@@ -106,10 +86,7 @@ class S3Store:
 
     def close(self):
         for gate in self.gates.values():
-            gate.driver.kill()
-            gate.client.close()
-            gate.shutdown()
-            gate.server_close()
+            gate.close()
 
 
 class Session:
@@ -151,7 +128,7 @@ class InPython(Session):
 
 class InRust(Session):
     def send_token_and_read(self):
-        content = self.ask("open", "handle", f"http://{self.gate.address}", BUCKET, self.gate.key, self.token)
+        content = self.ask("open", "handle", self.gate.proxy.url, BUCKET, self.gate.key, self.token)
         return [] if content == "none" else bytes.fromhex(content).decode().split()
 
     def write(self, entries):

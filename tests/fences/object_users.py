@@ -1,13 +1,13 @@
 """A program with one handle of a fenced object, in Python or in Rust. Both raise the exceptions of Python."""
 
 import os
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import boto3
 import leasehold
 from botocore.config import Config
+from line_process import LineProcess
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug/examples"
@@ -49,7 +49,7 @@ class PythonUser:
 
 class RustUser:
     def __init__(self, url: str, key: str, retries: int, bucket: str) -> None:
-        self.process = subprocess.Popen([DRIVER, str(retries)], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.driver = LineProcess(DRIVER, str(retries))
         self.location = f"{url} {bucket} {key}"
 
     def open(self, token: int, verb: str = "open") -> bytes | None:
@@ -62,15 +62,10 @@ class RustUser:
         return self.ask(f"read {self.location}")
 
     def close(self) -> None:
-        self.process.kill()
-        self.process.communicate()
+        self.driver.kill()
 
     def ask(self, command: str) -> bytes | None:
-        assert self.process.stdin and self.process.stdout
-        self.process.stdin.write(f"{command}\n".encode())
-        self.process.stdin.flush()
-
-        kind, rest = self.process.stdout.readline().decode().removesuffix("\n").split(" ", 1)
+        kind, _, rest = self.driver.ask(command).partition(" ")
         if kind != "ok":
             raise EXCEPTIONS[kind](rest)
         return None if rest == "none" else bytes.fromhex(rest)

@@ -9,11 +9,16 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+
+
+def metadata_in(headers: Message) -> dict[str, str]:
+    return {name: value for name, value in headers.items() if name.lower().startswith("x-amz-meta-")}
 
 
 @dataclass
@@ -29,13 +34,15 @@ class Request:
     method: str
     path: str
     conditions: dict[str, str]
+    metadata: dict[str, str]
     body: bytes
 
     def forward(self, before_last_byte: Callable[[], object] = lambda: None) -> Answer:
-        signed = AWSRequest(self.method, f"http://{self.server}{self.path}", self.conditions, self.body)
+        signed = AWSRequest(self.method, f"http://{self.server}{self.path}", self.conditions | self.metadata, self.body)
         credentials = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
         S3SigV4Auth(credentials, "s3", "us-east-1").add_auth(signed)
 
+        # A new connection, because a server may close one after a refusal, which no test has chosen as a fault.
         with closing(http.client.HTTPConnection(self.server)) as connection:
             headers = {**signed.headers, "Content-Length": str(len(self.body))}
             connection.request(self.method, self.path, self.body[:-1], headers)
@@ -46,7 +53,7 @@ class Request:
 
             answer = connection.getresponse()
             kept = {name: answer.headers[name] for name in ("ETag", "Last-Modified") if name in answer.headers}
-            return Answer(answer.status, answer.read(), kept)
+            return Answer(answer.status, answer.read(), kept | metadata_in(answer.headers))
 
 
 Step = Callable[[Request], Answer | None]
@@ -64,18 +71,27 @@ class ScriptedS3(ThreadingHTTPServer):
         self.default: Step = Request.forward
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
+    def close(self) -> None:
+        self.shutdown()
+        self.server_close()
+
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
     server: ScriptedS3
 
+    def handle(self) -> None:
+        # A test may kill a client.
+        with suppress(ConnectionError):
+            super().handle()
+
     def relay(self) -> None:
         # Content-MD5 is for the POST with which object_store deletes.
         names = [name for name in ("If-Match", "If-None-Match", "Content-MD5") if name in self.headers]
         conditions = {name: self.headers[name] for name in names}
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        request = Request(self.server.upstream, self.command, self.path, conditions, body)
+        request = Request(self.server.upstream, self.command, self.path, conditions, metadata_in(self.headers), body)
         self.server.requests.append(request)
 
         is_probe = b".leasehold-probe-" in self.path.encode() + body

@@ -41,8 +41,7 @@ class Site:
         self.s3 = prepare(self.url)
         self.key = f"{uuid.uuid4().hex}/état"
         self.stack = stack
-        self.proxy = stack.enter_context(ScriptedS3(address))
-        stack.callback(self.proxy.shutdown)
+        self.proxy = stack.enter_context(closing(ScriptedS3(address)))
         self.user = stack.enter_context(closing(language(self.proxy.url, self.key, retries, BUCKET)))
         self.other = self.add(RustUser if language is PythonUser else PythonUser)
 

@@ -59,14 +59,14 @@ pub(crate) fn spans(text: &str) -> Vec<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// The rows of the first table after a heading, as cells.
+/// The rows of all tables in a section of the second level, as cells.
 pub(crate) fn table_rows(document: &str, heading: &str) -> Vec<Vec<String>> {
     let documents = documents();
     let prose = &documents.iter().find(|found| found.path == document).unwrap().prose;
     let (_, section) =
         prose.split_once(heading).unwrap_or_else(|| panic!("{document} has no heading {heading:?}"));
     let rows =
-        section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
+        section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with('|'));
     rows.map(|row| row.trim_matches('|').split(" | ").map(|cell| cell.trim().to_owned()).collect()).collect()
 }
 

@@ -178,15 +178,16 @@ impl RaftNetworkV2<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<raft::VoteResponse<Types>, RPCError<Types>> {
         let request = VoteRequest::from(rpc);
-        let (sent, heard) =
-            self.elections.with(|it, now| (it.peers.begin_message(now, None), it.contact.last_message()));
-        let mut response: VoteResponse =
-            self.call(ConnectionClass::Control, PRE_VOTE, &request, option.soft_ttl()).await?;
-        self.elections.with(|elections, now| {
-            elections.peers.note_pre_vote(now, self.node, sent);
-            // The leader has spoken meanwhile. openraft ends a pre-vote at a heartbeat, but knows nothing of probes.
-            response.is_granted &= elections.contact.last_message() == heard;
-        });
+        let pre_vote = self.elections.with(|elections, now| elections.begin_pre_vote(now, self.node));
+        let response = self.call(ConnectionClass::Control, PRE_VOTE, &request, option.soft_ttl()).await;
+        if response.is_err() {
+            self.elections.lock().handle_failed_pre_vote(pre_vote);
+        }
+
+        let mut response: VoteResponse = response?;
+        response.is_granted = self
+            .elections
+            .with(|elections, now| elections.handle_pre_vote_answer(now, pre_vote, response.is_granted));
         Ok(response.into())
     }
 

@@ -156,3 +156,44 @@ fn leader_whose_state_machine_hangs_stays_while_no_other_could_be_elected() {
     };
     cluster(0, None).start_no_agents().run(script).unwrap();
 }
+
+/// The leader fails, and a moment later all other voters stand still until their turns have come. Returns the number of elections.
+fn elections_after_a_stall(
+    seed: u64,
+    voters: usize,
+    failure: fn(usize) -> NemesisOp,
+    stall_after: Duration,
+) -> u64 {
+    let script = async move |sim: Sim| {
+        for agent in 0..voters {
+            let _ = sim.ready(agent).await;
+        }
+        sim.nemesis(NemesisOp::LinkConditions(links(20 * MS)));
+        sim.sleep(2 * S).await;
+        let old = find_leader(&sim).await;
+        let others = || (0..voters).filter(|agent| *agent != old);
+        let status = |agent| sim.agent(agent).unwrap().status();
+        let term = status(old).term;
+
+        sim.nemesis(failure(old));
+        sim.sleep(stall_after).await;
+        others().for_each(|agent| sim.nemesis(NemesisOp::Pause(agent)));
+        sim.sleep(450 * MS).await;
+        others().for_each(|agent| sim.nemesis(NemesisOp::Resume(agent)));
+
+        assert!(soon(&sim, || others().any(|agent| status(agent).role == MemberRole::Leader)).await);
+        others().map(|agent| status(agent).term - term).max().unwrap()
+    };
+    Sim::builder().seed(seed).agents(voters).run(script).unwrap().value
+}
+
+#[test]
+fn stall_of_all_followers_does_not_split_the_vote() {
+    for seed in 0..4 {
+        for voters in [3, 5] {
+            let after_death = elections_after_a_stall(seed, voters, NemesisOp::Crash, 30 * MS);
+            let after_silence = elections_after_a_stall(seed, voters, NemesisOp::PowerLoss, 550 * MS);
+            assert_eq!([after_death, after_silence], [1, 1], "seed {seed}, {voters} voters");
+        }
+    }
+}

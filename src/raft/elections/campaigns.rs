@@ -1,11 +1,11 @@
-//! [`Campaigns`]: the pause between two elections that a voter starts.
+//! [`Campaigns`]: the pause between two elections that a voter starts, and which of two candidates goes first.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::FollowerView;
 use crate::{
     config::{Timing, timers::MEASURED_DELAY_MAX},
-    types::{Moment, backoff},
+    types::{Moment, NodeId, backoff},
 };
 
 /// After several terms without a leader, and for a deposed leader, the pauses are this many times as long.
@@ -16,6 +16,10 @@ const PAUSE_FACTOR_MAX: u32 = 4;
 pub(super) struct Campaigns {
     first_start: Option<Moment>,
     last_start: Option<Moment>,
+    /// The voters that have refused a pre-vote since the first start, or couldn't be asked.
+    refused_by: BTreeSet<NodeId>,
+    /// It has left its last campaign to a candidate that began at the same time.
+    pub(super) has_withdrawn: bool,
     /// The last term that had a leader, or the first one that this node has seen.
     settled_term: Option<u64>,
     /// The random part of the present pause, from 0 to 1.
@@ -25,8 +29,9 @@ pub(super) struct Campaigns {
 }
 
 impl Campaigns {
-    pub(super) fn first_start(&self) -> Option<Moment> {
-        self.first_start
+    /// Whether the first campaign has begun, and can't be repeated yet.
+    pub(super) fn is_first_open(&self, now: Moment, timing: &Timing, round_trip: Duration) -> bool {
+        self.first_start.is_some_and(|start| now.since(start) < timing.election_timeout_min + 2 * round_trip)
     }
 
     pub(super) fn last_start(&self) -> Option<Moment> {
@@ -35,7 +40,20 @@ impl Campaigns {
 
     pub(super) fn start(&mut self, now: Moment) {
         self.first_start.get_or_insert(now);
-        (self.last_start, self.chance) = (Some(now), None);
+        self.last_start = Some(now);
+        self.chance = None;
+        self.has_withdrawn = false;
+    }
+
+    /// The voter has not granted the pre-vote for which it was `asked` at this time.
+    pub(super) fn note_refusal(&mut self, voter: NodeId, asked: Moment) {
+        if self.first_start.is_some_and(|start| start <= asked) {
+            self.refused_by.insert(voter);
+        }
+    }
+
+    pub(super) fn is_refused_by(&self, voter: NodeId) -> bool {
+        self.refused_by.contains(&voter)
     }
 
     /// The time for an election: two round trips, and three syncs until the winner sends its first message. The first `chance` after

@@ -15,8 +15,9 @@
 //! node uses that leader while openraft still saves its vote, because the disk may hang (`src/raft/leadership.rs`).
 //!
 //! **A silent leader.** The voters take turns, so that they don't split the votes. One that grants a pre-vote lets that candidate
-//! go first. If two begin at once all the same, as after a stall of both disks, the one with the lower id refuses the other's
-//! pre-vote. A failed election is repeated after a random pause, in which the measured round trips and syncs of another one fit.
+//! go first. If two begin at once all the same, as after a stall of both, the one with the lower id refuses the other's pre-vote, and
+//! the other withdraws. A failed election is repeated after a random pause, in which the measured round trips and syncs of another
+//! one fit.
 //!
 //! **An ended process.** The operating system closes its connections. Each voter that sees this stops to protect the leader. Then
 //! one voter after the other asks the leader whether it still leads, and asks for a pre-vote if that fails.
@@ -31,7 +32,7 @@
 //! | --- | --- |
 //! | `leader_contact.rs` | what a follower has heard of its leader |
 //! | `peers.rs` | what this node has measured about the others, and which of them follow it |
-//! | `campaigns.rs` | the pause between two elections |
+//! | `campaigns.rs` | the pause between two elections, and the answers to the first one |
 //!
 //! # Rejected alternatives
 //!
@@ -125,6 +126,16 @@ pub(super) struct FollowerActions {
     pub(super) silent_leader: Option<NodeId>,
     /// The time until the next tick, unless the leader changes before.
     pub(super) pause: Duration,
+}
+
+/// A request for a pre-vote that is on its way.
+#[derive(Clone, Copy)]
+pub(super) struct PreVote {
+    voter: NodeId,
+    asked: Moment,
+    sent: Sent,
+    /// The last message of a leader before the request.
+    heard_leader: Option<Moment>,
 }
 
 impl FollowerActions {
@@ -222,7 +233,7 @@ impl Elections {
             + round_trip
             + (timing.heartbeat + round_trip) * rank;
         if !remaining(turn, heard).is_zero() {
-            self.campaigns = Campaigns::default();
+            self.forget_old_campaigns();
             return FollowerActions::wait(remaining(turn, heard));
         }
         let round_trip = round_trip.max(self.peers.quorum_round_trip(now, &view.voters));
@@ -242,6 +253,13 @@ impl Elections {
         let silent_leader = heard_leader.filter(|_| self.campaigns.last_start().is_none());
         self.campaigns.start(now);
         FollowerActions { campaigns: true, silent_leader, pause: timing.election_timeout_min }
+    }
+
+    /// A message of a leader ends the campaigns before it. One that a closed connection has started since then goes on.
+    fn forget_old_campaigns(&mut self) {
+        if self.campaigns.last_start() <= self.contact.last_message() {
+            self.campaigns = Campaigns::default();
+        }
     }
 
     /// The position of this node among the voters that don't lead. `None` if it is no voter.
@@ -269,11 +287,15 @@ impl Elections {
 
     /// The leader didn't answer that question. Returns whether this node campaigns.
     pub(super) fn handle_leader_gone(&mut self, now: Moment) -> bool {
-        let campaigns = self.suspects_leader();
-        if campaigns {
-            self.contact.give_way(now);
+        if !self.suspects_leader() {
+            return false;
         }
-        campaigns
+
+        // Another closed connection must start no second campaign.
+        self.contact.give_way(now);
+        self.forget_old_campaigns();
+        self.campaigns.start(now);
+        true
     }
 
     /// Whether this node has a leader that works, which may be itself. Then it helps to elect no other one. `leads` has the term that
@@ -285,14 +307,6 @@ impl Elections {
         }
     }
 
-    /// Whether this node has just asked for a pre-vote itself, and goes before `rival`. Only in its first campaign, because it may
-    /// not hear the answers.
-    fn goes_before(&self, now: Moment, rival: NodeId) -> bool {
-        let is_open =
-            |start: Moment| now.since(start) < self.timing.heartbeat / 2 + self.contact.round_trip();
-        self.node < rival && self.campaigns.first_start().is_some_and(is_open)
-    }
-
     /// A candidate whose term and log would get this node's vote asks for a pre-vote. Returns whether it is granted. `rival` is the
     /// candidate, unless its log is longer than this node's.
     pub(super) fn handle_pre_vote(
@@ -301,12 +315,55 @@ impl Elections {
         rival: Option<NodeId>,
         leads: Option<(u64, &VoterSets)>,
     ) -> bool {
-        let is_granted =
-            !self.protects_leader(now, leads) && !rival.is_some_and(|it| self.goes_before(now, it));
-        if is_granted {
-            self.contact.give_way(now);
+        if self.protects_leader(now, leads) {
+            return false;
         }
-        is_granted
+
+        // Two campaigns have crossed. Only the first one breaks the tie, because either candidate may not hear its answers.
+        if self.campaigns.is_first_open(now, &self.timing, self.contact.round_trip()) {
+            match rival {
+                // The lower id goes first, while it may get the rival's vote.
+                Some(rival) if self.node < rival => {
+                    if !self.campaigns.is_refused_by(rival) {
+                        return false;
+                    }
+                }
+                // Among five voters, both could get enough pre-votes from the others.
+                _ => self.campaigns.has_withdrawn = true,
+            }
+        }
+
+        self.contact.give_way(now);
+        true
+    }
+
+    /// Call this before a voter is asked for its pre-vote.
+    pub(super) fn begin_pre_vote(&mut self, now: Moment, voter: NodeId) -> PreVote {
+        let sent = self.peers.begin_message(now, None);
+        PreVote { voter, asked: now, sent, heard_leader: self.contact.last_message() }
+    }
+
+    /// The voter has answered. Returns whether that counts as a grant.
+    pub(super) fn handle_pre_vote_answer(
+        &mut self,
+        now: Moment,
+        pre_vote: PreVote,
+        is_granted: bool,
+    ) -> bool {
+        self.peers.note_pre_vote(now, pre_vote.voter, pre_vote.sent);
+        if !is_granted {
+            self.handle_failed_pre_vote(pre_vote);
+            return false;
+        }
+
+        // openraft ends a pre-vote at a heartbeat, but knows nothing of probes.
+        let leader_has_spoken = self.contact.last_message() != pre_vote.heard_leader;
+        !leader_has_spoken && !self.campaigns.has_withdrawn
+    }
+
+    /// The voter has refused, or the call has failed.
+    pub(super) fn handle_failed_pre_vote(&mut self, pre_vote: PreVote) {
+        self.campaigns.note_refusal(pre_vote.voter, pre_vote.asked);
     }
 
     /// The time in which this node and its fastest quorum store an entry. `None` if this node has not measured that.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{Elections, FollowerView, LeaderActions, LeaderView};
+use super::{Elections, FollowerView, LeaderActions, LeaderView, PreVote};
 use crate::{
     config::Timing,
     raft::{
@@ -74,6 +74,24 @@ impl Script {
 
     fn grants_pre_vote(&mut self) -> bool {
         self.elections.handle_pre_vote(self.now(), None, None)
+    }
+
+    /// The same for a candidate with an equal log.
+    fn grants_rival(&mut self, rival: u64) -> bool {
+        self.elections.handle_pre_vote(self.now(), Some(node(rival)), None)
+    }
+
+    fn ask(&mut self, voter: u64) -> PreVote {
+        self.elections.begin_pre_vote(self.now(), node(voter))
+    }
+
+    fn counts_answer(&mut self, pre_vote: PreVote, is_granted: bool) -> bool {
+        self.elections.handle_pre_vote_answer(self.now(), pre_vote, is_granted)
+    }
+
+    fn campaign_after_close(&mut self) {
+        self.elections.handle_close(node(1), &self.view).unwrap();
+        assert!(self.elections.handle_leader_gone(self.now()));
     }
 
     /// Ticks after each pause, until the node campaigns. Returns that time, or `None` if it doesn't within a minute.
@@ -186,11 +204,64 @@ fn of_two_voters_that_begin_at_once_the_lower_id_goes_first() {
         let now = script.at(start + delay).now();
         script.elections.handle_pre_vote(now, rival.map(node), None)
     };
-    assert!(!grants_after(2, Some(3), 1, 49));
+    assert!(!grants_after(2, Some(3), 1, 399));
     assert!(grants_after(3, Some(2), 1, 0));
     assert!(grants_after(2, None, 1, 0), "it can't win against a longer log");
-    assert!(grants_after(2, Some(3), 1, 50), "its own pre-vote has failed");
+    assert!(grants_after(2, Some(3), 1, 400), "its own pre-vote is overdue");
     assert!(grants_after(2, Some(3), 2, 0), "it may be deaf");
+}
+
+#[test]
+fn lower_id_also_goes_first_after_each_dead_leader() {
+    let mut script = Script::follower(2);
+    for heard in [0, 5_000] {
+        script.at(heard).hear_heartbeat();
+        script.at(heard + 480).campaign_after_close();
+        assert!(!script.elections.tick_as_follower(script.now(), &script.view, 0.0).campaigns);
+        assert!(!script.at(heard + 600).grants_rival(3));
+    }
+}
+
+#[test]
+fn lower_id_goes_first_until_the_rival_refuses_or_is_unreachable() {
+    let grants_after = |voter: u64, outcome: fn(&mut Script, PreVote)| {
+        let mut script = Script::follower(2);
+        script.next_campaign().unwrap();
+        let pre_vote = script.ask(voter);
+        outcome(script.at(850), pre_vote);
+        script.grants_rival(3)
+    };
+    let fail = |script: &mut Script, pre_vote: PreVote| script.elections.handle_failed_pre_vote(pre_vote);
+    assert!(grants_after(3, fail));
+    assert!(grants_after(3, |script, pre_vote| assert!(!script.counts_answer(pre_vote, false))));
+    assert!(!grants_after(1, fail), "that is only the dead leader");
+    assert!(!grants_after(3, |script, pre_vote| assert!(script.counts_answer(pre_vote, true))));
+}
+
+#[test]
+fn answers_from_before_the_last_message_of_the_leader_count_for_nothing() {
+    let mut script = Script::follower(2);
+    script.next_campaign().unwrap();
+    let old = script.ask(3);
+    script.at(800).hear_probe(0, true);
+    script.next_campaign().unwrap();
+
+    assert!(!script.counts_answer(old, true));
+    script.elections.handle_failed_pre_vote(old);
+    assert!(!script.grants_rival(3));
+}
+
+#[test]
+fn higher_id_withdraws_only_its_first_campaign() {
+    let mut script = Script::follower(3);
+    script.view.voters = vec![[1, 2, 3, 4, 5].map(node).into()];
+    let goes_on = [(); 2].map(|()| {
+        script.next_campaign().unwrap();
+        let pre_vote = script.ask(5);
+        assert!(script.grants_rival(2));
+        script.counts_answer(pre_vote, true)
+    });
+    assert_eq!(goes_on, [false, true]);
 }
 
 #[test]

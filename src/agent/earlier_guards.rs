@@ -29,9 +29,12 @@ pub(super) struct EarlierGuards {
 impl EarlierGuards {
     /// Call this before the node acquires any lease.
     pub(super) async fn record(node: &Node) -> Result<(), RequestError> {
+        // In a larger cluster, the leader can outlive a writer that is refused.
         if !is_only_member(node) {
             return Ok(());
         }
+
+        // The table must contain every grant of the earlier starts.
         node.router().leader().catch_up(ANSWER_TIME_MAX + 4 * node.consensus().commit_delay()).await?;
 
         let term = node.consensus().leadership().term;
@@ -49,6 +52,7 @@ impl EarlierGuards {
         let mut time_for_expiry = ANSWER_TIME_MAX + 4 * node.consensus().commit_delay();
 
         while !time_for_expiry.is_zero() && is_only_member(node) && node.lifecycle().stop_reason().is_none() {
+            // Without its first deadline, the guard has ended or is in use, or another term counts its ttl again.
             let Some(left) = node.lessor().deadlines().time_to_first_deadline(self.term, &guard) else {
                 return;
             };

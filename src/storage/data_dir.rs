@@ -457,6 +457,7 @@ fn read_identity_file(dir: &Path) -> Result<(IdentityFile, LastStart), StorageEr
     let found = read.map_err(StorageError::io("read", path))?;
     let content = IdentityFile::decode(path, &bytes)?;
 
+    // A restore in place keeps the identity file, so only the seal shows it. The lock of a copy proves the end of no process.
     let mut last_start = content.last_start(&found, boot_id().as_deref());
     if seal::is_broken(dir, &content) {
         last_start = LastStart { is_copy: true, has_ended: false, ..last_start };

@@ -188,7 +188,10 @@ impl IdentityFile {
     /// boot of the machine.
     pub(crate) fn last_start(&self, found: &FileId, boot: Option<&str>) -> LastStart {
         let is_copy = !self.file.is_same(found);
-        let has_ended = !is_copy && boot.is_some() && self.boot.as_deref() == boot;
+
+        // A free lock proves the end of the last process only if that process had locked this very directory, in this kernel (rule L1).
+        let is_same_boot = boot.is_some() && self.boot.as_deref() == boot;
+        let has_ended = !is_copy && is_same_boot;
         LastStart { number: self.start_number, is_copy, has_ended }
     }
 

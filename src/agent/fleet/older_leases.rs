@@ -52,11 +52,44 @@ struct State {
     waits: Vec<(OlderLeases, Moment)>,
 }
 
-/// Whether this cluster waits for these leases. The operator of a disaster recovery has vouched for those from before it, unless
-/// the earlier generation has gone on.
+impl State {
+    /// Keeps a report for the agent's next cluster, if there is room.
+    fn keep_report(&mut self, leases: &OlderLeases) {
+        if self.reports.len() < REPORTS_MAX || self.reports.contains_key(&leases.cluster) {
+            let longest = self.reports.entry(leases.cluster).or_default();
+            *longest = leases.ttl.max(*longest);
+        }
+    }
+
+    /// Replaces the wait of the same kind, unless that lasts as long. Returns whether it did.
+    fn extend_wait(&mut self, leases: OlderLeases, until: Moment) -> bool {
+        let is_same_kind =
+            |other: &OlderLeases| other.since == leases.since && other.is_forwarded == leases.is_forwarded;
+        if self.waits.iter().any(|(other, end)| is_same_kind(other) && *end >= until) {
+            return false;
+        }
+
+        self.waits.retain(|(other, _)| !is_same_kind(other));
+        self.waits.push((leases, until));
+        true
+    }
+}
+
+/// Whether this cluster waits for these leases.
 fn holds_back(leases: &OlderLeases, cluster: ClusterId) -> bool {
-    !leases.cluster.has_same_origin(cluster)
-        || leases.cluster.is_earlier_generation(cluster) && leases.since == LeasesSince::Now
+    // Nobody has vouched for the end of an unrelated cluster's leases.
+    if !leases.cluster.has_same_origin(cluster) {
+        return true;
+    }
+
+    // The operator of a disaster recovery has vouched for the leases from before it, unless the earlier generation has gone on.
+    leases.cluster.is_earlier_generation(cluster) && leases.since == LeasesSince::Now
+}
+
+/// Whether the tokens show by the wall clock that the cluster was formed more than this time ago.
+fn is_cluster_older_than(age: Duration, replica: &Replica) -> bool {
+    let began_ms = clock::wall_unix_ms().saturating_sub(ceil_ms(age + WALL_CLOCK_MARGIN));
+    replica.read().table().last_token().is_some_and(|token| token < Token::floor_at(began_ms))
 }
 
 impl OlderLeaseWait {
@@ -92,50 +125,50 @@ impl OlderLeaseWait {
         injected!(OlderLeasesIgnored => return);
         let leases = OlderLeases { ttl: leases.ttl.min(TTL_MAX), ..leases };
         let mut state = lock(&self.state);
-        if state.joined.is_none()
-            && (state.reports.len() < REPORTS_MAX || state.reports.contains_key(&leases.cluster))
-        {
-            let longest = state.reports.entry(leases.cluster).or_default();
-            *longest = leases.ttl.max(*longest);
+        if state.joined.is_none() {
+            state.keep_report(&leases);
         }
+
+        // A cluster inside one process has no predecessor whose holders could still run.
+        if settings.backends.is_in_process() {
+            return;
+        }
+        if let Some((cluster, _)) = state.joined
+            && !holds_back(&leases, cluster)
+        {
+            return;
+        }
+
         let since = match (leases.since, state.joined) {
-            _ if settings.backends.is_in_process() => return,
-            (_, Some((cluster, _))) if !holds_back(&leases, cluster) => return,
+            // `enter` notes the kept report again.
             (LeasesSince::Formation, None) => return,
+            // The agent got its cluster at the formation or later, so this wait is long enough.
             (LeasesSince::Formation, Some((_, joined_at))) => joined_at,
             (LeasesSince::Now, _) => settings.clock.now(),
         };
         let until = since + settings.timing.clock_drift_max.lengthen(leases.ttl);
-        let is_same_kind =
-            |it: &OlderLeases| (it.since, it.is_forwarded) == (leases.since, leases.is_forwarded);
-        if !state.waits.iter().any(|(it, end)| is_same_kind(it) && *end >= until) {
-            state.waits.retain(|(it, _)| !is_same_kind(it));
-            state.waits.push((leases, until));
+        if state.extend_wait(leases, until) {
             self.told.notify_one();
         }
     }
 
     /// The reports that hold the cluster back now, each with the time that it still does.
     fn active(&self, now: Moment, replica: &Replica) -> Vec<(OlderLeases, Duration)> {
-        let (waits, has_seen_formation) = {
-            let state = lock(&self.state);
-            (
-                state.waits.iter().filter(|(_, until)| *until > now).copied().collect::<Vec<_>>(),
-                state.has_seen_formation,
-            )
-        };
-        let is_too_late = |leases: &OlderLeases| {
-            let began_ms = clock::wall_unix_ms().saturating_sub(ceil_ms(leases.ttl + WALL_CLOCK_MARGIN));
-            let is_older = |token| token < Token::floor_at(began_ms);
-            leases.since == LeasesSince::Formation
-                && !has_seen_formation
-                && replica.read().table().last_token().is_some_and(is_older)
-        };
-        waits
-            .into_iter()
-            .filter(|(it, _)| !is_too_late(it))
-            .map(|(it, until)| (it, until.since(now)))
-            .collect()
+        let state = lock(&self.state);
+        let waits: Vec<_> = state.waits.iter().filter(|(_, until)| *until > now).copied().collect();
+        let has_seen_formation = state.has_seen_formation;
+        drop(state);
+
+        let mut active = Vec::new();
+        for (leases, until) in waits {
+            // Such a wait counts from when this agent got its cluster, which may be weeks after the formation.
+            let may_be_too_long = leases.since == LeasesSince::Formation && !has_seen_formation;
+            if may_be_too_long && is_cluster_older_than(leases.ttl, replica) {
+                continue;
+            }
+            active.push((leases, until.since(now)));
+        }
+        active
     }
 
     /// How long the cluster still grants nothing.
@@ -149,7 +182,11 @@ impl OlderLeaseWait {
             let ttl = if leases.since == LeasesSince::Now { left } else { leases.ttl };
             OlderLeases { ttl, is_forwarded: true, ..leases }
         };
-        self.active(now, replica).into_iter().filter(|(it, _)| !it.is_forwarded).map(forward).collect()
+        self.active(now, replica)
+            .into_iter()
+            .filter(|(leases, _)| !leases.is_forwarded)
+            .map(forward)
+            .collect()
     }
 
     /// Waits until [`to_pass_on`](Self::to_pass_on) may have something new. Cancel-safe.

@@ -178,12 +178,16 @@ pub(crate) struct ClusterView<'a> {
 impl ClusterView<'_> {
     /// The next change, if one is needed. Deterministic.
     pub(crate) fn next_change(&self) -> Option<MembershipChange> {
+        // Replacements come first: they restore the tolerated failures, and keep the number of voters.
         self.replace_dead_voter()
             .or_else(|| self.replace_silent_voter())
+            // The voters shrink only if no learner can take a dead voter's place.
             .or_else(|| self.remove_dead_voters())
             .or_else(|| self.add_voters())
             .or_else(|| self.remove_extra_voters())
+            // A healthy voter is replaced last, because the steps above may already give the disks a majority.
             .or_else(|| self.restore_disk_majority())
+            // No quorum depends on a learner.
             .or_else(|| self.remove_lost_learner())
     }
 
@@ -231,22 +235,33 @@ impl ClusterView<'_> {
     /// far as the remaining ones would have no quorum with them.
     fn without_voter(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
         let promote: BTreeSet<NodeId> = self.candidates().take(1).collect();
-        let mut others: Vec<NodeId> =
-            self.voters().into_iter().filter(|it| ![node, self.leader].contains(it)).collect();
+        let others = self.demotion_order_after(node);
+        let unreachable = others.iter().filter(|voter| !self.is_reachable(voter)).count();
+
+        // The smallest change that keeps the quorum.
+        (more..=more.max(unreachable)).find_map(|count| {
+            let demote = others.iter().copied().take(count).chain([node]).collect();
+            self.change_voters(promote.clone(), demote, ChangeReason::Requested)
+        })
+    }
+
+    /// The order in which other voters lose their votes together with this one. The leader keeps its vote.
+    fn demotion_order_after(&self, node: NodeId) -> Vec<NodeId> {
+        let mut others = Vec::from_iter(self.voters());
+        others.retain(|voter| *voter != node && *voter != self.leader);
+
         let may_vote = |node: &NodeId| self.members.get(node).is_some_and(|member| member.may_vote);
         sort_by_key(&mut others, |voter| {
             (
+                // An unreachable voter adds nothing to a quorum.
                 self.is_reachable(voter),
+                // A voter that is about to stop would need the next change.
                 may_vote(voter),
                 self.claim_to_vote(voter),
                 std::cmp::Reverse(self.silence(voter)),
             )
         });
-        let unreachable = others.iter().filter(|it| !self.is_reachable(it)).count();
-        (more..=more.max(unreachable)).find_map(|count| {
-            let demote = others.iter().copied().take(count).chain([node]).collect();
-            self.change_voters(promote.clone(), demote, ChangeReason::Requested)
-        })
+        others
     }
 
     /// Whether a member other than the leader is reachable and may vote: a voter, or else a learner.
@@ -363,15 +378,19 @@ impl ClusterView<'_> {
     ) -> Option<MembershipChange> {
         let old = self.voters();
         let new: BTreeSet<NodeId> = old.difference(&demote).chain(&promote).copied().collect();
-        let safe = self.has_quorum(&old) && self.has_quorum(&new);
-        safe.then_some(MembershipChange { promote, demote, remove: BTreeSet::new(), reason })
+
+        // The joint configuration commits nothing without both majorities, and can't be taken back.
+        if !self.has_quorum(&old) || !self.has_quorum(&new) {
+            return None;
+        }
+        Some(MembershipChange { promote, demote, remove: BTreeSet::new(), reason })
     }
 
     /// Whether a dead voter's vote is kept for its successor, which still catches up. Not for longer than any silent voter's.
     fn awaits_successor(&self, voter: &NodeId) -> bool {
         let Some(member) = self.members.get(voter) else { return false };
         let successor = member.successor.and_then(|node| self.members.get(&node));
-        successor.is_some_and(|it| it.may_vote && !it.is_voter && !it.caught_up)
+        successor.is_some_and(|newer| newer.may_vote && !newer.is_voter && !newer.caught_up)
             && self.now.since(member.last_heard) < self.policy.dead_after
     }
 
@@ -381,7 +400,10 @@ impl ClusterView<'_> {
             member.is_voter && !member.may_vote && !self.is_reachable(node)
         };
         let stopped = || self.members.iter().find(has_stopped).map(|(node, _)| *node);
-        let dead = self.dead_voters().into_iter().find(|it| !self.awaits_successor(it)).or_else(stopped)?;
+        let dead =
+            self.dead_voters().into_iter().find(|voter| !self.awaits_successor(voter)).or_else(stopped)?;
+
+        // An agent that has come back as a new member gets its own vote back.
         let successor = self.members.get(&dead).and_then(|member| member.successor);
         let candidate =
             self.candidates().find(|node| Some(*node) == successor).or_else(|| self.candidates().next())?;
@@ -395,15 +417,27 @@ impl ClusterView<'_> {
             self.candidates().find(|node| Some(*node) == voter.namesake).unwrap_or(first_choice)
         };
         let is_due = |(node, member): &(&NodeId, &MemberView)| {
-            member.is_voter
-                && !member.answers
-                && self.silence(node) >= self.patience(node, &learner_for(member))
-                && !self.awaits_successor(node)
+            member.is_voter && self.must_yield(node, member, &learner_for(member))
         };
 
         let (voter, member) =
             self.members.iter().filter(is_due).max_by_key(|(node, _)| self.silence(node))?;
         self.change_voters([learner_for(member)].into(), [*voter].into(), ChangeReason::ReplaceDeadVoter)
+    }
+
+    /// Whether a voter that is not dead yet must give its vote to this learner.
+    fn must_yield(&self, voter: &NodeId, member: &MemberView, learner: &NodeId) -> bool {
+        // A slow link or a hung disk must not move votes again and again (rule L11).
+        if member.answers {
+            return false;
+        }
+
+        // Its agent is back as a new member, which takes the vote as soon as it has caught up.
+        if self.awaits_successor(voter) {
+            return false;
+        }
+
+        self.silence(voter) >= self.patience(voter, learner)
     }
 
     /// For how long a silent voter keeps its vote from this learner.
@@ -427,9 +461,12 @@ impl ClusterView<'_> {
         let count = step_to_odd(voters.len());
         let demote: BTreeSet<NodeId> = self.dead_voters().into_iter().take(count).collect();
         let others: BTreeSet<NodeId> = voters.difference(&demote).copied().collect();
+
         if self.policy.voters_min.is_some_and(|min| others.len() < min) {
             return None;
         }
+
+        // Shrinking must end at an odd number, and must let the cluster tolerate more failures.
         if demote.len() < count || self.tolerated_failures(&others) <= self.tolerated_failures(&voters) {
             return None;
         }
@@ -441,8 +478,9 @@ impl ClusterView<'_> {
         let room = self.policy.voters_max.saturating_sub(voters);
         let count = step_to_odd(voters);
         // A learner and its former self are one agent. With a vote for each, a dead voter would remain for good.
-        let is_another_agent =
-            |node: &NodeId| !self.members.values().any(|it| it.is_voter && it.namesake == Some(*node));
+        let is_another_agent = |node: &NodeId| {
+            !self.members.values().any(|member| member.is_voter && member.namesake == Some(*node))
+        };
         let promote: BTreeSet<NodeId> = self.candidates().filter(is_another_agent).take(count).collect();
         if room < count || promote.len() < count {
             return None;

@@ -160,6 +160,7 @@ impl FenceFile {
         let stored = self.read(&locks)?;
         refuse_stale(token, stored.token())?;
 
+        // The process that stored this token may have died before it synced the folder.
         if stored == StoredToken::new(token) {
             self.make_durable(stored)?;
             return Ok(locks);

@@ -210,10 +210,13 @@ impl FencedObject {
             self.revision = sent;
             return Ok(());
         }
+
+        // The opening came before the write, whose condition can never be true again.
         if stored.replaced.contains(&self.revision.id) {
             return Err(self.refusal());
         }
 
+        // The object remembers only the last openings, so the write may have been applied or not.
         let source = format!("it has token {} now, and no record of this handle", stored.token).into();
         Err(ObjectError::Unknown { key: self.location.key(), source, is_retryable: true })
     }
@@ -260,6 +263,8 @@ fn admit(
     if stored.token > token {
         return Err(ObjectError::Stale { key: location.key(), token, largest: stored.token });
     }
+
+    // An equal token gets a new revision, too. That ends the earlier handles and their requests.
     Ok(stored.after_opening(token))
 }
 

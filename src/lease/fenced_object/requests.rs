@@ -68,12 +68,9 @@ impl Location {
             };
 
             // Even a failed condition may be the work of our own first copy. Only the object can tell.
-            match (self.fetch().await.map_err(|error| self.unknown(error))?, &version) {
-                (Some(found), _) if found.body == body => return Ok(Swap::Stored(found.version)),
-                (Some(found), Some(version)) if is_same(&found.version, version) => {}
-                (Some(found), _) => return Ok(Swap::Changed(found)),
-                (None, Some(_)) => return Ok(Swap::Deleted),
-                (None, None) => {}
+            let found = self.fetch().await.map_err(|error| self.unknown(error))?;
+            if let Some(swap) = judge_swap(found, version.as_ref(), &body) {
+                return Ok(swap);
             }
 
             // The object is unchanged, but a copy may still be on its way.
@@ -171,6 +168,20 @@ impl Location {
 
     fn unsupported(&self, detail: &'static str) -> ObjectError {
         ObjectError::Unsupported { key: self.key(), detail }
+    }
+}
+
+/// What became of a write of this body over the `expected` version. `None` while the object is unchanged.
+fn judge_swap(found: Option<Found>, expected: Option<&UpdateVersion>, body: &Bytes) -> Option<Swap> {
+    match (found, expected) {
+        // The body has a random id, so only a copy of this write can have stored it.
+        (Some(found), _) if found.body == *body => Some(Swap::Stored(found.version)),
+        // The condition still holds.
+        (Some(found), Some(expected)) if is_same(&found.version, expected) => None,
+        (None, None) => None,
+        // The condition is false, and a version never returns.
+        (Some(found), _) => Some(Swap::Changed(found)),
+        (None, Some(_)) => Some(Swap::Deleted),
     }
 }
 

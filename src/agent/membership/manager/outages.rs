@@ -30,9 +30,26 @@ pub(super) struct Outages {
 impl Outages {
     /// Notes when the member was last heard.
     pub(super) fn note(&mut self, policy: &MembershipPolicy, now: Moment, last_heard: Moment) {
+        self.count_brief_outages(policy, now, last_heard);
+
+        // A member is proven only by a time in which it was reachable at every look.
+        if now.since(last_heard) >= policy.reachable_within {
+            self.reachable_since = None;
+            return;
+        }
+
+        let reachable_since = *self.reachable_since.get_or_insert(now);
+        if now.since(reachable_since) >= STEADY_AFTER {
+            self.votes_taken_back = 0;
+        }
+    }
+
+    fn count_brief_outages(&mut self, policy: &MembershipPolicy, now: Moment, last_heard: Moment) {
         if self.last_end.take_if(|end| now.since(*end) >= STEADY_AFTER).is_some() {
             self.count = 0;
         }
+
+        // An outage begins to count when it could cost a vote, and ends when the member is reachable. A long one was sleep.
         let silence = now.since(last_heard);
         if silence >= policy.replace_after {
             self.began.get_or_insert(last_heard);
@@ -41,12 +58,6 @@ impl Outages {
         {
             self.count = self.count.saturating_add(1);
             self.last_end = Some(now);
-        }
-
-        if silence >= policy.reachable_within {
-            self.reachable_since = None;
-        } else if now.since(*self.reachable_since.get_or_insert(now)) >= STEADY_AFTER {
-            self.votes_taken_back = 0;
         }
     }
 

@@ -24,6 +24,8 @@ const FACTOR: u32 = 4;
 /// And that in this many looks in a row.
 const LOOKS: u32 = 5;
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// The longest pause while nothing is slow. With the default timing, a heartbeat ends it after [`LOOK_PAUSE`].
+const ROUTINE_PAUSE_MAX: Duration = Duration::from_millis(550);
 const SYNC_LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// No slow leader hands over for this long after the last transfer.
 const HOLD_OFF: Duration = Duration::from_secs(60);
@@ -37,7 +39,13 @@ pub(super) async fn run(context: NodeContext) {
     let mut leadership = consensus.watch_leadership();
     let (mut looks, mut last_progress) = (0, (0, Stopwatch::start()));
     while leadership.wait_for(|now| now.is_leader).await {
-        runtime::sleep(LOOK_PAUSE).await;
+        // The looks in a row measure a time, so their pauses must not end early.
+        if looks == 0 {
+            consensus.pause_between_checks(ROUTINE_PAUSE_MAX).await;
+        } else {
+            runtime::sleep(LOOK_PAUSE).await;
+        }
+
         let applied = context.replica.read().index();
         if applied != last_progress.0 || consensus.unapplied_commands() == 0 {
             last_progress = (applied, Stopwatch::start());

@@ -166,7 +166,7 @@ impl Node {
     async fn watch_health(self: Arc<Self>) {
         let (timing, mut log) = (self.context.settings.timing, SlowdownLog::default());
         loop {
-            runtime::sleep(timing.election_timeout_max.min(HEALTH_INTERVAL_MAX)).await;
+            self.consensus().pause_between_checks(timing.election_timeout_max.min(HEALTH_INTERVAL_MAX)).await;
             self.router.set_replica_state(ReplicaState::of(self.consensus(), &timing));
             log.update(self.slowdowns());
         }

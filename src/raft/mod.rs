@@ -20,6 +20,7 @@ mod proposal_queue;
 mod receiver;
 mod replica;
 mod replication;
+mod routine_checks;
 #[cfg(feature = "chaos")]
 mod runtime_adapter;
 #[cfg(not(feature = "chaos"))]
@@ -72,6 +73,7 @@ use self::{
     network::Network,
     proposal_queue::ProposalQueue,
     replication::PacerFactory,
+    routine_checks::RoutineChecks,
     shared_elections::SharedElections,
     state_machine_adapter::StateMachineAdapter,
     types::{Handle, Metrics, Types},
@@ -99,6 +101,7 @@ pub(crate) struct Consensus {
     leadership: LeadershipWatch,
     announced_leader: Arc<watch::Sender<AnnouncedLeader>>,
     elections: SharedElections,
+    checks: Arc<RoutineChecks>,
     replica: Arc<Replica>,
     transport: Arc<dyn Transport>,
     timing: Timing,
@@ -186,6 +189,7 @@ impl Consensus {
             leadership,
             announced_leader: Arc::new(announced_leader),
             elections,
+            checks: Arc::new(RoutineChecks::new(timing)),
             replica,
             transport,
             timing: *timing,
@@ -229,6 +233,12 @@ impl Consensus {
     pub(crate) async fn send_heartbeat(&self) {
         // It fails only if the node has stopped.
         let _ = self.raft.trigger().heartbeat().await;
+    }
+
+    /// The pause of a periodic check: at most this time, and at least half of it. It costs an idle node no wake-up of its own, unless it
+    /// is shorter than the longest election timeout. Cancel-safe.
+    pub(crate) async fn pause_between_checks(&self, longest: Duration) {
+        self.checks.pause(longest).await;
     }
 
     /// The present leader, as far as this node knows. A node that has stopped is no leader.

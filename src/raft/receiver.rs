@@ -126,6 +126,10 @@ impl Consensus {
         let response = AppendResponse::from(self.raft.append_entries(request.into()).await.ok()?);
         if response.accepts_leader() {
             self.elections.with(|elections, now| elections.contact.note_message(now, arrived));
+            if !has_entries {
+                self.checks.note_heartbeat();
+            }
+
             // A leader of release 0.1.2 takes any answer as proof of a working disk. It would send no probes, which alone tell this
             // replica that it is behind.
             while !has_entries && self.log.disk_delay().hangs() {

@@ -29,6 +29,8 @@ pub(super) fn openraft_config(timing: &Timing, compaction: Compaction) -> Result
     let config = Config {
         cluster_name: "leasehold".to_owned(),
         heartbeat_interval: floor_ms(timing.heartbeat),
+        // `timer.rs` says when a heartbeat is due.
+        enable_tick: false,
         // `elections/` starts the elections. So these times only say how long openraft waits for an answer, and they must differ.
         enable_elect: false,
         election_timeout_min: answer_ms + 1,

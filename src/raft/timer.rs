@@ -1,22 +1,23 @@
 //! The task that ticks the pure machine in `elections/`, and carries out its actions: probes on a leader, and elections on a
-//! follower.
+//! follower. It also tells openraft when a heartbeat is due, so that a leader wakes once for both.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::{LinearizableReadError, RaftError},
     raft::{TransferLeaderRequest, linearizable_read::LinearizerOption},
 };
+use tokio::sync::Notify;
 
 use super::{
-    Consensus,
+    Consensus, LeadershipWatch,
     elections::{FollowerView, LeaderActions, LeaderView},
     messages::VoteRequest,
     types::{Vote, read_state},
 };
 use crate::{
-    runtime::{self, injected_bug::injected},
+    runtime::{self, Either, injected_bug::injected},
     transport::Peer,
     types::NodeId,
 };
@@ -28,17 +29,73 @@ impl Consensus {
         let mut leadership = self.watch_leadership();
         loop {
             let now = leadership.now();
-            let pause = if now.is_leader {
-                self.tick_as_leader(now.term).await;
-                self.timing.heartbeat
+            let is_running = if now.is_leader {
+                self.lead(now.term, &mut leadership).await
             } else {
-                let Some(pause) = self.tick_as_follower().await else { return };
-                pause
+                self.follow_until_next_tick(&mut leadership).await
             };
-            if runtime::timeout(pause, leadership.changed()).await == Ok(None) {
+            if !is_running {
                 return;
             }
         }
+    }
+
+    /// Returns when this node no longer leads the term. False if it has stopped.
+    async fn lead(&self, term: u64, leadership: &mut LeadershipWatch) -> bool {
+        let deposed = leadership.wait_for(|now| !now.is_leader || now.term != term);
+
+        // A tick may wait for openraft, and no heartbeat may wait for a tick.
+        let beat = Notify::new();
+        runtime::race(deposed, std::convert::identity)
+            .or(self.send_heartbeats(&beat), |()| false)
+            .or(self.tick_at_each(&beat, term), |never| match never {})
+            .await
+    }
+
+    /// Returns only if the node has stopped.
+    async fn send_heartbeats(&self, beat: &Notify) {
+        let mut changes = self.watch_leadership();
+        loop {
+            // Read before the tick, which must have seen the last membership before the beat stops.
+            let is_alone = self.is_only_member();
+            self.send_heartbeat().await;
+            beat.notify_one();
+            self.checks.note_heartbeat();
+
+            // The only member is its own quorum, and nobody listens. A learner would need the heartbeats.
+            if !is_alone {
+                runtime::sleep(self.timing.heartbeat).await;
+            } else if changes.changed().await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Not while it commits its own removal, after which the only member is another one.
+    fn is_only_member(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().all(|(node, _)| *node == metrics.id)
+    }
+
+    async fn tick_at_each(&self, beat: &Notify, term: u64) -> Infallible {
+        loop {
+            beat.notified().await;
+            self.tick_as_leader(term).await;
+        }
+    }
+
+    /// Ticks once, and waits. Returns false if the node has stopped.
+    async fn follow_until_next_tick(&self, leadership: &mut LeadershipWatch) -> bool {
+        let Some(pause) = self.tick_as_follower().await else { return false };
+        let next_tick = async {
+            // An early tick only asks for the rest of a long pause. A short one, as after a stall, must pass in full.
+            if pause >= self.timing.election_timeout_max {
+                self.pause_between_checks(pause).await;
+            } else {
+                runtime::sleep(pause).await;
+            }
+        };
+        runtime::select2(leadership.changed(), next_tick).await != Either::First(None)
     }
 
     async fn tick_as_leader(&self, term: u64) {
@@ -147,7 +204,10 @@ impl Consensus {
         let Some(pause) = self.elections.lock().handle_close(member, &view) else { return };
         runtime::sleep(pause).await;
         let is_suspected = self.elections.lock().suspects_leader();
-        if is_suspected && is_gone.await && self.elections.with(|it, now| it.handle_leader_gone(now)) {
+        if is_suspected
+            && is_gone.await
+            && self.elections.with(|elections, now| elections.handle_leader_gone(now))
+        {
             tracing::info!(leader = %member, "the connection of the leader has closed, and it didn't return");
             self.campaign(&view).await;
         }

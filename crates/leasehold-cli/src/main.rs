@@ -65,7 +65,8 @@ fn main() -> ExitCode {
     } else if args.get(1).is_some_and(|arg| arg == leasehold::local::SERVER_COMMAND) {
         local_server::detach();
         let server = local_server::local_server(&args[2..]);
-        block_on(Builder::new_multi_thread().worker_threads(2), server)
+        // A second worker would mostly wake to find no work.
+        block_on(Builder::new_multi_thread().worker_threads(1), server)
             .map(|()| ExitCode::SUCCESS)
             .map_err(CliError::for_log)
     } else if args.get(1).is_some_and(|arg| arg == leasehold::local::HOST_AGENT_COMMAND) {

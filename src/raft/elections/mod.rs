@@ -163,6 +163,7 @@ impl Elections {
     pub(super) fn tick_as_leader(&mut self, now: Moment, view: &LeaderView<'_>) -> LeaderActions {
         let LeaderView { term, voters, learners, committed, disk } = *view;
         (self.campaigns.has_led, self.has_overslept) = (true, false);
+        let since_last_beat = self.last_tick.map_or(Duration::ZERO, |(last, _)| now.since(last));
         self.last_tick = Some((now, self.timing.heartbeat));
         let probes_silent_learners = self.beats.is_multiple_of(BEATS_PER_LEARNER_PROBE);
         self.beats += 1;
@@ -177,11 +178,22 @@ impl Elections {
         let is_late = |node: &NodeId| peers.is_late(now, term, *node);
         let is_silent = |node: &NodeId| peers.is_silent(now, term, *node);
         let voters = voters.iter().flatten().filter(|voter| is_slow || is_late(voter));
-        let learners = learners.iter().filter(|it| is_late(it) && (probes_silent_learners || !is_silent(it)));
-        let due: BTreeSet<NodeId> = voters.chain(learners).copied().filter(|it| *it != self.node).collect();
+
+        // If the beat itself is late, all learners seem to be. Probing them would double the work of a leader that is short of time.
+        let has_missed_beat = |learner: &NodeId| {
+            peers.accepted_age(now, term, *learner).is_none_or(|age| age > since_last_beat)
+        };
+        let late_learners = learners.iter().filter(|learner| {
+            is_late(learner) && has_missed_beat(learner) && (probes_silent_learners || !is_silent(learner))
+        });
+        let due: BTreeSet<NodeId> =
+            voters.chain(late_learners).copied().filter(|member| *member != self.node).collect();
+
         let probe = |member: &NodeId| {
-            let (leader, round_trip) = (self.node, peers.round_trip(*member));
-            (*member, LeaderState { leader, term, has_quorum, committed, round_trip, is_slow })
+            // The followers of a slow leader measure their links to all voters. A learner needn't, because it can't take over.
+            let is_slow = is_slow && !learners.contains(member);
+            let round_trip = peers.round_trip(*member);
+            (*member, LeaderState { leader: self.node, term, has_quorum, committed, round_trip, is_slow })
         };
         let may_suspect = peers.leads_for(now, term) >= self.timing.election_timeout_max;
         let suspects = due.iter().copied().filter(|member| may_suspect && is_silent(member)).collect();

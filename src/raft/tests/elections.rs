@@ -360,6 +360,24 @@ fn slow_leader_probes_all_voters() {
 }
 
 #[test]
+fn slow_leader_asks_no_learner_to_measure_its_links() {
+    let mut script = Script::new(1);
+    script.accept_heartbeat(&[2, 3]);
+    script.view.disk.last_write = ms(200);
+    let told: Vec<bool> = script.lead().probes.iter().map(|(_, state)| state.is_slow).collect();
+    assert_eq!(told, [true, true, false]);
+}
+
+#[test]
+fn late_beat_probes_no_learner_that_has_answered_the_last_one() {
+    let mut script = Script::new(1);
+    script.lead();
+    script.accept_heartbeat(&[2, 3, 4]);
+    assert_eq!(script.at(300).probed(), [2, 3]);
+    assert_eq!(script.at(400).probed(), [2, 3, 4]);
+}
+
+#[test]
 fn leader_without_a_quorum_falls_silent_and_speaks_again() {
     let mut script = Script::new(1);
     let protects_itself =

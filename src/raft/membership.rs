@@ -88,8 +88,8 @@ pub(crate) struct Replication {
 /// A change of the membership: one log entry, or two if voters change (joint consensus).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ConfigChange {
-    /// Adds a learner, or updates the data of a known member.
-    Set(NodeId, Member),
+    /// Adds learners, or updates the data of known members.
+    Set(BTreeMap<NodeId, Member>),
     /// Changes which members vote.
     Voters {
         /// Learners that become voters.
@@ -118,6 +118,12 @@ impl Consensus {
             is_committed: effective.log_id() == committed.log_id(),
             log_id: *effective.log_id(),
         }
+    }
+
+    /// The number of voters and learners.
+    pub(crate) fn count_members(&self) -> usize {
+        let metrics = self.metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().count()
     }
 
     /// The voters after the last change that has finished. Until a change has, the cluster needs a majority of them.
@@ -183,9 +189,7 @@ impl Consensus {
         };
         let finish_joint = ChangeMembers::AddVoterIds(BTreeSet::new());
         let (change, after) = match change {
-            ConfigChange::Set(node, member) => {
-                (ChangeMembers::SetNodes(map_of([(node, member)])), current.log_id)
-            }
+            ConfigChange::Set(members) => (ChangeMembers::SetNodes(members), current.log_id),
             ConfigChange::Remove(nodes) => (ChangeMembers::RemoveNodes(nodes), current.log_id),
             ConfigChange::FinishJoint => (finish_joint, current.log_id),
             // openraft would change a single voter without a joint configuration. But the planner, and the evidence that a cluster

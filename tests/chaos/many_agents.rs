@@ -1,10 +1,10 @@
-//! A cluster of 200 agents: 5 voters and 195 learners.
+//! Clusters with many learners. `fleet/many_peers.rs` counts their calls.
 
 use std::time::Duration;
 
 use leasehold::{
     MemberRole,
-    chaos::{NemesisOp, Sim},
+    chaos::{NemesisOp, Sim, TraceEvent},
 };
 
 use crate::{MS, S};
@@ -51,4 +51,30 @@ fn two_hundred_agents_join_use_leases_and_get_a_new_leader() {
     });
     let report = report.unwrap();
     assert!(report.value < Duration::from_secs(20), "{:?} until all had joined", report.value);
+}
+
+#[test]
+fn learners_that_join_or_stop_together_share_log_entries() {
+    let cluster = Sim::builder().agents(3).voters_max(3).spares(20).in_memory().discover(3);
+    let report = cluster.run(|sim| async move {
+        (3..23).for_each(|agent| sim.nemesis(NemesisOp::Restart(agent)));
+        for agent in 3..23 {
+            let _ = sim.ready(agent).await;
+        }
+        (3..23).for_each(|agent| sim.nemesis(NemesisOp::Stop(agent)));
+        sim.sleep(2 * S).await;
+    });
+
+    let mut sizes = Vec::new();
+    for (_, event) in report.unwrap().trace.events {
+        if let TraceEvent::Reconfigured { agent: 0, members, .. } = event {
+            sizes.push(members);
+        }
+    }
+    assert_eq!(sizes.iter().max(), Some(&23), "{sizes:?}");
+    assert_eq!(sizes.last(), Some(&3), "{sizes:?}");
+
+    // The first joins find a small cluster, and may each get an entry.
+    assert!(sizes.windows(2).filter(|pair| pair[0] < pair[1]).count() <= 12, "{sizes:?}");
+    assert!(sizes.windows(2).filter(|pair| pair[0] > pair[1]).count() <= 3, "{sizes:?}");
 }

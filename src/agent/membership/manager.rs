@@ -16,6 +16,7 @@
 //! observation, or from the moment when the leader first saw this member.
 
 mod founders;
+mod joins;
 mod outages;
 mod stops;
 mod view;
@@ -31,6 +32,7 @@ use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::stops::Handover;
 use self::{
+    joins::WaitingJoin,
     outages::Outages,
     stops::Stopping,
     view::{MembershipView, Observation},
@@ -41,17 +43,12 @@ use crate::{
         context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, live_state::LiveState,
         settings::AgentSettings,
     },
-    codec::OutdatedProgram,
     config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership, Seat},
     rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
-    types::{
-        NodeId,
-        limits::{MEMBERS_MAX, RECOVERY_INDEX_GAP},
-        map_of, user,
-    },
+    types::{NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
 };
 
 /// How often in a heartbeat the leader looks for the answers that a change needs.
@@ -82,6 +79,8 @@ pub(crate) struct MembershipManager {
     unlisted: Mutex<BTreeSet<String>>,
     /// The members that have asked to go a moment ago.
     stopping: Mutex<BTreeMap<NodeId, Stopping>>,
+    /// Each belongs to a running request, so the limits of the transport bound their number.
+    waiting_joins: Mutex<Vec<WaitingJoin>>,
     /// Notified when a new member has joined.
     member_joined: Notify,
     tasks: Tasks,
@@ -89,6 +88,10 @@ pub(crate) struct MembershipManager {
 
 fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
     Err(RequestError::Refused(detail.into()))
+}
+
+fn shutting_down() -> RequestError {
+    RequestError::Stopped("the agent is shutting down".to_owned())
 }
 
 impl MembershipManager {
@@ -109,6 +112,7 @@ impl MembershipManager {
             unreachable: Mutex::default(),
             unlisted: Mutex::default(),
             stopping: Mutex::default(),
+            waiting_joins: Mutex::default(),
             member_joined: Notify::new(),
             settings,
             live,
@@ -161,12 +165,11 @@ impl MembershipManager {
     /// Executes the planner's changes, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            // A restarted agent in memory is not ready before it has replaced its former self.
-            let interval = match self.consensus.membership().has_former_member() {
-                true => self.timing.heartbeat,
-                false => self.policy.reachable_within / 2,
-            };
-            runtime::select2(self.member_joined.notified(), runtime::sleep(interval)).await;
+            runtime::select2(self.member_joined.notified(), self.pause_between_plans()).await;
+            if !self.consensus.leadership().is_leader {
+                continue;
+            }
+
             self.ask_for_founders();
             self.find_unlisted().await;
             let result =
@@ -174,6 +177,15 @@ impl MembershipManager {
             if let Err(error @ (RequestError::Unknown(_) | RequestError::Unavailable(_))) = result {
                 tracing::debug!(%error, "the membership can't be changed now");
             }
+        }
+    }
+
+    async fn pause_between_plans(&self) {
+        // A restarted agent in memory is not ready before it has replaced its former self.
+        if self.consensus.leadership().is_leader && self.consensus.membership().has_former_member() {
+            runtime::sleep(self.timing.heartbeat).await;
+        } else {
+            self.consensus.pause_between_checks(self.policy.reachable_within / 2).await;
         }
     }
 
@@ -210,7 +222,7 @@ impl MembershipManager {
     }
 
     /// Calls `change` with the present membership, in a task of its own. So a change that has begun continues if its
-    /// caller goes away. Fails if another change is running.
+    /// caller goes away. Fails if other changes don't end soon.
     async fn run_change<F>(
         self: &Arc<Self>,
         change: impl FnOnce(Arc<Self>, MembershipView) -> F + Send + 'static,
@@ -218,7 +230,9 @@ impl MembershipManager {
     where
         F: Future<Output = Result<(), RequestError>> + Send + 'static,
     {
-        let Ok(change_lock) = self.change_lock.clone().try_lock_owned() else {
+        // The lock is fair, and all waiting joins share an entry. So no stream of joins delays a change by more than two commits.
+        let within = self.timing.heartbeat + 2 * self.consensus.commit_delay();
+        let Ok(change_lock) = runtime::timeout(within, self.change_lock.clone().lock_owned()).await else {
             return Err(RequestError::Unavailable("another change of the membership is running".into()));
         };
         let (sender, receiver) = oneshot::channel();
@@ -231,7 +245,7 @@ impl MembershipManager {
             drop(change_lock);
             let _ = sender.send(result);
         });
-        receiver.await.unwrap_or_else(|_| Err(RequestError::Stopped("the agent is shutting down".to_owned())))
+        receiver.await.unwrap_or_else(|_| Err(shutting_down()))
     }
 
     /// Returns the present membership. If an earlier leader left a joint configuration, finishes it first: in a joint
@@ -316,64 +330,6 @@ impl MembershipManager {
         runtime::timeout(within, answered).await.map_err(|runtime::TimedOut| {
             RequestError::Unavailable("the voters after the change don't answer".into())
         })
-    }
-
-    /// Adds a member, or updates its address. Writes a log entry only if this changes something.
-    async fn join(
-        self: &Arc<Self>,
-        node: NodeId,
-        member: Member,
-        timing: Timing,
-    ) -> Result<(), RequestError> {
-        if self.settings.backends.address_kind().normalize(&member.addr).as_ref() != Some(&member.addr) {
-            let address = &member.addr;
-            return refused(format!(
-                "{address:?} is not an address of this cluster's network; for TCP, give one as host:port"
-            ));
-        }
-        if let Some(difference) = timing_difference(&timing, &self.timing) {
-            return refused(format!(
-                "another timing is set: {difference}. Give all agents of a cluster the same timing"
-            ));
-        }
-        self.run_change(move |manager, view| async move { manager.set_member(&view, node, member).await })
-            .await
-    }
-
-    async fn set_member(
-        &self,
-        view: &MembershipView,
-        node: NodeId,
-        member: Member,
-    ) -> Result<(), RequestError> {
-        let listed = view.membership.members.get(&node);
-        if listed.is_some_and(|seat| seat.member == member) {
-            return Ok(());
-        }
-        if view.has_later_start(&node, &member) {
-            return Err(RequestError::Unavailable("another start of this member was registered".into()));
-        }
-        // The view is based on a log that this leader has applied completely.
-        if let Err(error) = OutdatedProgram::check(self.lessor.cluster_version(), member.version) {
-            return refused(error.to_string());
-        }
-        if listed.is_none() && self.is_fixed {
-            return refused("the membership of this cluster is fixed, so no agent can join");
-        }
-        if listed.is_none() && view.membership.members.len() >= MEMBERS_MAX {
-            return refused(format!(
-                "this cluster has {MEMBERS_MAX} members, which is the maximum; remove one first"
-            ));
-        }
-        if listed.is_some_and(|seat| seat.member.learner_only && !member.learner_only) {
-            // It is back from standby, and may take the vote of the next one that stops.
-            lock(&self.stopping).remove(&node);
-        }
-        let is_new = listed.is_none();
-        tracing::info!(agent = member.agent, %node, address = member.addr, is_new, "registering a member");
-        self.propose(view.term, &view.membership, ConfigChange::Set(node, member)).await?;
-        self.member_joined.notify_one();
-        Ok(())
     }
 
     /// Removes a member that asks for it.

@@ -22,6 +22,9 @@ use crate::{
 /// keep openraft from running.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
+/// The pause between the retries of a join or a stop doubles once for this many agents that may be retrying, too.
+const AGENTS_PER_DOUBLING: usize = 8;
+
 /// See the module's documentation.
 pub(crate) struct LeaderRoute {
     node_id: NodeId,
@@ -35,6 +38,8 @@ pub(crate) struct LeaderRoute {
     replica: Arc<Replica>,
     handler: LeaderHandler,
     forwarder: Forwarder,
+    /// Each join or stop that is being retried has a clone, which counts them.
+    retrying: Arc<()>,
 }
 
 impl LeaderRoute {
@@ -51,6 +56,7 @@ impl LeaderRoute {
             replica,
             handler,
             forwarder: Forwarder::new(context),
+            retrying: Arc::default(),
         })
     }
 
@@ -69,6 +75,8 @@ impl LeaderRoute {
     pub(super) async fn ask(&self, request: &Request, timeout: Duration) -> Answer {
         let mut now = self.clock.now();
         let (mut attempts, mut missed) = (Attempts::new(now, timeout), 0);
+        let mut failures = 0;
+        let mut retrying: Option<Arc<()>> = None;
         while let Some(left) = attempts.remaining(now) {
             let (leader, updated) = (self.consensus.leadership().leader, attempts.updated(request));
             let within = left.min(ANSWER_TIME_MAX);
@@ -79,7 +87,19 @@ impl LeaderRoute {
             let mut waited = attempts.wait(self.wait_until_missed(request, leader, missed)).await;
             missed += u32::from(matches!(waited, Waited::Due));
             if matches!(waited, Waited::Failed(_)) {
-                let longest = attempts.pause(1);
+                failures += 1;
+                // A whole fleet may join or stop at once, and a new leader makes all of them wait. Leases can't afford long pauses.
+                let mut rounds = 1;
+                if matches!(
+                    request,
+                    Request::Join { .. } | Request::StepDown { .. } | Request::RemoveSelf { .. }
+                ) {
+                    let waiting = Arc::strong_count(retrying.get_or_insert_with(|| self.retrying.clone()));
+                    let crowd = waiting.max(self.consensus.count_members());
+                    rounds = usize::min(failures, 1 + crowd / AGENTS_PER_DOUBLING);
+                }
+
+                let longest = attempts.pause(rounds);
                 let pause = async {
                     runtime::sleep(PAUSE_MIN).await;
                     runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await

@@ -8,6 +8,8 @@
 //! voter with a learner survives the crash of the learner. A member in memory is removed, unless it is on standby, which it says
 //! with a `voters_min` above zero.
 //!
+//! Learners in memory that stop together are removed in one log entry, because each entry goes to all members.
+//!
 //! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
 //! leader gives the vote to the next learner. When the member starts again, it registers as before.
 
@@ -20,8 +22,8 @@ use crate::{
     agent::membership::planner::MembershipChange,
     raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
-    runtime::lock,
-    types::{Moment, NodeId},
+    runtime::{self, lock},
+    types::{Moment, NodeId, map_of},
 };
 
 /// A member that has asked to go. It gets neither a vote nor leadership.
@@ -81,6 +83,16 @@ impl MembershipManager {
         start_number: u64,
     ) -> Result<(), RequestError> {
         self.note_stopping(node, Some(voters_min), start_number);
+
+        // No quorum depends on a learner, so its removal can wait for those of others.
+        let is_voter = self.consensus.voter_sets().iter().any(|voters| voters.contains(&node));
+        if voters_min == 0
+            && !is_voter
+            && let Some(time) = self.gathering_time()
+        {
+            runtime::sleep(time).await;
+        }
+
         self.run_change(move |manager, view| async move {
             if view.membership.has_start_after(node, start_number) {
                 // The request was delayed, and its process has ended.
@@ -109,7 +121,7 @@ impl MembershipManager {
         match view.membership.members.get(&node) {
             Some(Seat { member, is_voter: true }) if !member.learner_only => {
                 let member = Member { learner_only: true, ..member.clone() };
-                self.propose(view.term, &view.membership, ConfigChange::Set(node, member)).await
+                self.propose(view.term, &view.membership, ConfigChange::Set(map_of([(node, member)]))).await
             }
             _ => Ok(()),
         }
@@ -121,13 +133,29 @@ impl MembershipManager {
         node: NodeId,
         voters_min: usize,
     ) -> Option<MembershipChange> {
-        let Seat { member, .. } = view.membership.members.get(&node)?;
+        let Seat { member, is_voter } = view.membership.members.get(&node)?;
         let cluster = view.cluster_view(self);
         match (member.in_memory, voters_min) {
-            (true, 0) => cluster.stop_in_memory(node),
+            (true, 0) => {
+                let mut change = cluster.stop_in_memory(node)?;
+                if !is_voter {
+                    change.remove.extend(self.ending_learners(&view.membership));
+                }
+                Some(change)
+            }
             (true, _) => cluster.standby_in_memory(node),
             (false, _) => cluster.stop_with_data(node, voters_min),
         }
+    }
+
+    /// The other learners in memory that have asked to be removed.
+    fn ending_learners(&self, membership: &Membership) -> Vec<NodeId> {
+        let is_learner_in_memory = |node: &NodeId| {
+            membership.members.get(node).is_some_and(|seat| seat.member.in_memory && !seat.is_voter)
+        };
+        let stopping = lock(&self.stopping);
+        let ending = stopping.iter().filter(|(node, stop)| **node != self.node && stop.voters_min == Some(0));
+        ending.map(|(node, _)| *node).filter(is_learner_in_memory).collect()
     }
 
     /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without it.

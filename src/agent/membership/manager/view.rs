@@ -82,6 +82,15 @@ impl MembershipView {
     }
 }
 
+/// The members that have each key. Every request needs a view, so the view must not compare each member with all others.
+fn group_by(membership: &Membership, key: fn(&Member) -> &String) -> BTreeMap<&String, BTreeSet<NodeId>> {
+    let mut groups: BTreeMap<&String, BTreeSet<NodeId>> = BTreeMap::new();
+    for (node, seat) in &membership.members {
+        groups.entry(key(&seat.member)).or_default().insert(*node);
+    }
+    groups
+}
+
 impl MembershipManager {
     /// Returns the membership and the state of its members. Fails if this node doesn't lead, or can't judge its members
     /// yet.
@@ -122,6 +131,8 @@ impl MembershipManager {
         observation.progress.retain(|node, _| membership.members.contains_key(node));
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
+        let by_name = group_by(&membership, |member| &member.agent);
+        let by_address = group_by(&membership, |member| &member.addr);
         let mut members = BTreeMap::new();
         for (node, Seat { member, is_voter }) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);
@@ -132,17 +143,9 @@ impl MembershipManager {
                 (Some(theirs), None) => theirs < self.policy.reachable_within,
                 (None, _) => *other == self.node,
             };
-            let find_newer = |is_same: &dyn Fn(&Member) -> bool| {
-                let is_newer = |(other, Seat { member: other_member, .. }): &(&NodeId, &Seat)| {
-                    *other != node && is_same(other_member) && answered_later(other)
-                };
-                membership
-                    .members
-                    .iter()
-                    .find(is_newer)
-                    .map(|(other, _)| *other)
-                    .filter(|_| *node != self.node)
-            };
+            let is_newer = |other: &NodeId| *node != self.node && other != node && answered_later(other);
+            let with_name = &by_name[&member.agent];
+            let with_address = &by_address[&member.addr];
             let mut last_heard = last_ack_age.map_or(first_seen, |age| (now - age).max(first_seen));
             let missed_heartbeats = now.since(last_heard) >= self.timing.heartbeat * GONE_HEARTBEATS;
             let is_silent = now.since(last_heard) >= self.policy.reachable_within;
@@ -150,9 +153,9 @@ impl MembershipManager {
             // A member with a data directory may only be cut off, unless it has lost its address, too.
             let has_ended = match member.in_memory {
                 true => missed_heartbeats,
-                false => is_unlisted || is_silent && find_newer(&|other| other.addr == member.addr).is_some(),
+                false => is_unlisted || is_silent && with_address.iter().any(is_newer),
             };
-            let newer_with_name = find_newer(&|other| other.agent == member.agent);
+            let newer_with_name = with_name.iter().copied().find(is_newer);
             let successor = newer_with_name.filter(|_| has_ended);
             let namesake = newer_with_name
                 .filter(|other| observation.first_seen.get(other).is_none_or(|came| last_heard <= *came));
@@ -190,10 +193,7 @@ impl MembershipManager {
                     answers: self.consensus.peer_delay(*node).is_some(),
                     is_flapping: lock(&self.outages).get(node).is_some_and(Outages::is_flapping),
                     is_proven,
-                    is_replaced: find_newer(&|other| {
-                        other.addr == member.addr && other.agent == member.agent
-                    })
-                    .is_some()
+                    is_replaced: with_name.intersection(with_address).any(is_newer)
                         || member.in_memory && is_unlisted,
                     successor,
                     namesake,

@@ -14,7 +14,10 @@ use super::{
     bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
 };
 use crate::{
-    agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
+    agent::{
+        fleet::discovery::Resolver, live_state::LiveState, membership::met_agents::MetAgents,
+        settings::AgentSettings,
+    },
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
@@ -41,6 +44,7 @@ pub(crate) struct Meetings {
     /// It never changes. The transport needs its sender to live.
     _identity: watch::Sender<LocalIdentity>,
     pub(crate) start: StartId,
+    pub(crate) met_agents: MetAgents,
 }
 
 impl Meetings {
@@ -61,7 +65,17 @@ impl Meetings {
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
         let start = StartId(runtime::random_u64());
-        Arc::new(Self { settings, live, node_id, bound, bootstrapper, transport, _identity: identity, start })
+        Arc::new(Self {
+            settings,
+            live,
+            node_id,
+            bound,
+            bootstrapper,
+            transport,
+            _identity: identity,
+            start,
+            met_agents: MetAgents::default(),
+        })
     }
 
     /// Describes this agent. `running` is its Raft node and its replica, once they exist.
@@ -158,6 +172,16 @@ impl Meetings {
 
     /// The same as an agent of this cluster.
     async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, String> {
+        let answer = self.ask_for_introduction(address, cluster).await;
+        self.met_agents.note(address, answer.as_ref().ok());
+        answer
+    }
+
+    async fn ask_for_introduction(
+        &self,
+        address: &str,
+        cluster: Option<ClusterId>,
+    ) -> Result<Introduction, String> {
         let within = self.measured_answer_time();
         let question = (self.live.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;

@@ -1,6 +1,6 @@
 //! Registers this agent as a member, and keeps its address in the membership up to date.
 //!
-//! An agent reads its own copy of the membership. It asks all agents that it knows to register it, if the membership
+//! An agent reads its own copy of the membership. It asks other agents (`registrars.rs`) to register it, if the membership
 //! doesn't contain it or has another address, or if it has had no message of a leader for a long time: it may have been
 //! removed, and then the others don't contact it. This writes a log entry only if it changes the membership.
 //!
@@ -9,7 +9,6 @@
 //! stay apart only if no agent that they can find lists one of them. Then discovery or `join` must have their present addresses.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -17,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use super::address_check::suspect_nat;
+use super::{
+    address_check::suspect_nat,
+    registrars::{Prospect, Registrars},
+};
 use crate::{
     agent::{
         context::NodeContext,
@@ -25,6 +27,7 @@ use crate::{
             belonging::succession::OF_LATER_GENERATION,
             bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
             directory_check::START_NUMBER_INTERVAL,
+            meetings::Meetings,
         },
         lifecycle::Lifecycle,
         live_state::LiveState,
@@ -37,15 +40,19 @@ use crate::{
     runtime::{self, injected_bug::injected},
     storage::IdentityStore,
     transport::{CallError, Transport},
-    types::NodeId,
+    types::{ClusterId, NodeId},
 };
 
-/// The pause between two checks of a registered agent.
+/// The pause between two checks of a registered agent, and between two passes that probably fail.
 const CHECK_PAUSE: (Duration, Duration) = (Duration::from_millis(800), Duration::from_millis(1_200));
 /// How long an agent waits for the log entry that registers it, before it asks again.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// An agent that hears no leader for this many of the longest election timeouts asks whether it is still a member.
 const SILENT_ELECTIONS: u32 = 20;
+/// In a large fleet, only this many failed passes are followed by a short pause. Each pass opens new connections there.
+const QUICK_PASSES: u32 = 2;
+/// How many of the agents that have answered with a leader are asked in each pass.
+const WITH_LEADER_PER_PASS: usize = 2;
 
 /// Why an agent can't be registered.
 pub(crate) enum RegistrationError {
@@ -70,6 +77,9 @@ pub(crate) struct Registration {
     settings: Arc<AgentSettings>,
     live: Arc<LiveState>,
     node_id: NodeId,
+    cluster: ClusterId,
+    /// The addresses of the first voters, if this agent has promised to join their plan.
+    planned_voters: Vec<String>,
     /// The entry of this agent at its start. See [`wanted`](Self::wanted).
     member: Member,
     /// The present start number.
@@ -79,12 +89,15 @@ pub(crate) struct Registration {
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
+    meetings: Arc<Meetings>,
     requester: Arc<dyn Requester>,
 }
 
 impl Registration {
     pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
-        let NodeContext { settings, live, node_id, lifecycle, consensus, transport, .. } = context.clone();
+        let NodeContext {
+            settings, live, node_id, cluster, lifecycle, consensus, transport, meetings, ..
+        } = context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
         let member = Member { start_number: number, ..live.member() };
         let start_number = AtomicU64::new(number);
@@ -92,6 +105,8 @@ impl Registration {
             settings,
             live,
             node_id,
+            cluster,
+            planned_voters: context.meetings.planned_voters().into_values().map(|voter| voter.addr).collect(),
             member,
             start_number,
             is_founder,
@@ -99,6 +114,7 @@ impl Registration {
             lifecycle,
             consensus,
             transport,
+            meetings,
             requester,
         }
     }
@@ -139,6 +155,8 @@ impl Registration {
         let silence_max = self.settings.timing.election_timeout_max * SILENT_ELECTIONS;
         let (mut start, last_message) = (self.settings.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
+        let mut registrars = Registrars::default();
+        let mut failed_passes = 0;
         loop {
             let membership = self.consensus.membership();
             if membership.has_start_after(self.node_id, self.start_number()) {
@@ -161,12 +179,20 @@ impl Registration {
             start = start.min(now);
             let is_silent = now.since(start) >= silence_max;
             let is_accepted = accepted_at.is_some_and(|at| at <= now && now.since(at) < ENTRY_TIMEOUT);
+            let mut pause = if is_silent { CHECK_PAUSE } else { RETRY_PAUSE };
             if (!can_wait || is_silent) && !is_accepted {
                 let mut failures = Failures::new();
-                let has_answer = self.request_registration(&membership, is_silent, &mut failures).await?;
+                let has_answer =
+                    self.request_registration(&mut registrars, &membership, is_silent, &mut failures).await?;
                 if has_answer {
                     accepted_at = Some(now);
+                } else {
+                    failed_passes += 1;
+                    if failed_passes > QUICK_PASSES && registrars.is_large_fleet() {
+                        pause = CHECK_PAUSE;
+                    }
                 }
+
                 let (wait, remedy) = if is_registered {
                     (
                         "waiting for a message of the leader",
@@ -185,7 +211,7 @@ impl Registration {
                     &Wait::new(wait, remedy, failures).with_suspicion(suspicion),
                 );
             }
-            sleep_between(if is_silent { CHECK_PAUSE } else { RETRY_PAUSE }).await;
+            sleep_between(pause).await;
         }
     }
 
@@ -223,11 +249,13 @@ impl Registration {
     /// Sends this agent's entry to the leader, whatever this node's own copy of the membership says. Cancel-safe.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(crate) async fn announce(&self) {
+        let mut registrars = Registrars::default();
         // Asking the agents in turn takes long if one is silent, so it is only for a node that knows no leader yet.
         while self.consensus.leadership().leader.is_none() {
             let membership = self.consensus.membership();
-            if !matches!(self.request_registration(&membership, false, &mut Failures::new()).await, Ok(false))
-            {
+            let result =
+                self.request_registration(&mut registrars, &membership, false, &mut Failures::new()).await;
+            if !matches!(result, Ok(false)) {
                 return;
             }
             sleep_between(RETRY_PAUSE).await;
@@ -237,11 +265,12 @@ impl Registration {
             .await;
     }
 
-    /// Asks all known agents to register this one, until one of them succeeds. Returns false if none does.
+    /// Asks the agents of one pass to register this one, until one of them succeeds. Returns false if none does.
     ///
     /// With `seeks_members`, it also asks the members that these agents know.
     async fn request_registration(
         &self,
+        registrars: &mut Registrars,
         membership: &Membership,
         seeks_members: bool,
         failures: &mut Failures,
@@ -255,18 +284,16 @@ impl Registration {
                 Err(_) => Ok(false),
             };
         }
-        let mut known = BTreeSet::from_iter(self.live.known_addresses());
-        known.extend(membership.members.values().map(|seat| seat.member.addr.clone()));
-        let own = self.live.address.get();
-        let mut addresses: Vec<String> = known.iter().filter(|it| **it != own).cloned().collect();
-        known.insert(own);
-        // Discovery may still list many hosts that are gone, and each would cost a timeout.
-        addresses.sort_by_cached_key(|address| self.live.belonging.is_silent(address));
-        let mut addresses = VecDeque::from(addresses);
-        while let Some(address) = addresses.pop_front() {
+
+        self.begin_pass(registrars, membership);
+        while let Some(address) = registrars.poll_address() {
             let call = self.join_call(membership);
-            let failure = match try_call_once(self.transport.as_ref(), &address, &call, REQUEST_TIMEOUT).await
-            {
+            let answer = try_call_once(self.transport.as_ref(), &address, &call, REQUEST_TIMEOUT).await;
+            if answer.as_ref().err().is_none_or(CallError::is_refusal) {
+                registrars.handle_answer(&address);
+            }
+
+            let failure = match answer {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
                 Ok(Err(RequestError::Refused(detail))) => {
@@ -277,17 +304,20 @@ impl Registration {
                 }
                 Ok(Err(error)) if seeks_members => {
                     for member in self.members_known_at(&address).await {
-                        match (known.insert(member.address.clone()), member.voter) {
-                            (true, true) => addresses.push_front(member.address),
-                            // That agent may have missed a promotion.
-                            (true, false) => addresses.push_back(member.address),
-                            (false, _) => {}
-                        }
+                        // Learners count, too, because that agent may have missed a promotion.
+                        let prospect = if member.voter { Prospect::Votes } else { Prospect::Unknown };
+                        self.add_registrar(registrars, member.address, prospect);
                     }
                     error.to_string()
                 }
                 Ok(Err(error)) => error.to_string(),
-                Err(error) => error.reason(),
+                Err(error) => {
+                    // A refusal comes from an agent that is still starting.
+                    if !error.is_refusal() {
+                        self.meetings.met_agents.note(&address, None);
+                    }
+                    error.reason()
+                }
             };
             let is_member = membership.members.values().any(|seat| seat.member.addr == address);
             if !is_member && matches!(self.settings.start_mode, StartMode::Join(_)) {
@@ -297,6 +327,50 @@ impl Registration {
             failures.insert(address, failure);
         }
         Ok(false)
+    }
+
+    /// Begins a pass with all that this agent knows of the others.
+    fn begin_pass(&self, registrars: &mut Registrars, membership: &Membership) {
+        registrars.begin_pass();
+        let listed = membership.members.values().map(|seat| seat.member.addr.clone());
+        for address in listed.chain(self.live.known_addresses()) {
+            self.add_registrar(registrars, address, Prospect::Unknown);
+        }
+
+        // A learner never forgets its last leader, however long that is gone.
+        let leader = if self.consensus.has_quorum() { self.consensus.leadership().leader } else { None };
+        let voters = self.consensus.other_voters();
+        for voter in &voters {
+            if let Some(address) = self.consensus.address_of(*voter) {
+                let prospect = if leader == Some(*voter) { Prospect::Leads } else { Prospect::Votes };
+                self.add_registrar(registrars, address, prospect);
+            }
+        }
+
+        // Of the agents that form a cluster, only the voters are members at first.
+        if membership.members.is_empty() {
+            for address in &self.planned_voters {
+                self.add_registrar(registrars, address.clone(), Prospect::Votes);
+            }
+        }
+
+        // The voters may have moved, and a new agent knows none.
+        let mut with_leader = 0;
+        for (address, agent) in self.meetings.met_agents.of_cluster(self.cluster) {
+            if voters.contains(&agent.node) {
+                self.add_registrar(registrars, address, Prospect::Votes);
+            } else if agent.has_leader && agent.node != self.node_id && with_leader < WITH_LEADER_PER_PASS {
+                with_leader += 1;
+                self.add_registrar(registrars, address, Prospect::HasLeader);
+            }
+        }
+    }
+
+    fn add_registrar(&self, registrars: &mut Registrars, address: String, prospect: Prospect) {
+        if address != self.live.address.get() {
+            let is_silent = self.live.belonging.is_silent(&address);
+            registrars.add(address, prospect, is_silent);
+        }
     }
 
     /// The other members, as another agent knows them. Empty if it doesn't answer.
@@ -339,11 +413,16 @@ impl Registration {
         let mut last_renewal = self.settings.clock.now();
         let refusals = ProgressLog::new(self.settings.clock.as_ref());
         loop {
-            sleep_between(CHECK_PAUSE).await;
+            self.consensus.pause_between_checks(CHECK_PAUSE.1).await;
             let now = self.settings.clock.now();
             if now.since(last_renewal) >= START_NUMBER_INTERVAL {
                 last_renewal = now;
                 self.renew_start_number().await;
+            }
+
+            // `register` would wake again, to see the next heartbeat.
+            if self.is_listed_and_led() {
+                continue;
             }
             match self.register(&ProgressLog::new(self.settings.clock.as_ref())).await {
                 Ok(()) => {}
@@ -354,6 +433,14 @@ impl Registration {
                 }
             }
         }
+    }
+
+    /// Whether the membership has the wanted entry of this agent, and a leader was heard a moment ago.
+    fn is_listed_and_led(&self) -> bool {
+        let membership = self.consensus.membership();
+        let listed = membership.members.get(&self.node_id);
+        listed.is_some_and(|seat| seat.member == self.wanted(&membership))
+            && self.consensus.silence() < 2 * self.settings.timing.heartbeat
     }
 
     /// Warns if this agent keeps everything in memory, and a voter doesn't.

@@ -7,7 +7,7 @@
 //! The hash covers all events, but only the last [`TRACE_EVENTS_MAX`] are kept.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     fmt,
     hash::{Hash, Hasher},
     sync::{Arc, Mutex, PoisonError},
@@ -291,11 +291,16 @@ pub(crate) fn digest(value: &(impl Hash + ?Sized)) -> u64 {
     digest.finish()
 }
 
+/// The numbers of requests by caller, callee and method.
+pub(crate) type CallCounts = BTreeMap<(usize, usize, u8), usize>;
+
 #[derive(Default)]
 struct TraceState {
     last_events: VecDeque<(Duration, TraceEvent)>,
     count: u64,
     digest: Digest,
+    /// `None` unless a test counts them. A large cluster makes more calls in a moment than the trace keeps.
+    calls: Option<CallCounts>,
 }
 
 /// Records the trace. Clones write to the same one.
@@ -321,10 +326,22 @@ impl Tracer {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         (now, &event).hash(&mut state.digest);
         state.count += 1;
+        if let Some(calls) = &mut state.calls
+            && let TraceEvent::Sent { kind: MessageKind::Request, from, to, method, .. } = &event
+        {
+            *calls.entry((*from, *to, *method)).or_default() += 1;
+        }
         if state.last_events.len() == TRACE_EVENTS_MAX {
             state.last_events.pop_front();
         }
         state.last_events.push_back((now, event));
+    }
+
+    /// The calls since the last use of this method. The first use begins the count.
+    #[cfg(feature = "test-support")]
+    pub(crate) fn take_calls(&self) -> CallCounts {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.calls.replace(CallCounts::new()).unwrap_or_default()
     }
 
     /// The trace so far.

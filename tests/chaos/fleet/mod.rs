@@ -10,6 +10,7 @@
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
+//! | `many_peers.rs` | the calls of 30 and of 200 agents |
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
 //! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
 //! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
@@ -30,6 +31,7 @@ mod all_modes;
 mod forming;
 mod harness;
 mod hints;
+mod many_peers;
 mod mixed_storage;
 mod name_services;
 mod observer;

@@ -1,9 +1,9 @@
-//! What happens to machines between two starts, for this repository's own simulations.
+//! What happens to machines between two starts, and the calls between them, for this repository's own simulations.
 
 use std::error::Error;
 
 use crate::{
-    chaos::{Sim, environment::journal::SimJournal},
+    chaos::{Sim, environment::journal::SimJournal, trace::CallCounts},
     raft::{Member, StoppedMember},
     runtime::{self, clock},
     storage::{IdentityStore as _, Journal as _, StoredIdentity},
@@ -26,6 +26,11 @@ impl Sim {
         let mut gossip = self.cluster().0.gossip.borrow_mut();
         gossip.hints_of(agent).set(Vec::<String>::new());
         gossip.delays.insert(agent, rounds);
+    }
+
+    /// The numbers of requests by caller, callee and method, since the last use of this method. The first use begins the count.
+    pub fn take_calls(&self) -> CallCounts {
+        self.cluster().0.tracer.take_calls()
     }
 
     /// Runs a disaster recovery on the disk of an agent that has no process. Returns the new generation.

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The first of the machines that are not those of the cluster.
-pub(super) const OTHER: usize = 10;
+pub(super) const OTHER: usize = 12;
 
 pub(super) async fn fresh(site: &Site<'_>) {
     let agents = site.machines(0);
@@ -152,7 +152,7 @@ pub(super) async fn cloned_directory(site: &Site<'_>) {
     }
     let cluster = site.form(&agents).await;
     let nodes = site.nodes(&agents);
-    let from = site.pick(&agents);
+    let from = site.pick_voter();
     site.apply(NemesisOp::CopyDisk(from));
     site.apply(NemesisOp::RestoreDisk { agent: OTHER, from, method });
     site.name_founders(&[OTHER], &agents);
@@ -175,8 +175,9 @@ pub(super) async fn cloned_directory(site: &Site<'_>) {
 pub(super) async fn recovered(site: &Site<'_>) {
     let mut lost = site.machines(0);
     site.form(&lost).await;
+    let survivor = site.pick_voter();
     site.switch_off(&lost).await;
-    let survivor = lost.remove(site.pick(&lost));
+    lost.remove(survivor);
     let cluster = site.recover(survivor).await.unwrap();
     site.boot_early(&[survivor]).await;
     assert_eq!(site.settled().await, cluster);

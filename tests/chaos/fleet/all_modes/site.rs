@@ -18,6 +18,10 @@ use crate::{
 const SPARE_ADDRESSES: usize = 30;
 /// Calls of `init` at the same moment end within this time, if the hints have settled.
 const INIT_WITHIN: Duration = Duration::from_secs(6);
+/// The most voters of a simulated cluster, and so the most founders.
+const VOTERS_MAX: usize = 5;
+/// One seed of this many has a large fleet, if its history allows any size. It has no common divisor with the number of cases.
+const LARGE_FLEET_PERIOD: u64 = 5;
 
 pub(super) struct Site<'a> {
     fleet: &'a Fleet,
@@ -41,15 +45,22 @@ impl<'a> Site<'a> {
         Self { fleet, source }
     }
 
-    /// Three or five machines from this one on.
+    /// Three or five machines from this one on, or more than an agent asks at once.
     pub(super) fn machines(&self, first: usize) -> Vec<usize> {
-        (first..first + self.pick(&[3, 3, 5])).collect()
+        let is_large = self.seed() % LARGE_FLEET_PERIOD == LARGE_FLEET_PERIOD - 1;
+        let size = if is_large { self.pick(&[9, 10, 11, 12]) } else { self.pick(&[3, 3, 5]) };
+        (first..first + size).collect()
     }
 
-    /// Gives these agents those founders, if the source has any.
+    /// One of the voters of the first machine's cluster.
+    pub(super) fn pick_voter(&self) -> usize {
+        self.pick(&self.voters(0))
+    }
+
+    /// Gives these agents the first of those founders, if the source has any.
     pub(super) fn name_founders(&self, agents: &[usize], founders: &[usize]) {
         for agent in agents.iter().filter(|_| self.source.has_founders()) {
-            self.set_founders(*agent, founders.iter().copied());
+            self.set_founders(*agent, founders.iter().copied().take(VOTERS_MAX));
         }
     }
 
@@ -81,7 +92,7 @@ impl<'a> Site<'a> {
         self.boot(agents, self.pick(&[Duration::ZERO, 4 * S, 13 * S])).await;
     }
 
-    /// Starts agents without data, which are all founders, and waits for their cluster.
+    /// Starts agents without data, of which the first are the founders, and waits for their cluster.
     pub(super) async fn form(&self, agents: &[usize]) -> ClusterId {
         self.name_founders(agents, agents);
         self.boot(agents, Duration::ZERO).await;
@@ -101,7 +112,12 @@ impl<'a> Site<'a> {
             assert_eq!((formed, existing), (1, callers.len() - 1), "{results:?}");
         }
         let cluster = self.settled().await;
-        self.until(10 * S, "all vote", || agents.iter().all(|agent| self.voters(*agent) == agents)).await;
+        let knows_voters = |agent: &usize| {
+            let voters = self.voters(*agent);
+            let voting = agents.iter().filter(|agent| voters.contains(agent)).count();
+            voting == voters.len() && voting == agents.len().min(VOTERS_MAX)
+        };
+        self.until(10 * S, "all votes are given out", || agents.iter().all(knows_voters)).await;
         self.sleep(S).await;
         cluster
     }

@@ -91,7 +91,7 @@ pub(super) async fn rehearsal(site: &Site<'_>) {
     let agents = site.machines(0);
     let cluster = site.form(&agents).await;
     let nodes = site.nodes(&agents);
-    let from = site.pick(&agents);
+    let from = site.pick_voter();
     site.apply(NemesisOp::CopyDisk(from));
     site.apply(NemesisOp::RestoreDisk { agent: OTHER, from, method: CopyMethod::Files });
     site.name_founders(&[OTHER], &agents);

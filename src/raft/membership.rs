@@ -21,6 +21,7 @@ use super::{
     types::{LogId, Member, Metrics, Types, leader_of},
 };
 use crate::{
+    runtime::lock,
     transport::{CallError, ConnectionClass, Method, Payload, Peer, Transport},
     types::{NodeId, map_of, sort_by_key},
 };
@@ -71,6 +72,13 @@ impl Membership {
     pub(crate) fn has_start_after(&self, node: NodeId, start_number: u64) -> bool {
         self.members.get(&node).is_some_and(|seat| seat.member.start_number > start_number)
     }
+}
+
+/// The result of [`Consensus::ttl_max`] for the membership of one log entry.
+pub(super) struct TtlLimits {
+    log_id: Option<LogId>,
+    shortest: Option<Duration>,
+    all_have_one: bool,
 }
 
 /// The leader's view of the replication to one member.
@@ -143,8 +151,20 @@ impl Consensus {
     /// The shortest [`ttl_max_ms`](Member::ttl_max_ms) of all members that have one, and whether all have one.
     pub(crate) fn ttl_max(&self) -> (Option<Duration>, bool) {
         let metrics = self.metrics.borrow_watched();
-        let limits = || metrics.membership_config.membership().nodes().map(|(_, member)| member.ttl_max_ms);
-        (limits().filter(|ms| *ms > 0).min().map(Duration::from_millis), limits().all(|ms| ms > 0))
+        let effective = &metrics.membership_config;
+
+        // Each acquire asks, so the members are read only once for each membership.
+        let mut known = lock(&self.ttl_limits);
+        known.take_if(|known| known.log_id != *effective.log_id());
+        let known = known.get_or_insert_with(|| {
+            let limits = || effective.membership().nodes().map(|(_, member)| member.ttl_max_ms);
+            TtlLimits {
+                log_id: *effective.log_id(),
+                shortest: limits().filter(|ms| *ms > 0).min().map(Duration::from_millis),
+                all_have_one: limits().all(|ms| ms > 0),
+            }
+        });
+        (known.shortest, known.all_have_one)
     }
 
     /// Whether a majority of the voters has no data directory. Then a restart of all agents can lose the cluster.
@@ -306,7 +326,10 @@ impl AddressBook {
         if membership.voter_ids().any(|voter| voter == node) {
             return 0;
         }
-        u32::try_from(membership.non_write_voter_ids().count()).unwrap_or(u32::MAX)
+
+        // This runs for each message, so it must not walk through the members. The iterator of a map knows its length.
+        let (members, _) = membership.nodes().size_hint();
+        u32::try_from(members.saturating_sub(membership.voter_ids().count())).unwrap_or(u32::MAX)
     }
 
     /// Remembers the address that a member announces. Ignored for a node that is no member.

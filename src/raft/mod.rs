@@ -41,7 +41,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -69,7 +69,7 @@ pub(crate) use self::{
 use self::{
     leadership::AnnouncedLeader,
     log::Log,
-    membership::AddressBook,
+    membership::{AddressBook, TtlLimits},
     network::Network,
     proposal_queue::ProposalQueue,
     replication::PacerFactory,
@@ -97,6 +97,7 @@ pub(crate) struct Consensus {
     raft: Handle,
     log: Log,
     addresses: AddressBook,
+    ttl_limits: Arc<Mutex<Option<TtlLimits>>>,
     metrics: WatchReceiverOf<Types, Metrics>,
     leadership: LeadershipWatch,
     announced_leader: Arc<watch::Sender<AnnouncedLeader>>,
@@ -186,6 +187,7 @@ impl Consensus {
             raft,
             log,
             addresses,
+            ttl_limits: Arc::default(),
             leadership,
             announced_leader: Arc::new(announced_leader),
             elections,

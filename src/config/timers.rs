@@ -14,9 +14,11 @@
 //!
 //! | timer | with the default [`Timing`](super::Timing) | in |
 //! | --- | --- | --- |
-//! | heartbeats, and probes of members that are late | 100 ms | openraft, `raft/elections/mod.rs` |
+//! | heartbeats, and probes of members that are late | 100 ms; none in a cluster of one member | `raft/timer.rs`, `raft/elections/mod.rs` |
+//! | routine checks: health, membership, handover, contact to the leader | at every fifth heartbeat, or after 550 ms | `raft/routine_checks.rs` |
 //! | a leader without a quorum falls silent; a follower stops protecting its leader | 550 ms + R | `raft/elections/peers.rs`, `raft/elections/leader_contact.rs` |
 //! | the first voter starts an election | 750 ms + R | `raft/elections/mod.rs` |
+//! | of two first campaigns, the lower id goes first | for 400 ms + 2 R | `raft/elections/campaigns.rs` |
 //! | an election is repeated | 400 to 550 ms + 2 to 3 R + 3 to 5 S | `raft/elections/campaigns.rs` |
 //! | log entries are sent again | 400 ms + 2 (R + S) | `raft/elections/peers.rs` |
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/answer_times.rs` |

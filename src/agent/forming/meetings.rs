@@ -141,7 +141,7 @@ impl Meetings {
             resolver.note_caller(&address);
         }
         if cluster.is_some() && cluster != self.bootstrapper.cluster() {
-            self.live.belonging.lock().contacts().note_caller(address);
+            self.live.belonging.lock().handle_caller(address);
         }
     }
 
@@ -161,7 +161,7 @@ impl Meetings {
             let description =
                 format!("{}, a member of cluster {cluster}, calls from there", user(&caller.agent));
             let now = self.settings.clock.now();
-            self.live.belonging.lock().contacts().note_call(now, &caller.remote, description);
+            self.live.belonging.lock().handle_call_of_member(now, &caller.remote, description);
         }
     }
 

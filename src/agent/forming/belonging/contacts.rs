@@ -77,10 +77,8 @@ pub(crate) struct Hints {
 }
 
 /// The contacts for one round.
-pub(crate) struct Turn {
+pub(crate) struct DueContacts {
     pub(crate) addresses: BTreeSet<String>,
-    /// Those of them that were members.
-    pub(crate) former_members: BTreeSet<String>,
     /// Those of them that are asked only because they have called.
     pub(crate) callers: BTreeSet<String>,
     pub(crate) settling: Settling,
@@ -98,12 +96,11 @@ impl Contacts {
         hints: Option<Hints>,
         is_known: impl Fn(&String) -> bool,
         has_leader: bool,
-    ) -> Turn {
+    ) -> DueContacts {
         self.callers.retain(|address| !is_known(address));
         self.kin.retain(|address| !is_known(address));
-        let mut turn = Turn {
+        let mut turn = DueContacts {
             addresses: &self.callers | &self.kin,
-            former_members: self.former_members.clone(),
             callers: &self.callers - &self.kin,
             settling: Settling::Settled,
         };
@@ -126,7 +123,7 @@ impl Contacts {
     }
 
     /// Adds the `count` hints that have waited longest.
-    fn add_hints(&mut self, now: Moment, hints: Hints, count: usize, turn: &mut Turn) {
+    fn add_hints(&mut self, now: Moment, hints: Hints, count: usize, turn: &mut DueContacts) {
         let has_come_online = self.offline.0.is_some() && !hints.is_offline;
         if has_come_online || hints.addresses.iter().any(|hint| !self.hints.contains_key(hint)) {
             self.unsettle(now);
@@ -162,6 +159,10 @@ impl Contacts {
     /// Whether the hints have had this address.
     pub(crate) fn is_hint(&self, address: &str) -> bool {
         self.hints.contains_key(address)
+    }
+
+    pub(super) fn was_member(&self, address: &str) -> bool {
+        self.former_members.contains(address)
     }
 
     /// Whether this round asks the addresses that are probably silent. Then the next ones don't.
@@ -258,14 +259,15 @@ mod tests {
         Hints { addresses: addresses.into_iter().map(|it| it.to_string()).collect(), is_offline: false }
     }
 
-    fn turn(contacts: &mut Contacts, seconds: u64, hints: Hints) -> Turn {
+    fn turn(contacts: &mut Contacts, seconds: u64, hints: Hints) -> DueContacts {
         contacts.next_turn(Moment::ZERO + Duration::from_secs(seconds), Some(hints), |_| false, false)
     }
 
     #[test]
     fn many_hints_are_asked_in_turn_and_settle_when_all_were_asked() {
         let mut contacts = contacts();
-        let turns: Vec<Turn> = (0..4).map(|round| turn(&mut contacts, 10 * round, hints(1..=200))).collect();
+        let turns: Vec<DueContacts> =
+            (0..4).map(|round| turn(&mut contacts, 10 * round, hints(1..=200))).collect();
         assert!(turns.iter().all(|turn| turn.addresses.len() == HINTS_PER_ROUND));
         assert_eq!(turns.iter().flat_map(|turn| &turn.addresses).collect::<BTreeSet<_>>().len(), 200);
         assert!(turns.iter().map(|turn| turn.settling).eq([NewHints, NewHints, NewHints, Settled]));

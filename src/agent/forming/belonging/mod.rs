@@ -11,11 +11,13 @@
 //! | `joining.rs` | the same with fixed addresses; the agreement of founders |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
-//! | `round.rs`, `contacts.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, whom to ask beyond it, and who is of this fleet |
+//! | `turn.rs`, `contacts.rs` | whom to ask |
+//! | `answers.rs`, `round.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, and who is of this fleet |
 //!
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
 //! cluster two leaders.
 
+mod answers;
 pub(in crate::agent) mod contacts;
 pub(in crate::agent) mod copy_check;
 mod joining;
@@ -27,26 +29,30 @@ pub(in crate::agent) mod protocol;
 pub(in crate::agent) mod round;
 mod seeking;
 pub(in crate::agent) mod succession;
+pub(in crate::agent) mod turn;
 mod twins;
 pub(in crate::agent) mod voters;
 
 use std::time::Duration;
 
 use self::{
+    answers::Answer,
     contacts::Contacts,
     joining::Joining,
     member::Membership,
     newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Pause, Question, Report},
-    round::ListKind,
+    round::{ListKind, Round},
     seeking::Seeking,
+    turn::{Situation, Turn},
     twins::TwinWatch,
     voters::Voters,
 };
 use crate::{
     config::Timing,
     error::StartError,
+    rpc::Introduction,
     types::{ClusterId, Moment, Token},
 };
 
@@ -217,9 +223,44 @@ impl Belonging {
         if let State::Member(state) = &self.state { state.conflict() } else { None }
     }
 
-    /// The addresses to ask. Calls and answers change them, but no state.
-    pub(crate) fn contacts(&mut self) -> &mut Contacts {
-        &mut self.context.contacts
+    pub(crate) fn contacts(&self) -> &Contacts {
+        &self.context.contacts
+    }
+
+    /// Chooses the calls for [`Question::Meet`].
+    pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> Turn {
+        self.context.now = now;
+        if self.context.rules.has_discovery() {
+            turn::with_discovery(&mut self.context, situation)
+        } else {
+            let has_conflict = self.conflict().is_some();
+            turn::with_fixed_list(&mut self.context, situation, has_conflict)
+        }
+    }
+
+    /// Takes the answers to these calls, in the order of their hosts.
+    pub(crate) fn handle_answers(&mut self, own: &Introduction, turn: Turn, answers: Vec<Answer>) -> Round {
+        let Context { rules, contacts, .. } = &mut self.context;
+        if rules.has_discovery() {
+            answers::with_discovery(contacts, own, turn, answers)
+        } else {
+            answers::with_fixed_list(contacts, own, turn, answers)
+        }
+    }
+
+    /// An agent of another cluster has asked who this one is.
+    pub(crate) fn handle_caller(&mut self, address: String) {
+        self.context.contacts.note_caller(address);
+    }
+
+    /// A member of any cluster has made any call.
+    pub(crate) fn handle_call_of_member(&mut self, now: Moment, remote: &str, description: String) {
+        self.context.contacts.note_call(now, remote, description);
+    }
+
+    /// The agent has another address. It may be on another network, with other hints.
+    pub(crate) fn handle_new_address(&mut self, now: Moment) {
+        self.context.contacts.unsettle(now);
     }
 }
 

@@ -81,8 +81,8 @@ pub(crate) struct Round {
     pub(crate) was_too_short: bool,
     /// The cluster that the agent has forgotten, or for which it has given up its own.
     pub(crate) former_cluster: Option<ClusterId>,
-    /// The number of addresses that were asked.
-    pub(crate) asked: usize,
+    /// The number of addresses that were worth asking.
+    pub(crate) due: usize,
     /// Further voters of [contested](super::kinship::View::contested) clusters.
     pub(crate) witnesses: Vec<Introduction>,
     /// How many voters of each such cluster didn't answer.
@@ -99,7 +99,7 @@ impl Round {
     /// The time until the next round of an agent that waits.
     pub(super) fn backoff(&self) -> Pause {
         Pause::Backoff(
-            u32::try_from(1 + self.asked.max(self.listing.hosts.len()) / HOSTS_PER_PAUSE).unwrap_or(1),
+            u32::try_from(1 + self.due.max(self.listing.hosts.len()) / HOSTS_PER_PAUSE).unwrap_or(1),
         )
     }
 

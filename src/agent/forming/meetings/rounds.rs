@@ -1,8 +1,4 @@
-//! Asks the agents that may have another cluster than this one, once.
-//!
-//! With discovery, these are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
-//! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, a member asks all
-//! that it knows.
+//! Makes the calls of one round. The machine chooses them (`belonging/turn.rs`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,196 +12,113 @@ use crate::{
             loopback,
         },
         forming::belonging::{
-            contacts::{Hints, Turn},
-            kinship::{View, share_a_name},
-            round::{ListKind, Listing, Round, Settling},
+            contacts::Hints,
+            kinship::View,
+            round::{ListKind, Round, Settling},
+            turn::{Members, Situation},
         },
     },
     lease::try_call_once,
-    raft::{Consensus, Seat},
+    raft::Consensus,
     rpc::{Call, Introduction},
-    types::{ClusterId, limits::MEMBERS_MAX},
+    types::ClusterId,
 };
-
-/// Why an agent among the hints is of no use.
-const OTHER_NAME: &str = "it doesn't have the cluster name of this agent";
-
-/// The addresses of the members, as a running node sees them.
-#[derive(Default)]
-struct Members {
-    /// Those that are in its cluster. Empty without a leader.
-    known: BTreeSet<String>,
-    /// The others.
-    missed: BTreeSet<String>,
-}
 
 impl Meetings {
     /// One round. If this agent itself answers, and not at its present address, it takes the new one. Cancel-safe.
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
-        let members = running.map(|consensus| self.members(consensus)).unwrap_or_default();
-        let mut round = match &self.live.resolver {
-            Some(resolver) => self.round_with_discovery(resolver, members).await,
-            None => self.round_with_fixed_list(running, members).await,
-        };
+        let situation = self.situation(running).await;
+        let now = self.settings.clock.now();
+        let mut turn = self.live.belonging.lock().begin_round(now, situation);
+        let known = std::mem::take(&mut turn.known);
+
+        let calls = turn.hosts.iter().map(|host| {
+            let cluster = if turn.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
+            self.meet_as(host, cluster)
+        });
+        let answers = join_all(calls).await;
+        let own = self.introduction(None);
+        let mut round = self.live.belonging.lock().handle_answers(&own, turn, answers);
+
+        if let Some(resolver) = &self.live.resolver {
+            self.compare_with_sources(resolver, &mut round);
+            self.follow_own_address(&resolver.discovery, &mut round, &known);
+            self.ask_witnesses(&own, &mut round).await;
+        }
         round.lacks_address = self.settings.is_unspecified(&self.live.address.get());
         round.was_too_short = !(round.silent.is_empty() && round.useless_hints.is_empty())
             && self.measured_answer_time() > 2 * first_answer_time;
         round
     }
 
-    /// Whether that agent is this one, or a clone. A recovery keeps the node id, so another generation can have it, too.
-    fn is_same_member(&self, agent: &Introduction) -> bool {
-        agent.node == self.node_id
-            && agent.cluster.zip(self.bootstrapper.cluster()).is_none_or(|(theirs, own)| theirs.id == own)
+    /// Reads the membership and the sources of peers.
+    async fn situation(&self, running: Option<&Consensus>) -> Situation {
+        let mut situation = Situation {
+            own_address: self.live.address.get(),
+            members: running.map(|consensus| self.members(consensus)),
+            ..Situation::default()
+        };
+        let Some(resolver) = &self.live.resolver else {
+            situation.listing.list = ListKind::Fixed;
+            return situation;
+        };
+
+        situation.listing = resolver.list(&*self.transport).await;
+        if self.live.address.is_advertised {
+            situation.own_hosts = situation.listing.hosts_of(&*self.transport, &situation.own_address).await;
+        }
+
+        let has_leader = situation.members.as_ref().is_some_and(Members::has_leader);
+        if let Some(lan) = &self.live.lan
+            && !has_leader
+        {
+            lan.search_again();
+        }
+        if resolver.discovery.has_hints() {
+            let addresses = resolver.discovery.hints();
+            let is_offline = !has_leader && !situation.listing.is_complete() && self.is_offline(&addresses);
+            situation.hints = Some(Hints { addresses, is_offline });
+        }
+        situation
     }
 
     fn members(&self, consensus: &Consensus) -> Members {
         let has_leader = consensus.has_quorum();
         let (replication, _) = consensus.replication();
         let is_recent = |age: Duration| age < self.settings.timing.reachable_within();
-        let mut members = Members::default();
-        for (node, Seat { member, .. }) in consensus.membership().members {
-            let is_known =
-                has_leader && replication.get(&node).is_none_or(|it| it.last_ack_age.is_some_and(is_recent));
-            let group = if is_known { &mut members.known } else { &mut members.missed };
-            group.insert(member.addr);
+        let other_voters =
+            consensus.other_voters().into_iter().filter_map(|voter| consensus.address_of(voter));
+        let mut members = Members {
+            other_voters: other_voters.collect(),
+            is_behind: !is_recent(consensus.replica_age()),
+            ..Members::default()
+        };
+
+        for (node, seat) in consensus.membership().members {
+            // Only the leader knows which members answer.
+            let answers =
+                replication.get(&node).is_none_or(|state| state.last_ack_age.is_some_and(is_recent));
+            let group = if has_leader && answers { &mut members.known } else { &mut members.missed };
+            group.insert(seat.member.addr);
         }
         members
     }
 
-    async fn round_with_fixed_list(
-        &self,
-        running: Option<&Consensus>,
-        Members { known, missed }: Members,
-    ) -> Round {
-        let Self { settings, live, .. } = self;
-        let listed: BTreeSet<String> = settings.start_mode.addresses().into_iter().collect();
-        let mut round =
-            Round { listing: Listing { list: ListKind::Fixed, ..Listing::default() }, ..Round::default() };
-        let callers = live.belonging.lock().contacts().callers();
-        // These calls name no cluster. Otherwise two clusters would call each other back for ever, and an agent of another fleet at a
-        // retired address would form none.
-        let mut unnamed = callers.clone();
-        let mut hosts = match running {
-            None => &listed | &live.belonging.lock().contacts().beyond_hints(),
-            Some(consensus) if consensus.replica_age() >= settings.timing.reachable_within() => {
-                let voters =
-                    consensus.other_voters().into_iter().filter_map(|voter| consensus.address_of(voter));
-                voters.chain(listed.clone()).collect()
-            }
-            // An election is no reason to ask.
-            Some(_) if known.is_empty() => return round,
-            Some(_) => {
-                let now = settings.clock.now();
-                let mut belonging = live.belonging.lock();
-                // The call also tells an agent without a cluster where this one is.
-                let mut hosts = if settings.fixed_membership { BTreeSet::new() } else { missed };
-                if belonging.conflict().is_some() {
-                    hosts.extend(listed.clone());
-                } else if belonging.contacts().is_rare_turn(now) {
-                    unnamed.extend(&listed - &known);
-                }
-                &hosts - &known
-            }
-        };
-        hosts.remove(&live.address.get());
-        let ask = |host| self.meet_as(host, self.bootstrapper.cluster().filter(|_| hosts.contains(host)));
-        let answers = join_all(hosts.union(&unnamed).map(String::as_str).map(ask)).await;
-        for (host, answer) in hosts.union(&unnamed).zip(answers) {
-            if callers.contains(host) {
-                live.belonging.lock().contacts().note_answer(host, false);
-            }
-            round.beyond_source.extend((!listed.contains(host)).then(|| host.clone()));
-            match answer {
-                Ok(agent) if self.is_same_member(&agent) => {}
-                Ok(agent) => drop(round.agents.insert(host.clone(), agent)),
-                Err(reason) => drop(round.silent.insert(host.clone(), reason)),
+    /// Tells the resolver which agents run at its hosts, and adds the faults of the hints to the round.
+    fn compare_with_sources(&self, resolver: &Resolver, round: &mut Round) {
+        for (host, agent) in &round.agents {
+            if round.listing.hosts.contains(host) {
+                resolver.note_answer(&agent.member.addr, host);
             }
         }
-        round
-    }
 
-    async fn round_with_discovery(&self, resolver: &Resolver, mut members: Members) -> Round {
-        let live = &self.live;
-        let discovery = &*resolver.discovery;
-        let mut round = Round { listing: resolver.list(&*self.transport).await, ..Round::default() };
-        if let Some(lan) = live.lan.as_ref().filter(|_| members.known.is_empty()) {
-            lan.search_again();
-        }
-        // A network may not lead an agent back to its own public address.
-        if live.address.is_advertised {
-            round.own_hosts = round.listing.hosts_of(&*self.transport, &live.address.get()).await;
-        }
-        let turn = self.choose_hosts(discovery, &mut members, &mut round);
-        // A call back names no cluster. Otherwise the agents of two fleets would call each other back for ever.
-        let calls = turn.addresses.iter().map(|host| {
-            let cluster = if turn.callers.contains(host) { None } else { self.bootstrapper.cluster() };
-            self.meet_as(host, cluster)
-        });
-        let answers = join_all(calls).await;
-        let own = self.introduction(None);
-        let mut silent = BTreeSet::new();
-        for (host, answer) in turn.addresses.into_iter().zip(answers) {
-            silent.extend(answer.is_err().then(|| host.clone()));
-            if let Some(agent) = answer.as_ref().ok().filter(|agent| self.is_same_member(agent)) {
-                live.belonging.lock().contacts().note_answer(&host, false);
-                if agent.standing.is_none_or(|it| it.start != self.start) {
-                    round.clones.insert(host);
-                } else if round.listing.hosts.contains(&host) {
-                    round.own_hosts.push(host);
-                }
-            } else if round.hosts.contains(&host) {
-                add_listed(resolver, &mut round, host, answer);
-            } else {
-                let is_kin =
-                    add_unlisted(&own, &mut round, (&host, turn.former_members.contains(&host)), answer);
-                live.belonging.lock().contacts().note_answer(&host, is_kin);
+        if !round.listing.is_complete() {
+            if let Some(fault) = resolver.discovery.fault_of_hints() {
+                round.useless_hints.insert("the hints".to_owned(), fault);
             }
+            round.useless_hints.extend(self.live.lan_failure());
         }
-        live.belonging.lock().contacts().silent = silent;
-        if round.listing.is_complete() {
-            live.belonging.lock().contacts().listed_by_others = listed_by_others(&own, &round);
-        } else {
-            round
-                .useless_hints
-                .extend(discovery.fault_of_hints().map(|fault| ("the hints".to_owned(), fault)));
-            round.useless_hints.extend(live.lan_failure());
-        }
-        self.follow_own_address(discovery, &mut round, &members.known);
-        self.ask_witnesses(&own, &mut round).await;
-        round
-    }
-
-    /// The listed hosts, the missed members, and the contacts whose turn it is.
-    fn choose_hosts(&self, discovery: &Discovery, members: &mut Members, round: &mut Round) -> Turn {
-        let has_leader = !members.known.is_empty();
-        let hints = discovery.has_hints().then(|| discovery.hints());
-        let hints = hints.map(|addresses| Hints {
-            is_offline: !has_leader && !round.listing.is_complete() && self.is_offline(&addresses),
-            addresses,
-        });
-        let own_address = self.live.address.get();
-        let now = self.settings.clock.now();
-        let mut belonging = self.live.belonging.lock();
-        let contacts = belonging.contacts();
-        // An agent of another cluster may have the address of a member.
-        let callers = contacts.callers();
-        members.known.retain(|member| *member == own_address || !callers.contains(member));
-        round.hosts = &round.listing.hosts | &contacts.listed_by_others;
-        let is_known = |host: &String| {
-            members.known.contains(host) || round.hosts.contains(host) || *host == own_address
-        };
-        let mut turn = contacts.next_turn(now, hints, is_known, has_leader);
-        turn.addresses.extend(members.missed.iter().filter(|member| !is_known(member)).cloned());
-        round.beyond_source = turn.addresses.iter().filter(|host| !contacts.is_hint(host)).cloned().collect();
-        turn.addresses.extend(
-            round.hosts.difference(&members.known).filter(|host| !round.own_hosts.contains(host)).cloned(),
-        );
-        round.former_cluster = contacts.former_cluster();
-        round.settling = turn.settling;
-        round.asked = turn.addresses.len();
-        turn
     }
 
     /// See [`Hints::is_offline`]. False if the agent can't know it, as on the program's own network.
@@ -247,7 +160,7 @@ impl Meetings {
             // The machine may be on another network now.
             if !round.listing.is_complete() {
                 let now = self.settings.clock.now();
-                self.live.belonging.lock().contacts().unsettle(now);
+                self.live.belonging.lock().handle_new_address(now);
                 round.settling = Settling::NewHints;
             }
         }
@@ -280,51 +193,4 @@ impl Meetings {
             }
         }
     }
-}
-
-fn add_listed(resolver: &Resolver, round: &mut Round, host: String, answer: Result<Introduction, String>) {
-    match answer {
-        Ok(agent) => {
-            if round.listing.hosts.contains(&host) {
-                resolver.note_answer(&agent.member.addr, &host);
-            }
-            round.agents.insert(host, agent);
-        }
-        Err(reason) => drop(round.silent.insert(host, reason)),
-    }
-}
-
-/// Adds the answer of a contact. Returns whether it is another agent of this fleet.
-fn add_unlisted(
-    own: &Introduction,
-    round: &mut Round,
-    (host, was_member): (&str, bool),
-    answer: Result<Introduction, String>,
-) -> bool {
-    let view = View { own, round };
-    let (reason, is_silent_member) = match answer {
-        Ok(agent) if view.is_kin(&agent) => {
-            if view.counts_although_unlisted(&agent) {
-                round.agents.insert(host.to_owned(), agent);
-            }
-            return true;
-        }
-        Ok(_) => (OTHER_NAME.to_owned(), false),
-        Err(reason) => (reason, was_member),
-    };
-    if !round.listing.is_complete() {
-        let failures = if is_silent_member { &mut round.silent } else { &mut round.useless_hints };
-        failures.insert(host.to_owned(), reason);
-    }
-    false
-}
-
-/// The hosts to ask in the next round, besides the own listing. Each agent passes on only what its own name service has said. Otherwise
-/// two of them would keep a host that is gone in each other's lists.
-fn listed_by_others(own: &Introduction, round: &Round) -> BTreeSet<String> {
-    let is_looking = |agent: &&Introduction| {
-        own.cluster.is_none() && agent.cluster.is_none() && share_a_name(&own.discover, &agent.discover)
-    };
-    let hosts = round.agents.values().filter(is_looking).flat_map(|agent| agent.listed.iter().flatten());
-    hosts.collect::<BTreeSet<_>>().into_iter().take(MEMBERS_MAX).cloned().collect()
 }

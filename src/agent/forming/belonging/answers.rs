@@ -1,0 +1,112 @@
+//! Sorts the answers to the calls of a [`Turn`] into its [`Round`], and notes which contacts lead to this fleet.
+
+use std::collections::BTreeSet;
+
+use super::{
+    contacts::Contacts,
+    kinship::{View, share_a_name},
+    round::Round,
+    turn::Turn,
+};
+use crate::{rpc::Introduction, types::limits::MEMBERS_MAX};
+
+/// Why an agent among the hints is of no use.
+const OTHER_NAME: &str = "it doesn't have the cluster name of this agent";
+
+/// Who an agent is, or why it didn't say so.
+pub(crate) type Answer = Result<Introduction, String>;
+
+pub(super) fn with_fixed_list(
+    contacts: &mut Contacts,
+    own: &Introduction,
+    turn: Turn,
+    answers: Vec<Answer>,
+) -> Round {
+    let mut round = turn.round;
+    for (host, answer) in turn.hosts.into_iter().zip(answers) {
+        if turn.callers.contains(&host) {
+            contacts.note_answer(&host, false);
+        }
+        if !answer.as_ref().is_ok_and(|agent| is_same_member(own, agent)) {
+            add_listed(&mut round, host, answer);
+        }
+    }
+    round
+}
+
+pub(super) fn with_discovery(
+    contacts: &mut Contacts,
+    own: &Introduction,
+    turn: Turn,
+    answers: Vec<Answer>,
+) -> Round {
+    let mut round = turn.round;
+    contacts.silent.clear();
+
+    for (host, answer) in turn.hosts.into_iter().zip(answers) {
+        if answer.is_err() {
+            contacts.silent.insert(host.clone());
+        }
+        match answer {
+            Ok(agent) if is_same_member(own, &agent) => {
+                contacts.note_answer(&host, false);
+                add_same_member(own, &mut round, host, &agent);
+            }
+            answer if round.hosts.contains(&host) => add_listed(&mut round, host, answer),
+            answer => add_contact(contacts, own, &mut round, host, answer),
+        }
+    }
+
+    if round.listing.is_complete() {
+        contacts.listed_by_others = listed_by_others(own, &round);
+    }
+    round
+}
+
+/// Whether that agent is this one, or a clone. A recovery keeps the node id, so another generation can have it, too.
+fn is_same_member(own: &Introduction, agent: &Introduction) -> bool {
+    agent.node == own.node && agent.cluster.zip(own.cluster).is_none_or(|(theirs, ours)| theirs.id == ours.id)
+}
+
+fn add_same_member(own: &Introduction, round: &mut Round, host: String, agent: &Introduction) {
+    let start_of = |agent: &Introduction| agent.standing.map(|standing| standing.start);
+    if start_of(agent) != start_of(own) {
+        round.clones.insert(host);
+    } else if round.listing.hosts.contains(&host) {
+        round.own_hosts.push(host);
+    }
+}
+
+fn add_listed(round: &mut Round, host: String, answer: Answer) {
+    match answer {
+        Ok(agent) => drop(round.agents.insert(host, agent)),
+        Err(reason) => drop(round.silent.insert(host, reason)),
+    }
+}
+
+fn add_contact(contacts: &mut Contacts, own: &Introduction, round: &mut Round, host: String, answer: Answer) {
+    let view = View { own, round };
+    let is_kin = answer.as_ref().is_ok_and(|agent| view.is_kin(agent));
+    contacts.note_answer(&host, is_kin);
+
+    match answer {
+        Ok(agent) if is_kin && view.counts_although_unlisted(&agent) => {
+            drop(round.agents.insert(host, agent))
+        }
+        // Beside a complete list, no decision waits for a contact.
+        _ if round.listing.is_complete() => {}
+        Ok(_) => drop(round.useless_hints.insert(host, OTHER_NAME.to_owned())),
+        Err(reason) if contacts.was_member(&host) => drop(round.silent.insert(host, reason)),
+        Err(reason) => drop(round.useless_hints.insert(host, reason)),
+    }
+}
+
+/// The hosts to ask in the next round, besides the own listing. Each agent passes on only what its own name service has said. Otherwise
+/// two of them would keep a host that is gone in each other's lists.
+fn listed_by_others(own: &Introduction, round: &Round) -> BTreeSet<String> {
+    let is_looking = |agent: &&Introduction| {
+        own.cluster.is_none() && agent.cluster.is_none() && share_a_name(&own.discover, &agent.discover)
+    };
+    let hosts = round.agents.values().filter(is_looking).flat_map(|agent| agent.listed.iter().flatten());
+    hosts.collect::<BTreeSet<_>>().into_iter().take(MEMBERS_MAX).cloned().collect()
+}

@@ -1,0 +1,129 @@
+//! Whom an agent asks in a round.
+//!
+//! With discovery, these are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
+//! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, every member is
+//! worth asking.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Context,
+    contacts::Hints,
+    round::{Listing, Round},
+};
+
+/// What an agent knows at the beginning of a round.
+#[derive(Default)]
+pub(crate) struct Situation {
+    pub(crate) listing: Listing,
+    pub(crate) hints: Option<Hints>,
+    pub(crate) own_address: String,
+    /// The listed hosts to which its advertised address leads. A network may not lead an agent back to them.
+    pub(crate) own_hosts: Vec<String>,
+    /// `None` unless its node runs.
+    pub(crate) members: Option<Members>,
+}
+
+/// The addresses of the members, as a running node sees them.
+#[derive(Default)]
+pub(crate) struct Members {
+    /// Those that are in its cluster. Empty without a leader.
+    pub(crate) known: BTreeSet<String>,
+    /// The others.
+    pub(crate) missed: BTreeSet<String>,
+    pub(crate) other_voters: BTreeSet<String>,
+    /// Whether its replica is older than an election explains.
+    pub(crate) is_behind: bool,
+}
+
+impl Members {
+    pub(crate) fn has_leader(&self) -> bool {
+        !self.known.is_empty()
+    }
+
+    /// Whether the node has lost its leader only a moment ago.
+    pub(crate) fn is_in_election(&self) -> bool {
+        !self.has_leader() && !self.is_behind
+    }
+}
+
+/// The calls of one round.
+pub(crate) struct Turn {
+    pub(crate) hosts: BTreeSet<String>,
+    /// The hosts whose calls name no cluster. Otherwise two clusters would call each other back for ever, and an agent of another
+    /// fleet at a retired address would form none.
+    pub(crate) unnamed: BTreeSet<String>,
+    /// The members that need no call.
+    pub(crate) known: BTreeSet<String>,
+    /// The agents that have called from another cluster.
+    pub(super) callers: BTreeSet<String>,
+    /// Without its answers.
+    pub(super) round: Round,
+}
+
+/// The listed hosts, the missed members, and the contacts whose turn it is.
+pub(super) fn with_discovery(context: &mut Context, situation: Situation) -> Turn {
+    let Situation { listing, hints, own_address, own_hosts, members, .. } = situation;
+    let has_leader = members.as_ref().is_some_and(Members::has_leader);
+    let Members { mut known, missed, .. } = members.unwrap_or_default();
+    let contacts = &mut context.contacts;
+
+    // An agent of another cluster may have the address of a member.
+    let callers = contacts.callers();
+    known.retain(|member| *member == own_address || !callers.contains(member));
+
+    let listed = &listing.hosts | &contacts.listed_by_others;
+    let is_known = |host: &String| known.contains(host) || listed.contains(host) || *host == own_address;
+    let due = contacts.next_turn(context.now, hints, is_known, has_leader);
+    let mut hosts = due.addresses;
+    hosts.extend(missed.into_iter().filter(|member| !is_known(member)));
+
+    // An agent that has only called this one may be a rehearsed recovery, which must not replace this cluster.
+    let beyond_source = hosts.iter().filter(|host| !contacts.is_hint(host)).cloned().collect();
+    hosts.extend(listed.difference(&known).filter(|host| !own_hosts.contains(host)).cloned());
+
+    let round = Round {
+        listing,
+        hosts: listed,
+        own_hosts,
+        beyond_source,
+        former_cluster: contacts.former_cluster(),
+        settling: due.settling,
+        due: hosts.len(),
+        ..Round::default()
+    };
+    Turn { hosts, unnamed: due.callers, known, callers, round }
+}
+
+/// The same for founders, or members to join.
+pub(super) fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> Turn {
+    let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
+    let callers = context.contacts.callers();
+    let mut named = BTreeSet::new();
+    let mut unnamed = callers.clone();
+
+    match situation.members {
+        None => named = &listed | &context.contacts.beyond_hints(),
+        // An election is no reason to ask.
+        Some(members) if members.is_in_election() => unnamed.clear(),
+        Some(members) if members.is_behind => named = &listed | &members.other_voters,
+        Some(Members { known, missed, .. }) => {
+            // The call also tells an agent without a cluster where this one is.
+            if !context.rules.fixed_membership {
+                named = &missed - &known;
+            }
+
+            // Listed agents that are no members have usually ended.
+            if has_conflict {
+                named.extend(&listed - &known);
+            } else if context.contacts.is_rare_turn(context.now) {
+                unnamed.extend(&listed - &known);
+            }
+        }
+    }
+    named.remove(&situation.own_address);
+
+    let hosts = &named | &unnamed;
+    let round = Round { listing: situation.listing, beyond_source: &hosts - &listed, ..Round::default() };
+    Turn { hosts, unnamed: &unnamed - &named, known: BTreeSet::new(), callers, round }
+}

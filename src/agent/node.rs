@@ -20,6 +20,7 @@ use super::{
     },
     lifecycle::{LEFT_REASON, Lifecycle, ShutdownCause},
     membership::{departure, manager::MembershipManager, registration::Registration},
+    relay::keep_connections_ready,
     requests::{replica_state::ReplicaState, router::Router},
     slowdowns::{self, SlowdownLog},
 };
@@ -138,6 +139,10 @@ impl Node {
         tasks.spawn(handover::run(self.context.clone()));
         tasks.spawn(self.clone().watch_health());
         tasks.spawn(self.clone().prepare_relays());
+        // A network inside one process has no connections.
+        if !settings.backends.is_in_process() {
+            tasks.spawn(keep_connections_ready(self.consensus().clone(), self.context.transport.clone()));
+        }
         tasks.spawn(live.renewer.clone().run(self.router.clone()));
         tasks.spawn(older_leases::pass_on(self.context.clone()));
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
@@ -185,6 +190,7 @@ impl Node {
                 tasks.spawn(async move { drop(transport.resolve(&address).await) });
             }
             settings.backends.routes.set_voters(voters);
+            settings.backends.routes.set_has_vote(consensus.has_vote());
             if changes.changed().await.is_none() {
                 return;
             }

@@ -20,6 +20,12 @@ impl Consensus {
         self.elections.with(|elections, now| f(elections, now, metrics.current_term, voters))
     }
 
+    /// Whether this node is a voter.
+    pub(crate) fn has_vote(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().any(|voter| voter == metrics.id)
+    }
+
     /// The voters except this node.
     pub(crate) fn other_voters(&self) -> Vec<NodeId> {
         let metrics = self.metrics.borrow_watched();

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     runtime::{
-        Either,
+        Either, Stopwatch,
         clock::{Clock as _, SystemClock},
         lock, select2, sleep, timeout, yield_now,
     },
@@ -61,10 +61,15 @@ fn until_tick(buffers: Buffers, interval: Duration) -> Duration {
     if buffers == Buffers::Kept { until_multiple(SystemClock.now(), interval) } else { interval }
 }
 
+/// The time until the next multiple of the interval.
+pub(super) fn until_next_multiple(now: Moment, interval: Duration) -> Duration {
+    let passed = u128::from(now.as_nanos()).checked_rem(interval.as_nanos()).unwrap_or(0);
+    interval - Duration::from_nanos(passed as u64)
+}
+
 /// The time until a multiple of the interval: the first one that leaves a peer most of an interval for its answer.
 pub(super) fn until_multiple(now: Moment, interval: Duration) -> Duration {
-    let passed = u128::from(now.as_nanos()).checked_rem(interval.as_nanos()).unwrap_or(0);
-    let left = interval - Duration::from_nanos(passed as u64);
+    let left = until_next_multiple(now, interval);
     if left < interval - interval / 8 { left + interval } else { left }
 }
 
@@ -320,6 +325,8 @@ pub(super) struct FrameReader<R> {
     bytes_to_skip: usize,
     keepalive_interval: Duration,
     keepalive_timer: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Since the last [`restart_ticks`](Self::restart_ticks).
+    restarted: Stopwatch,
     received_something: bool,
     silent_ticks: u32,
     silence_min: Duration,
@@ -336,6 +343,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             bytes_to_skip: 0,
             keepalive_interval,
             keepalive_timer: Box::pin(sleep(until_tick(buffers, keepalive_interval))),
+            restarted: Stopwatch::start(),
             received_something: true,
             silent_ticks: 0,
             silence_min: Duration::ZERO,
@@ -364,6 +372,28 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// After a keepalive tick: the silence so far doesn't count, because no ping is sent.
     pub(super) fn excuse_silence(&mut self) {
         self.silent_ticks = 0;
+    }
+
+    /// The next keepalive tick comes after this time. The silence until then doesn't count.
+    pub(super) fn pause_ticks(&mut self, pause: Duration) {
+        self.keepalive_timer = Box::pin(sleep(pause));
+        self.received_something = true;
+    }
+
+    /// Begins a new keepalive interval. The silence counts from now.
+    pub(super) fn restart_ticks(&mut self) {
+        self.keepalive_timer = Box::pin(sleep(until_tick(self.buffers, self.keepalive_interval)));
+        self.restarted = Stopwatch::start();
+        self.received_something = false;
+        self.silent_ticks = 0;
+    }
+
+    /// After a frame: moves the next tick away, so that steady traffic causes none.
+    pub(super) fn postpone_tick(&mut self) {
+        // A new timer for each frame would slow a busy connection down.
+        if self.restarted.elapsed() >= self.keepalive_interval / 8 {
+            self.restart_ticks();
+        }
     }
 
     /// Waits for the next event. Cancel-safe.

@@ -5,9 +5,11 @@ mod connection_limiter;
 mod connector;
 #[cfg(feature = "tls")]
 mod first_byte;
+mod keepalive;
 mod listener;
 mod network;
 mod packet_size;
+mod pending_calls;
 mod persistent_connection;
 mod server;
 mod stream;
@@ -71,17 +73,19 @@ pub(crate) struct TcpSettings {
     pub(crate) silence_min: Duration,
     /// For a write that makes no progress. The connection is closed then. Default 5 s.
     pub(crate) write_timeout: Duration,
-    /// A ping is sent when nothing was received for this long, and the connection is closed when nothing comes for
-    /// another interval. Default 1 s: a peer that has vanished is detected within 4 s, or 5 s if a member's tick was moved.
+    /// For connections from members. A ping is sent when nothing was received for this long, and the connection is closed when nothing
+    /// comes for another interval. Default 10 s: a member closes an unused connection sooner, so usually only a vanished one is pinged.
     pub(crate) keepalive_interval: Duration,
     /// The same for connections from clients, which are many. Default 5 s: the renewals of a lease with the default ttl make pings
     /// unnecessary, and the connection of a client that has vanished is closed within 15 s.
     pub(crate) client_keepalive_interval: Duration,
     /// The same for connections to other agents. Agents set it to half of the longest election timeout, so that a host
-    /// that has restarted refuses the connection soon. A client without calls waits longer. Default 1 s.
+    /// that has restarted refuses the connection soon. It applies while an answer is missing. Default 1 s.
     pub(crate) callee_keepalive_interval: Duration,
-    /// A connection without calls is closed after about this long. Default 5 min.
+    /// A client closes a connection without calls after about this long. Default 5 min.
     pub(crate) idle_timeout: Duration,
+    /// The same for a member. Default 6 s, which is longer than the pauses between its routine calls.
+    pub(crate) member_idle_timeout: Duration,
     /// The wait after a failed connection. It doubles with each further failure. Default 20 ms.
     pub(crate) backoff_min: Duration,
     /// The longest wait. Default 1 s.
@@ -107,10 +111,11 @@ impl Default for TcpSettings {
             handshake_timeout: Duration::from_secs(6),
             silence_min: Duration::from_secs(3),
             write_timeout: Duration::from_secs(5),
-            keepalive_interval: Duration::from_secs(1),
+            keepalive_interval: Duration::from_secs(10),
             client_keepalive_interval: Duration::from_secs(5),
             callee_keepalive_interval: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(300),
+            member_idle_timeout: Duration::from_secs(6),
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
             quotas: Quotas::default(),
@@ -129,6 +134,15 @@ impl TcpSettings {
         let default = Self::default();
         let Some(network) = network else { return default };
         Self { network: Arc::new(network.clone()), connect_timeout: default.handshake_timeout, ..default }
+    }
+
+    /// For how long a member keeps an unused connection that has taken `connect_time` to make.
+    pub(crate) fn idle_timeout_of_member(&self, connect_time: Duration) -> Duration {
+        // Also with a slow timing, the leader's connections must outlast the pause between heartbeats. A closed one looks like its death.
+        let timeout = self.member_idle_timeout.max(4 * self.callee_keepalive_interval);
+
+        // A slow handshake may outlast its call. Unless the next call finds the connection, a slow machine only makes handshakes.
+        timeout + 4 * connect_time
     }
 
     fn is_tcp(&self) -> bool {

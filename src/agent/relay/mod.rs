@@ -4,8 +4,8 @@
 //! and forming a cluster. A call takes one hop at most. The relay only copies bytes, and Raft and the lease rules hold over any
 //! network, so no rule depends on it. The leader confirms a relayed renewal as any other.
 //!
-//! When a call fails, or a caller [suspects](Transport::suspect) a peer, a task looks for the best way: it pings the peer directly
-//! and through a few others. The direct way wins unless it is much slower. The task goes on for as long as a relay is used.
+//! When a call fails, or a caller [suspects](Transport::suspect) a peer, a task looks for the best way.
+//! The task goes on for as long as a relay is used.
 //!
 //! Any call can be relayed, so the replica behind a cut link stays current, too. Rejected: relaying only requests. Waits,
 //! watches and starts would then each need a way of their own.
@@ -13,43 +13,37 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `routes.rs` | the ways that were found, and the agents that may relay |
+//! | `search.rs` | the search for the best way |
 //! | `message.rs` | the messages, and the relay's side |
+//! | `ready_connections.rs` | the direct connections that stay open without calls |
 
 mod message;
+mod ready_connections;
 mod routes;
+mod search;
+#[cfg(test)]
+#[path = "../tests/relay.rs"]
+mod tests;
 
-use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 pub(super) use self::message::PING;
 #[cfg(test)]
 pub(super) use self::message::{RELAY, Relayed, RelayedCall};
-pub(crate) use self::routes::Routes;
-use self::{
-    message::{RelayHandler, call_through, may_relay},
-    routes::Route,
-};
+use self::message::{RelayHandler, call_through, may_relay};
+pub(crate) use self::{ready_connections::keep_connections_ready, routes::Routes};
 use crate::{
     codec,
-    config::timers::MEASURED_DELAY_MAX,
     rpc::{BOOTSTRAP, CHECK_DIRECTORY, MEET, REQUEST},
-    runtime::{self, Either, Stopwatch, Tasks, watch},
+    runtime::{self, Either, Tasks, watch},
     transport::{
         CallError, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer, Transport,
         error::NoResponseReason,
     },
-    types::backoff,
 };
-
-/// The direct way may take twice as long as a relay, a round trip, and this much more.
-const DIRECT_ALLOWANCE: Duration = Duration::from_millis(100);
-/// The pause after a search. It doubles while the peer is not found.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
-/// While a relay is used, the direct way is tried again after this time.
-const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
 pub(crate) struct RelayingTransport {
@@ -57,13 +51,6 @@ pub(crate) struct RelayingTransport {
     identity: watch::Receiver<LocalIdentity>,
     routes: Arc<Routes>,
     tasks: Tasks,
-}
-
-/// The result of a search.
-enum Found {
-    Direct,
-    Relay(Route),
-    Nothing,
 }
 
 impl RelayingTransport {
@@ -93,60 +80,6 @@ fn is_silence(error: &CallError) -> bool {
     }
 }
 
-/// Pings the peer directly, and through each of the relays.
-async fn search(transport: &dyn Transport, peer: &Peer, relays: Vec<Peer>) -> Found {
-    let (class, began) = (ConnectionClass::Control, Stopwatch::start());
-    let within = MEASURED_DELAY_MAX + 4 * transport.round_trip().min(MEASURED_DELAY_MAX);
-    // No agent knows this method, and its refusal is the answer. The time must not end before its allowance.
-    let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), 3 * within);
-    let mut direct = pin!(async { !direct.await.is_err_and(|error| is_silence(&error)) });
-    let ask = |relay: Peer| async move {
-        let (answer, version) =
-            call_through(transport, &relay, peer, class, PING, Bytes::new(), within).await;
-        matches!(answer, Ok(_) | Err(CallError::Refused { .. })).then_some(Route { relay, version })
-    };
-    let answers: FuturesUnordered<_> = relays.into_iter().map(ask).collect();
-    let mut routes = pin!(answers.filter_map(std::future::ready));
-    let route = match runtime::select2(direct.as_mut(), routes.next()).await {
-        Either::First(true) => return Found::Direct,
-        Either::First(false) => routes.next().await,
-        Either::Second(route) => {
-            let allowance = match route {
-                // The direct way may need a handshake, and the relay none. A lost packet makes the measured round trip too long.
-                Some(_) => {
-                    began.elapsed() + transport.round_trip().min(began.elapsed() / 2) + DIRECT_ALLOWANCE
-                }
-                None => within.saturating_sub(began.elapsed()),
-            };
-            if runtime::timeout(allowance, direct).await == Ok(true) {
-                return Found::Direct;
-            }
-            route
-        }
-    };
-    route.map_or(Found::Nothing, Found::Relay)
-}
-
-/// Looks for the best way to a peer, and again while calls take a relay.
-async fn keep_route(transport: Arc<dyn Transport>, mut search_turn: routes::SearchTurn, peer: Peer) {
-    loop {
-        match search(&*transport, &peer, search_turn.relays(&peer)).await {
-            Found::Relay(route) => {
-                search_turn.set(Some(route));
-                runtime::sleep(RECHECK_PAUSE).await;
-                if !search_turn.is_used() {
-                    return;
-                }
-            }
-            found => {
-                search_turn.set(None);
-                let failures = search_turn.count_failures(matches!(found, Found::Nothing));
-                return runtime::sleep(backoff(PAUSE.0, failures.saturating_sub(1), PAUSE.1)).await;
-            }
-        }
-    }
-}
-
 #[async_trait]
 impl Transport for RelayingTransport {
     fn address(&self) -> Option<&str> {
@@ -166,6 +99,11 @@ impl Transport for RelayingTransport {
         payload: Payload<'_>,
         within: Duration,
     ) -> Result<Bytes, CallError> {
+        // A ping is for the direct connection. Nobody needs its answer, so it starts no search.
+        if method == PING {
+            return self.direct.call_versioned(to, class, method, payload, within).await;
+        }
+
         let new_route = self.routes.next_route();
         if let Some(route) = self.routes.to(&to.address).filter(|_| may_relay(method, &payload.newest)) {
             let payload = payload.for_version(route.version.min(codec::newest_version()));
@@ -204,7 +142,7 @@ impl Transport for RelayingTransport {
 
     fn suspect(&self, peer: &Peer) {
         if let Some(search_turn) = self.routes.begin_search(peer) {
-            self.tasks.spawn(keep_route(self.direct.clone(), search_turn, peer.clone()));
+            self.tasks.spawn(search::run(self.direct.clone(), search_turn, peer.clone()));
         }
     }
 

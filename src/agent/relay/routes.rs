@@ -1,24 +1,32 @@
 //! [`Routes`]: which peers an agent reaches through a relay, and which agents it may ask to be one.
+//!
+//! It also limits the rate of searches. Rule L11 needs the way to a voter at once, and the voters are few. Searches for other peers
+//! begin in the order of arrival, so each has its turn, however many peers are silent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    pin::pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
-use tokio::sync::{Notify, futures::Notified};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, futures::Notified};
 
 use crate::{
     config::{AddressKind, is_loopback, split_address},
-    runtime::{self, lock},
+    runtime::{self, Either, lock},
     transport::Peer,
     types::{limits::PEER_ADDRESSES_MAX, sort_by_key},
 };
 
 /// A search asks this many agents.
 const RELAYS_PER_SEARCH: usize = 4;
+/// The searches for peers without a vote that begin in one second.
+const FIRST_SEARCHES_PER_SECOND: usize = 8;
+/// The same for peers that the last search has not found. They have their own queue, so that the dead don't delay the living.
+const REPEATED_SEARCHES_PER_SECOND: usize = 4;
 /// The number of agents that are remembered because they have answered.
 const ANSWERED_MAX: usize = 8;
 /// A relay is given up after this many searches without a call.
@@ -39,11 +47,30 @@ pub(crate) struct Routes {
     /// The number of relayed peers. Usually it is zero, and calls need no lock.
     relayed: AtomicUsize,
     route_found: Notify,
+    voters_changed: Notify,
+    permits: SearchPermits,
+}
+
+/// A search keeps its permit for one second.
+struct SearchPermits {
+    first: Arc<Semaphore>,
+    repeated: Arc<Semaphore>,
+}
+
+impl Default for SearchPermits {
+    fn default() -> Self {
+        Self {
+            first: Arc::new(Semaphore::new(FIRST_SEARCHES_PER_SECOND)),
+            repeated: Arc::new(Semaphore::new(REPEATED_SEARCHES_PER_SECOND)),
+        }
+    }
 }
 
 #[derive(Default)]
 struct State {
     addresses: AddressKind,
+    /// Whether this agent is a voter.
+    has_vote: bool,
     voters: Vec<Peer>,
     /// The latest first.
     answered: VecDeque<String>,
@@ -67,10 +94,13 @@ pub(super) struct SearchTurn {
 }
 
 impl State {
+    fn is_voter(&self, address: &str) -> bool {
+        self.voters.iter().any(|voter| voter.address == address)
+    }
+
     /// The agents that may pass calls on to this peer.
     fn relays(&self, to: &Peer) -> Vec<Peer> {
-        let is_voter = |address: &&String| self.voters.iter().any(|voter| voter.address == **address);
-        let answered = self.answered.iter().filter(|address| !is_voter(address));
+        let answered = self.answered.iter().filter(|address| !self.is_voter(address));
         let answered = answered.map(|address| Peer { address: address.clone(), node: None });
         let is_on_loopback = |address: &str| {
             self.addresses == AddressKind::HostAndPort
@@ -97,7 +127,13 @@ impl Routes {
         if state.voters != voters {
             state.answered.clear();
             state.voters = voters;
+            self.voters_changed.notify_waiters();
         }
+    }
+
+    /// Sets whether this agent is a voter.
+    pub(crate) fn set_has_vote(&self, has_vote: bool) {
+        lock(&self.state).has_vote = has_vote;
     }
 
     pub(super) fn note_answer(&self, address: &str) {
@@ -155,6 +191,29 @@ impl Routes {
 impl SearchTurn {
     fn change<T>(&mut self, change: impl FnOnce(&mut Suspect) -> T) -> T {
         change(lock(&self.routes.state).peers.entry(self.address.clone()).or_default())
+    }
+
+    /// Waits until the search may begin. The search for a voter needs no permit.
+    pub(super) async fn wait_for_permit(&mut self) -> Option<OwnedSemaphorePermit> {
+        let has_failed = self.change(|suspect| suspect.failures > 0);
+        let permits = if has_failed { &self.routes.permits.repeated } else { &self.routes.permits.first };
+        let mut permit = pin!(Arc::clone(permits).acquire_owned());
+
+        // The peer may get a vote while its search waits.
+        loop {
+            let voters_changed = self.routes.voters_changed.notified();
+            if lock(&self.routes.state).is_voter(&self.address) {
+                return None;
+            }
+            if let Either::First(permit) = runtime::select2(permit.as_mut(), voters_changed).await {
+                return permit.ok();
+            }
+        }
+    }
+
+    /// Whether the agent that searches is a voter.
+    pub(super) fn is_of_voter(&self) -> bool {
+        lock(&self.routes.state).has_vote
     }
 
     /// The agents to ask: the present relay, and a few others.

@@ -19,10 +19,11 @@ use crate::{
     chaos::trace::{DropCause, MessageKind, TraceEvent, digest},
     runtime::{Either, failpoint::failpoint, select2, sleep},
     transport::{
-        ConnectionClass, Method, Peer, Role, framed,
+        ConnectionClass, Method, Peer, Role, TcpSettings, framed,
         local_handshake::LocalHandshake,
         request_future::{CLIENT_REQUESTS_PER_TURN, RequestOutcome, request_future, start_request},
     },
+    types::limits::REQUESTS_IN_FLIGHT_MAX,
 };
 
 /// On a slow processor, this many bytes take as long as a small message.
@@ -40,6 +41,10 @@ pub(super) struct SimConnection {
     broken: AtomicBool,
     /// Cancelled when the host knows that the caller ended.
     caller_end: CancellationToken,
+    /// When a call last began or was answered, in true time.
+    last_use: Mutex<Duration>,
+    /// If the caller is a member.
+    idle_timeout: Duration,
 }
 
 #[derive(Default)]
@@ -263,6 +268,7 @@ impl SimConnection {
         host: Arc<Endpoint>,
         address: &str,
         shared: &Arc<Shared>,
+        connect_time: Duration,
     ) -> Arc<Self> {
         let connection = Arc::new(Self {
             handshake,
@@ -273,6 +279,8 @@ impl SimConnection {
             new_request: Notify::new(),
             broken: AtomicBool::new(false),
             caller_end: CancellationToken::new(),
+            last_use: Mutex::new(shared.tracer.now()),
+            idle_timeout: TcpSettings::default().idle_timeout_of_member(connect_time),
         });
         host.spawn(Arc::clone(&connection).read(Arc::clone(shared)));
         connection
@@ -281,6 +289,17 @@ impl SimConnection {
     /// Lets the caller open a new connection for its next call.
     pub(super) fn mark_broken(&self) {
         self.broken.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_use(&self, now: Duration) {
+        *lock(&self.last_use) = now;
+    }
+
+    /// Whether a member would have closed it over TCP, because it has had no calls.
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        self.handshake.caller.role == Role::Member
+            && self.in_flight.available_permits() == REQUESTS_IN_FLIGHT_MAX
+            && now > *lock(&self.last_use) + self.idle_timeout
     }
 
     pub(super) fn is_broken(&self) -> bool {

@@ -84,6 +84,9 @@ impl SimTransport {
         class: ConnectionClass,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
         let mut present = self.endpoint.connection_to(&to.address, class).lock_owned().await;
+        if let Some(idle) = present.take_if(|connection| connection.is_idle(self.shared.tracer.now())) {
+            self.shared.close_connection(&self.endpoint, idle);
+        }
         if let Some(connection) = present.as_ref().filter(|connection| connection.is_usable(&self.endpoint)) {
             return Ok(Arc::clone(connection));
         }
@@ -119,6 +122,7 @@ impl SimTransport {
             return Err(other.into());
         }
         let payload = payload.for_version(connection.handshake.caller.version);
+        connection.note_use(self.shared.tracer.now());
         progress.set_waiting();
         let permit =
             framed::acquire_units(&connection.in_flight, framed::in_flight_units(payload.len())).await;
@@ -129,6 +133,7 @@ impl SimTransport {
         let reply = self.shared.send_request(&self.endpoint, to, &connection, request, permit);
         failpoint!(AfterSend);
         let reply = reply.await;
+        connection.note_use(self.shared.tracer.now());
         let detail = match reply {
             Ok(Reply::Answered(answer)) => return Ok(answer),
             Ok(Reply::NoResponse) => return pending().await,
@@ -224,7 +229,7 @@ impl Connector {
         }
         self.round_trip.note(began.elapsed().saturating_sub(handshake_time));
         let (handshake, Some(host)) = (handshake?, host) else { return Err(no_listener()) };
-        Ok(SimConnection::open(handshake, host, to, shared))
+        Ok(SimConnection::open(handshake, host, to, shared, began.elapsed()))
     }
 }
 

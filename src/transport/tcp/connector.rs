@@ -89,6 +89,8 @@ pub(super) struct Connected {
     pub(super) callee: Callee,
     /// This side's identity in the handshake.
     pub(super) identity: LocalIdentity,
+    /// For the dial and the handshake.
+    pub(super) connect_time: Duration,
 }
 
 /// Connects to an address and makes the handshake.
@@ -216,7 +218,7 @@ async fn connect_to(
             }
             reason => reason,
         })?;
-    Ok(Connected { stream, certificate, callee, identity })
+    Ok(Connected { stream, certificate, callee, identity, connect_time: began.elapsed() })
 }
 
 fn describe_missing_tls(own: Role) -> String {

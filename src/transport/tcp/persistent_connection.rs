@@ -1,8 +1,8 @@
 //! The connection to one address for one class of calls. It is made again when it was lost.
 //!
 //! The first call connects. After a failure the next attempt has to wait, and calls fail at once until then. The wait
-//! doubles with each failure, up to a limit. Connecting and reading run in their own task, so a dropped call doesn't
-//! disturb other calls.
+//! doubles with each failure, up to a limit, and begins anew after a time without calls. Connecting and reading run in their own
+//! task, so a dropped call doesn't disturb other calls.
 
 use std::{
     sync::{
@@ -27,7 +27,7 @@ use super::{
     connector::{Connected, connect},
 };
 use crate::{
-    runtime::{random_between, sleep, timeout, watch},
+    runtime::{Stopwatch, random_between, sleep, timeout, watch},
     types,
 };
 
@@ -35,9 +35,12 @@ use crate::{
 #[derive(Clone)]
 enum ConnectionState {
     /// The next call connects.
-    Idle {
+    Idle,
+    /// The same, after the wait that follows a failure.
+    MayRetry {
         /// The number of failed attempts since the last success.
         failures: u32,
+        since: Stopwatch,
     },
     Connecting,
     Connected(Arc<ClientConnection>),
@@ -60,14 +63,14 @@ impl PersistentConnection {
         Self {
             address: address.to_owned(),
             class,
-            state: watch::Sender::new(ConnectionState::Idle { failures: 0 }),
+            state: watch::Sender::new(ConnectionState::Idle),
             is_renewing: AtomicBool::new(false),
             last_failure: Mutex::default(),
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        matches!(*self.state.borrow(), ConnectionState::Idle { .. })
+        matches!(*self.state.borrow(), ConnectionState::Idle | ConnectionState::MayRetry { .. })
     }
 
     pub(super) fn last_failure(&self) -> Option<String> {
@@ -141,7 +144,9 @@ impl PersistentConnection {
                 }
                 ConnectionState::Failed(reason) => return Err(reason),
                 ConnectionState::Connecting => {}
-                ConnectionState::Connected(_) | ConnectionState::Idle { .. } => self.start_connecting(shared),
+                ConnectionState::Connected(_) | ConnectionState::Idle | ConnectionState::MayRetry { .. } => {
+                    self.start_connecting(shared)
+                }
             }
             // This can't fail: `self` owns the sender.
             let _ = states.changed().await;
@@ -154,7 +159,10 @@ impl PersistentConnection {
         let must_connect = self.state.send_if_modified(|state| {
             match state {
                 ConnectionState::Connected(connection) if connection.is_stale(shared) => {}
-                ConnectionState::Idle { failures: previous } => failures = *previous,
+                ConnectionState::Idle => {}
+                // Rare calls limit their own rate. A long wait after each would only fail an urgent call to a peer that has returned.
+                ConnectionState::MayRetry { since, .. } if since.elapsed() > shared.settings.backoff_max => {}
+                ConnectionState::MayRetry { failures: previous, .. } => failures = *previous,
                 _ => return false,
             }
             *state = ConnectionState::Connecting;
@@ -217,7 +225,9 @@ impl PersistentConnection {
             ConnectionState::Connected(connection) => Some(connection.callee.clone()),
             // A load balancer also accepts connections for an agent that hangs.
             ConnectionState::Connecting => None,
-            ConnectionState::Idle { .. } | ConnectionState::Failed(_) => return Ok(false),
+            ConnectionState::Idle | ConnectionState::MayRetry { .. } | ConnectionState::Failed(_) => {
+                return Ok(false);
+            }
         };
         let (this, context, (sender, result)) = (Arc::clone(self), Arc::clone(shared), oneshot::channel());
         shared.spawn_until_shutdown(async move {
@@ -249,11 +259,11 @@ impl PersistentConnection {
                 if Weak::ptr_eq(&Arc::downgrade(present), &this_connection) =>
             {
                 // A peer that accepts connections and closes them at once must not be called in a tight loop.
-                must_wait = !end.received_frames;
+                must_wait = !end.has_worked;
                 *state = if must_wait {
                     ConnectionState::Failed(NotSentReason::Unreachable { detail: end.reason.clone() })
                 } else {
-                    ConnectionState::Idle { failures: 0 }
+                    ConnectionState::Idle
                 };
                 true
             }
@@ -271,7 +281,10 @@ impl PersistentConnection {
             // A renewal may have connected meanwhile.
             let has_failed = matches!(state, ConnectionState::Failed(_));
             if has_failed {
-                *state = ConnectionState::Idle { failures: failures.saturating_add(1) };
+                *state = ConnectionState::MayRetry {
+                    failures: failures.saturating_add(1),
+                    since: Stopwatch::start(),
+                };
             }
             has_failed
         });

@@ -7,6 +7,7 @@
 //! `connection_limiter.rs` limits the connections and bytes of known callers.
 
 use std::{
+    convert::identity,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -44,7 +45,7 @@ use crate::{
     runtime::{
         self, BoxFuture, Either,
         clock::{Clock as _, SystemClock},
-        select2, sleep, timeout,
+        race, select2, sleep, timeout,
     },
     types::ClusterId,
 };
@@ -150,10 +151,10 @@ async fn admit(
     shared.spawn_until(stop, async move {
         let permissions = &connection.shared.settings.security.permissions;
         let refused = certificate.until_refused(permissions, &connection.caller.rights);
-        let ended = select2(refused, connection.slot.time_is_over());
-        let reason = match select2(ended, connection.run(&mut reader)).await {
-            Either::First(Either::First(reason) | Either::Second(reason)) | Either::Second(reason) => reason,
-        };
+        let reason = race(refused, identity)
+            .or(connection.slot.time_is_over(), identity)
+            .or(connection.run(&mut reader), identity)
+            .await;
         tracing::debug!(%remote, peer = %connection.caller.agent, reason, "a connection ended");
     });
 }

@@ -84,8 +84,8 @@ struct Shared {
 }
 
 impl StreamNetwork {
-    /// A network that calls `dial` to open a stream to the agent at an address. An agent opens a few streams to each other one, and
-    /// keeps them.
+    /// A network that calls `dial` to open a stream to the agent at an address. An agent keeps a few streams to the leader
+    /// and the voters, and closes other streams some seconds after their last use.
     ///
     /// `dial` runs in a tokio runtime, but not on the agent's thread. Its future is dropped after 6 s. If it fails, hangs or panics, it is
     /// called again later. The streams are polled on the agent's thread, so they must not block.

@@ -15,6 +15,7 @@ use super::{
     super::{
         Role,
         error::{AcceptError, NotSentReason},
+        framed::until_next_multiple,
         handshake::MAGIC,
         security::{ONLY_THIS_SIDE_USES_TLS, OTHER_PROTOCOL, PeerIdentity},
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
@@ -23,7 +24,11 @@ use super::{
     stream::{ByteStream, PeerCertificate, Reader, Stream, Writer},
 };
 use crate::{
-    runtime::{self, clock, sleep},
+    runtime::{
+        self,
+        clock::{self, Clock as _, SystemClock},
+        sleep,
+    },
     types::{
         limits::{TLS_EXPIRY_REMINDER, TLS_RECHECK_EVERY, TLS_RELOAD_EVERY},
         user,
@@ -79,7 +84,14 @@ impl VerifiedCertificate {
     pub(super) async fn until_invalid(&self) -> String {
         let mut checked_with = self.own_credentials.clone();
         loop {
-            sleep(TLS_RECHECK_EVERY).await;
+            // One wake-up checks all members. Clients keep their own moments, because thousands would have work at once.
+            let pause = if self.identity.role == Role::Member {
+                until_next_multiple(SystemClock.now(), TLS_RECHECK_EVERY)
+            } else {
+                TLS_RECHECK_EVERY
+            };
+            sleep(pause).await;
+
             let Some(credentials) = self.tls.credentials() else { continue };
             let has_expired = clock::wall_unix_ms() / 1_000 > self.expires;
             if Arc::ptr_eq(&credentials, &checked_with) && !has_expired {

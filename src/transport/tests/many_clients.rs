@@ -112,7 +112,7 @@ async fn client_without_a_call_pings_only_an_agent_whose_own_ping_is_overdue() {
     for (identity, client_keepalive_interval, idle_ticks, expected) in [
         (client(), LONG, 4, vec![]),
         (client(), tick, 20, vec![FrameKind::Ping]),
-        (member("caller", 2, 0), LONG, 4, vec![FrameKind::Ping]),
+        (member("caller", 2, 0), LONG, 4, vec![]),
     ] {
         let after_the_call = watch::Sender::new(None);
         let received = after_the_call.clone();
@@ -133,6 +133,7 @@ async fn client_without_a_call_pings_only_an_agent_whose_own_ping_is_overdue() {
             callee_keepalive_interval: tick,
             client_keepalive_interval,
             idle_timeout: idle_ticks * tick,
+            member_idle_timeout: idle_ticks * tick,
             ..fast_settings()
         };
         let caller = TcpTransport::caller(fixed_identity(identity), settings);

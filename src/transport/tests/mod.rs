@@ -12,6 +12,7 @@ mod streams;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport_contract;
+mod unused_connections;
 
 use std::sync::{
     Mutex,

@@ -63,6 +63,11 @@ impl Announcements {
         })
     }
 
+    pub(super) fn count_agents(&self) -> usize {
+        let names: BTreeSet<&String> = self.0.iter().map(|announcement| &announcement.name).collect();
+        names.len()
+    }
+
     pub(super) fn has_other_than(&self, name: &str) -> bool {
         self.0.iter().any(|it| it.name != name)
     }
@@ -123,6 +128,7 @@ mod tests {
         found.insert("a".to_owned(), 1, ips("10.0.0.3 10.0.0.4 10.0.0.5"), 7);
         found.insert("a".to_owned(), 2, ips("10.0.0.1 10.0.0.2"), 7);
         assert_eq!(texts(&found), "10.0.0.1:7 10.0.0.2:7 10.0.0.3:7 10.0.0.4:7");
+        assert_eq!(found.count_agents(), 1);
         found.remove("a", 1);
         assert_eq!(texts(&found), "10.0.0.1:7 10.0.0.2:7");
         found.remove_agent("a");

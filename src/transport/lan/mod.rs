@@ -31,6 +31,8 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join;
+
 use self::{
     announcements::Announcements,
     daemon::Event,
@@ -51,6 +53,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(4);
 /// The longest one. mDNS alone would soon ask only once an hour, and nothing announces that two links have become one.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// If a whole fleet misses its leader, about this many of its agents search in each [`SEARCH_INTERVAL_MIN`].
+const SEARCHING_AGENTS: u64 = 8;
 const ALONE: &str = "mDNS has found no other agent of this fleet";
 const DROPPED: &str = "if one runs on this link, the network or a firewall drops multicast to UDP port 5353";
 const NO_LINK: &str =
@@ -117,7 +121,8 @@ impl Lan {
         });
     }
 
-    /// The caller misses the cluster. The next search comes soon, and relies on no earlier answer.
+    /// The caller misses the cluster. The next search comes soon, and relies on no earlier answer. In a large fleet, other agents
+    /// may make that search.
     pub(crate) fn search_again(&self) {
         self.shared.is_search_wanted.store(true, Ordering::Relaxed);
     }
@@ -180,26 +185,54 @@ impl Search {
     /// Runs until it is dropped.
     async fn run(&mut self) {
         let mut interfaces = self.begin().await;
-        let mut began = Stopwatch::start();
+        let mut searched = Stopwatch::start();
+        // Since the last search, or since this agent has left one to the others.
+        let mut paused = searched;
         loop {
             self.receive_for(CHECK_INTERVAL).await;
-            let (present, tags) = (self.daemons.interfaces().await, self.shared.tags());
-            present.iter().for_each(|present| self.check_link(present));
-            let is_outdated = present.is_none() || present != interfaces || tags != self.tags;
+            // Both questions at once, so that the daemon's thread wakes once.
+            let (present, is_overfull) = join(self.daemons.interfaces(), self.daemons.is_overfull()).await;
+            if let Some(present) = &present {
+                self.check_link(present);
+            }
+
             // A new daemon announces twice and asks three times, so a lost packet doesn't matter. And it has an empty cache.
-            if (is_outdated || self.daemons.is_overfull().await) && self.replace_daemons() {
+            let tags = self.shared.tags();
+            let is_outdated = present.is_none() || present != interfaces || tags != self.tags;
+            if (is_outdated || is_overfull) && self.replace_daemons() {
                 self.tags = tags;
                 interfaces = self.begin().await;
-                began = Stopwatch::start();
-            } else if began.elapsed() >= SEARCH_INTERVAL_MIN {
-                let is_wanted = self.shared.is_search_wanted.swap(false, Ordering::Relaxed);
-                if is_wanted || began.elapsed() >= SEARCH_INTERVAL_MAX {
-                    self.found.begin_search();
-                    self.daemons.search(is_wanted);
-                    began = Stopwatch::start();
-                }
+                searched = Stopwatch::start();
+                paused = searched;
+            }
+            if paused.elapsed() < SEARCH_INTERVAL_MIN {
+                continue;
+            }
+
+            let is_wanted = self.shared.is_search_wanted.swap(false, Ordering::Relaxed);
+            let is_due = searched.elapsed() >= SEARCH_INTERVAL_MAX;
+            let is_fresh = is_wanted && (is_due || self.may_search_afresh());
+            if is_fresh || is_due {
+                self.search(is_fresh);
+                searched = Stopwatch::start();
+            }
+            if is_wanted || is_due {
+                paused = Stopwatch::start();
             }
         }
+    }
+
+    /// All agents answer a fresh search, and all hear the answers. So a few can search for a whole fleet. A client can't rely on
+    /// them, because it may miss a cluster that the agents have.
+    fn may_search_afresh(&self) -> bool {
+        let is_client = self.listening.is_none();
+        is_client || is_drawn_to_search(self.found.count_agents(), runtime::random_u64())
+    }
+
+    fn search(&mut self, is_fresh: bool) {
+        self.found.begin_search();
+        self.daemons.search(is_fresh);
+        self.publish();
     }
 
     /// Sets new daemons to work. Returns their interfaces.
@@ -212,8 +245,7 @@ impl Search {
             self.link_check = LinkCheck::open();
             self.daemons.announce(listening, &self.tags.text());
         }
-        self.found.begin_search();
-        self.daemons.search(false);
+        self.search(false);
         interfaces
     }
 
@@ -256,7 +288,6 @@ impl Search {
     /// Takes announcements for this time, and keeps the hints current.
     async fn receive_for(&mut self, span: Duration) {
         let began = Stopwatch::start();
-        self.publish();
         while let Some(left) = span.checked_sub(began.elapsed()) {
             let Either::First(events) = runtime::select2(self.daemons.events(), runtime::sleep(left)).await
             else {
@@ -281,5 +312,24 @@ impl Search {
     fn publish(&self) {
         self.shared.hints.set(self.found.addresses());
         lock(&self.shared.findings).has_other_agent = self.found.has_other_than(&self.daemons.own_name());
+    }
+}
+
+/// Whether an agent that knows this many agents makes a search that all of them may want.
+fn is_drawn_to_search(agents: usize, random: u64) -> bool {
+    random % (agents.max(1) as u64) < SEARCHING_AGENTS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_agents_of_a_small_fleet_search_and_a_few_of_a_large_one() {
+        assert!(is_drawn_to_search(0, u64::MAX));
+        for (agents, expected) in [(3, 3), (8, 8), (20, 8), (125, 8)] {
+            let drawn = (1_000..).take(agents).filter(|random| is_drawn_to_search(agents, *random));
+            assert_eq!(drawn.count(), expected, "{agents} agents");
+        }
     }
 }

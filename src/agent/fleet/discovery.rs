@@ -214,6 +214,13 @@ impl Resolver {
         }
     }
 
+    /// Whether the agent with this address has answered at another host, which is still listed.
+    pub(crate) fn has_answered(&self, address: &str) -> bool {
+        let host =
+            lock(&self.answered_at).iter().find(|(known, _)| known == address).map(|(_, host)| host.clone());
+        host.is_some_and(|host| lock(&self.last_hosts).contains(&host))
+    }
+
     pub(crate) fn note_caller(&self, address: &str) {
         if self.discovery.list_kind() == ListKind::Complete && !lock(&self.last_hosts).contains(address) {
             self.unlisted_caller.notify_one();
@@ -293,7 +300,7 @@ impl Listing {
         if self.hosts.is_empty() {
             return Vec::new();
         }
-        let hosts = as_seen_by(self.discovery.kind, &self.hosts, self.resolve(transport, address).await);
+        let hosts = as_seen_by(self.kind, &self.hosts, self.resolve(transport, address).await);
         hosts.into_iter().filter(|host| self.hosts.contains(host)).collect()
     }
 }

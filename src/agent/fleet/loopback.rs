@@ -1,7 +1,10 @@
 //! Addresses that only this machine can reach. Debian and Ubuntu resolve a machine's own name to 127.0.1.1, so a list of names has
 //! such an address on each machine. The routes of the machine show which address it has for others.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+};
 
 fn parse_loopback(address: &str) -> Option<SocketAddr> {
     address.parse().ok().filter(|address: &SocketAddr| address.ip().to_canonical().is_loopback())
@@ -21,6 +24,14 @@ pub(crate) fn find_remote<'a>(addresses: impl IntoIterator<Item = &'a String>) -
         !address.ip().to_canonical().is_loopback() && UdpSocket::bind(any_port).is_err()
     };
     addresses.into_iter().filter_map(|address| address.parse().ok()).find(is_remote)
+}
+
+/// Those of these addresses that belong to this machine, and have this port. Names don't count.
+pub(crate) fn find_local(addresses: &BTreeSet<String>, port: u16) -> BTreeSet<String> {
+    let is_local = |address: SocketAddr| {
+        address.port() == port && source_for(address).is_some_and(|source| source.ip() == address.ip())
+    };
+    addresses.iter().filter(|address| address.parse().is_ok_and(is_local)).cloned().collect()
 }
 
 /// The address from which this machine calls that one. Sends nothing.

@@ -21,10 +21,14 @@ use tokio::sync::Notify;
 
 use crate::{
     agent::{context::NodeContext, settings::AgentSettings},
-    raft::Replica,
+    raft::{Member, Replica},
     rpc::{LeasesSince, OlderLeases},
     runtime::{self, clock, injected_bug::injected, lock},
-    types::{ClusterId, Moment, Token, ceil_ms, limits::TTL_MAX},
+    types::{
+        ClusterId, Moment, NodeId, Token, ceil_ms,
+        limits::{FOUNDERS_MAX, TTL_MAX},
+        map_of,
+    },
 };
 
 /// The most older clusters that an agent without a cluster remembers.
@@ -195,6 +199,25 @@ impl OlderLeaseWait {
     }
 }
 
+/// The addresses to which this agent passes a report on.
+fn recipients(context: &NodeContext, since: LeasesSince) -> Vec<String> {
+    let members = context.consensus.membership().members;
+    let mut all: Vec<String> = members.values().map(|seat| seat.member.addr.clone()).collect();
+    let voters = members.into_iter().filter(|(_, seat)| seat.is_voter);
+    let mut voters: BTreeMap<NodeId, Member> = map_of(voters.map(|(node, seat)| (node, seat.member)));
+    if all.is_empty() {
+        all = context.live.known_addresses();
+        voters = context.meetings.planned_voters();
+    }
+
+    // Every survivor of a lost cluster brings a report of this kind, so in a large fleet all would call all. Only a voter can lead.
+    let is_learner = !voters.is_empty() && !voters.contains_key(&context.node_id);
+    if since == LeasesSince::Formation && is_learner && all.len() > FOUNDERS_MAX {
+        return voters.into_values().map(|voter| voter.addr).collect();
+    }
+    all
+}
+
 /// Tells the other members of older leases, as long as they last. Runs until it is dropped.
 pub(crate) async fn pass_on(context: NodeContext) {
     let AgentSettings { clock, timing, .. } = &*context.settings;
@@ -214,13 +237,8 @@ pub(crate) async fn pass_on(context: NodeContext) {
                 "leases of an older cluster may still be held; this cluster grants nothing until they have ended"
             );
         }
-        let mut addresses: Vec<String> =
-            context.consensus.membership().members.into_values().map(|seat| seat.member.addr).collect();
-        if addresses.is_empty() {
-            addresses = context.live.known_addresses();
-        }
         for leases in reports {
-            context.meetings.report(&addresses, leases).await;
+            context.meetings.report(&recipients(&context, leases.since), leases).await;
         }
         runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max)).await;
     }

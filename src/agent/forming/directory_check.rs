@@ -208,14 +208,13 @@ impl DirectoryCheck {
         }
     }
 
-    /// Asks the other members once, also at these addresses. Returns the answers that arrive in time, and whether a later generation of
-    /// the cluster has refused the question. Cancel-safe.
+    /// Asks the other members once, also at these addresses. Returns the answers that arrive in time. Cancel-safe.
     pub(crate) async fn ask(
         &self,
         transport: &dyn Transport,
         live: &LiveState,
         mut addresses: BTreeSet<String>,
-    ) -> (CheckAnswers, bool) {
+    ) -> CheckAnswers {
         addresses.extend(self.addresses(live));
         if let Some(resolver) = &live.resolver {
             // The members may have come back at other addresses.
@@ -229,14 +228,14 @@ impl DirectoryCheck {
             term: self.journal.term,
             is_copy: self.last_start.is_copy && self.has_log(),
         };
-        let found = &Mutex::new((CheckAnswers::default(), false));
+        let found = &Mutex::new(CheckAnswers::default());
         let ask = |address: String| async move {
             let answer = self.ask_one(transport, &address, state).await;
-            let (answers, is_outdated) = &mut *lock(found);
+            let answers = &mut *lock(found);
             match answer {
                 Ok(Ok(evidence)) => answers.evidence.push(evidence),
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    *is_outdated = true;
+                    answers.is_outdated = true;
                     // For a copy, this is the reason that an operator must know. Any other directory still needs its own members,
                     // because the recovery may be a rehearsal.
                     if state.is_copy {
@@ -262,14 +261,14 @@ impl DirectoryCheck {
         };
         let is_late =
             matches!(runtime::select2(all.as_mut(), answer_time).await, runtime::Either::Second(()));
-        if is_late && lock(found).0.evidence.is_empty() {
+        if is_late && lock(found).evidence.is_empty() {
             all.await;
         }
-        let (mut answers, is_outdated) = std::mem::take(&mut *lock(found));
+        let mut answers = std::mem::take(&mut *lock(found));
         let seen_at = answers.evidence.iter().filter_map(|answer| answer.seen_at.clone());
         answers.unasked = seen_at.chain(self.addresses(live)).filter(|it| !addresses.contains(it)).collect();
         answers.failures.extend(live.lan_failure());
-        (answers, is_outdated)
+        answers
     }
 
     /// The evidence of the agent at this address, or why it has none.

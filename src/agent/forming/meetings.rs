@@ -5,7 +5,7 @@
 
 mod rounds;
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 
@@ -14,10 +14,7 @@ use super::{
     bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
 };
 use crate::{
-    agent::{
-        fleet::discovery::Resolver, live_state::LiveState, membership::met_agents::MetAgents,
-        settings::AgentSettings,
-    },
+    agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
@@ -44,7 +41,6 @@ pub(crate) struct Meetings {
     /// It never changes. The transport needs its sender to live.
     _identity: watch::Sender<LocalIdentity>,
     pub(crate) start: StartId,
-    pub(crate) met_agents: MetAgents,
 }
 
 impl Meetings {
@@ -65,17 +61,7 @@ impl Meetings {
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
         let start = StartId(runtime::random_u64());
-        Arc::new(Self {
-            settings,
-            live,
-            node_id,
-            bound,
-            bootstrapper,
-            transport,
-            _identity: identity,
-            start,
-            met_agents: MetAgents::default(),
-        })
+        Arc::new(Self { settings, live, node_id, bound, bootstrapper, transport, _identity: identity, start })
     }
 
     /// Describes this agent. `running` is its Raft node and its replica, once they exist.
@@ -140,9 +126,8 @@ impl Meetings {
         if let Some(resolver) = &self.live.resolver {
             resolver.note_caller(&address);
         }
-        if cluster.is_some() && cluster != self.bootstrapper.cluster() {
-            self.live.belonging.lock().handle_caller(address);
-        }
+        let has_other_cluster = cluster.is_some() && cluster != self.bootstrapper.cluster();
+        self.live.belonging.lock().handle_caller(address, has_other_cluster);
     }
 
     /// See [`Resolver::list_new_agents`]. Never resolves.
@@ -172,16 +157,6 @@ impl Meetings {
 
     /// The same as an agent of this cluster.
     async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, String> {
-        let answer = self.ask_for_introduction(address, cluster).await;
-        self.met_agents.note(address, answer.as_ref().ok());
-        answer
-    }
-
-    async fn ask_for_introduction(
-        &self,
-        address: &str,
-        cluster: Option<ClusterId>,
-    ) -> Result<Introduction, String> {
         let within = self.measured_answer_time();
         let question = (self.live.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
@@ -218,6 +193,11 @@ impl Meetings {
             cluster: cluster.map(|id| KnownCluster { id, has_leader: !may_forget, tokens_above: None }),
             standing: None,
         })
+    }
+
+    /// The voters of the plan that this agent has promised to join, if any.
+    pub(crate) fn planned_voters(&self) -> BTreeMap<NodeId, Member> {
+        self.bootstrapper.plan().map(|plan| plan.voters()).unwrap_or_default()
     }
 
     /// Tells the agents at these addresses of the leases of an older cluster, once. Cancel-safe.

@@ -21,6 +21,8 @@
 //! | contact | a host beyond the listing: a hint, a former member, or an agent that has called |
 //! | meeting | one agent asks another who it is, whichever clusters they have; the answer is an *introduction* |
 //! | round | the meetings that an agent begins at once; the machine judges their answers together |
+//! | partial round | a round that asks only a *sample* of the hosts; any other one is *whole* |
+//! | guide | another newcomer with an earlier address, which saves this one its whole rounds |
 //! | stance | what the machine has decided so far, as far as the answers to other agents depend on it |
 //! | standing | the part of an introduction that says whether the agent runs, is about to form a cluster, or has a provisional one |
 //! | kinship | whether another agent is of this fleet; for a whole cluster, that is its *verdict* |

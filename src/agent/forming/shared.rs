@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use super::belonging::{Belonging, Stance};
+use super::belonging::{Belonging, Stance, sampling::MetAgent};
 use crate::{runtime::lock, types::ClusterId};
 
 /// Each call is that of [`Belonging`].
@@ -29,6 +29,10 @@ impl SharedBelonging {
         self.lock().handle_first_grant()
     }
 
+    pub(crate) fn handle_silence(&self, host: &str) {
+        self.lock().handle_silence(host);
+    }
+
     pub(crate) fn stance(&self) -> Stance {
         self.lock().stance().clone()
     }
@@ -44,6 +48,11 @@ impl SharedBelonging {
 
     /// Whether this host didn't answer when it was last asked.
     pub(crate) fn is_silent(&self, host: &str) -> bool {
-        self.lock().contacts().silent.contains(host)
+        self.lock().sampler().is_silent(host)
+    }
+
+    /// The agents whose last answer had this cluster, by host.
+    pub(crate) fn met_members(&self, cluster: ClusterId) -> Vec<(String, MetAgent)> {
+        self.lock().sampler().members_of(cluster)
     }
 }

@@ -3,7 +3,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `registration.rs` | this agent becomes a member, and stays one |
-//! | `registrars.rs`, `met_agents.rs` | whom this agent asks to register it |
+//! | `registrars.rs` | whom this agent asks to register it |
 //! | `address_check.rs` | a member checks the address and the name of an agent that registers |
 //! | `departure.rs` | this agent leaves, or gives up its vote when it stops |
 //! | `manager.rs`, `planner.rs` | the leader observes the members, plans the next change, and executes it |
@@ -11,7 +11,6 @@
 pub(super) mod address_check;
 pub(super) mod departure;
 pub(super) mod manager;
-pub(super) mod met_agents;
 pub(super) mod planner;
 mod registrars;
 pub(super) mod registration;

@@ -27,7 +27,6 @@ use crate::{
             belonging::succession::OF_LATER_GENERATION,
             bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
             directory_check::START_NUMBER_INTERVAL,
-            meetings::Meetings,
         },
         lifecycle::Lifecycle,
         live_state::LiveState,
@@ -89,15 +88,13 @@ pub(crate) struct Registration {
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
-    meetings: Arc<Meetings>,
     requester: Arc<dyn Requester>,
 }
 
 impl Registration {
     pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
-        let NodeContext {
-            settings, live, node_id, cluster, lifecycle, consensus, transport, meetings, ..
-        } = context.clone();
+        let NodeContext { settings, live, node_id, cluster, lifecycle, consensus, transport, .. } =
+            context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
         let member = Member { start_number: number, ..live.member() };
         let start_number = AtomicU64::new(number);
@@ -114,7 +111,6 @@ impl Registration {
             lifecycle,
             consensus,
             transport,
-            meetings,
             requester,
         }
     }
@@ -314,7 +310,7 @@ impl Registration {
                 Err(error) => {
                     // A refusal comes from an agent that is still starting.
                     if !error.is_refusal() {
-                        self.meetings.met_agents.note(&address, None);
+                        self.live.belonging.handle_silence(&address);
                     }
                     error.reason()
                 }
@@ -356,10 +352,10 @@ impl Registration {
 
         // The voters may have moved, and a new agent knows none.
         let mut with_leader = 0;
-        for (address, agent) in self.meetings.met_agents.of_cluster(self.cluster) {
+        for (address, agent) in self.live.belonging.met_members(self.cluster) {
             if voters.contains(&agent.node) {
                 self.add_registrar(registrars, address, Prospect::Votes);
-            } else if agent.has_leader && agent.node != self.node_id && with_leader < WITH_LEADER_PER_PASS {
+            } else if agent.has_leader() && agent.node != self.node_id && with_leader < WITH_LEADER_PER_PASS {
                 with_leader += 1;
                 self.add_registrar(registrars, address, Prospect::HasLeader);
             }

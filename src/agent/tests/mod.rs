@@ -19,3 +19,5 @@ mod goldens;
 mod lifecycle;
 #[cfg(test)]
 pub(super) mod planner;
+#[cfg(test)]
+mod whom_to_ask;

@@ -41,12 +41,7 @@ pub(super) fn with_discovery(
     answers: Vec<Answer>,
 ) -> Round {
     let mut round = turn.round;
-    contacts.silent.clear();
-
     for (host, answer) in turn.hosts.into_iter().zip(answers) {
-        if answer.is_err() {
-            contacts.silent.insert(host.clone());
-        }
         match answer {
             Ok(agent) if is_same_member(own, &agent) => {
                 contacts.note_answer(&host, false);

@@ -18,16 +18,17 @@ use std::{
 use super::{
     Streak,
     round::{ListKind, Settling},
+    sampling::SAMPLE_SIZE,
 };
 use crate::{
     config::AddressKind,
     types::{ClusterId, Moment, limits::MEMBERS_MAX},
 };
 
-/// How many hints an agent asks in one round, beside those that have answered before.
-const HINTS_PER_ROUND: usize = 64;
+/// How many hints an agent asks in a whole round, beside those that have answered before.
+pub(super) const HINTS_PER_ROUND: usize = 64;
 /// The same for a member that hears a leader.
-const HINTS_PER_ROUND_OF_MEMBER: usize = 8;
+pub(super) const HINTS_PER_ROUND_OF_MEMBER: usize = 8;
 /// The most hints that are remembered although no list has them any more. A hint that comes and goes isn't new each time.
 const FORMER_HINTS_MAX: usize = MEMBERS_MAX;
 /// The most callers that wait for the next round.
@@ -50,12 +51,16 @@ pub(crate) struct Contacts {
     kind: AddressKind,
     /// The number of the last round that asked each hint, or 0.
     hints: BTreeMap<String, u64>,
+    /// The present hints that no round has asked.
+    unasked_hints: Vec<String>,
     rounds: u64,
     /// Since a hint, the network or the own address was new.
     quiet: Streak,
     offline: Streak,
     former_cluster: Option<ClusterId>,
     former_members: BTreeSet<String>,
+    /// The position of the one whose turn it is, with a fixed list.
+    next_former_member: usize,
     last_rare_turn: Option<Moment>,
     callers: BTreeSet<String>,
     /// The agents of this fleet that have answered.
@@ -64,8 +69,8 @@ pub(crate) struct Contacts {
     last_call: Option<(Moment, String, String)>,
     /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
     pub(crate) listed_by_others: BTreeSet<String>,
-    /// The hosts that didn't answer in the last round.
-    pub(crate) silent: BTreeSet<String>,
+    /// Whether the guide of this newcomer was ready to form a cluster in the last round.
+    pub(super) is_guide_ready: bool,
 }
 
 /// The present hints of an agent that has any source of them.
@@ -89,13 +94,14 @@ impl Contacts {
         Self { list, kind, ..Self::default() }
     }
 
-    /// Chooses the contacts to ask now, except those that the agent reaches in another way.
+    /// Chooses the contacts to ask now, except those that the agent reaches in another way. Without `hints_max` it gives all hints, and
+    /// the caller [notes](Self::note_asked) those that it asks.
     pub(crate) fn next_turn(
         &mut self,
         now: Moment,
         hints: Option<Hints>,
         is_known: impl Fn(&String) -> bool,
-        has_leader: bool,
+        hints_max: Option<usize>,
     ) -> DueContacts {
         self.callers.retain(|address| !is_known(address));
         self.kin.retain(|address| !is_known(address));
@@ -112,18 +118,13 @@ impl Contacts {
                 self.hints.retain(|hint, _| hints.addresses.contains(hint));
             }
             hints.addresses.retain(|hint| !is_known(hint));
-            self.add_hints(
-                now,
-                hints,
-                if has_leader { HINTS_PER_ROUND_OF_MEMBER } else { HINTS_PER_ROUND },
-                &mut turn,
-            );
+            self.add_hints(now, hints, hints_max, &mut turn);
         }
         turn
     }
 
-    /// Adds the `count` hints that have waited longest.
-    fn add_hints(&mut self, now: Moment, hints: Hints, count: usize, turn: &mut DueContacts) {
+    /// Adds the hints that have waited longest.
+    fn add_hints(&mut self, now: Moment, hints: Hints, hints_max: Option<usize>, turn: &mut DueContacts) {
         let has_come_online = self.offline.0.is_some() && !hints.is_offline;
         if has_come_online || hints.addresses.iter().any(|hint| !self.hints.contains_key(hint)) {
             self.unsettle(now);
@@ -136,19 +137,54 @@ impl Contacts {
             .map(|hint| (*self.hints.entry(hint.clone()).or_default(), hint))
             .collect();
         waiting.sort();
-        let has_unasked = waiting.get(count).is_some_and(|(last_round, _)| *last_round == 0);
-        self.rounds += 1;
-        for (_, hint) in waiting.into_iter().take(count) {
-            self.hints.insert(hint.clone(), self.rounds);
-            turn.addresses.insert(hint);
-        }
+
+        let not_taken = waiting.split_off(hints_max.unwrap_or(0).min(waiting.len()));
+        self.note_asked(waiting.iter().map(|(_, hint)| hint));
+        let unasked = not_taken.iter().filter(|(last_round, _)| *last_round == 0);
+        self.unasked_hints = unasked.map(|(_, hint)| hint.clone()).collect();
+        let due = if hints_max.is_some() { waiting } else { not_taken };
+        turn.addresses.extend(due.into_iter().map(|(_, hint)| hint));
+
         let quiet_for = self.quiet.length(now);
         let offline_for = self.offline.update(now, hints.is_offline);
         if hints.is_offline && offline_for < OFFLINE_MAX {
             turn.settling = Settling::Offline;
-        } else if has_unasked || quiet_for < settle_time {
+        } else if !self.unasked_hints.is_empty() || quiet_for < settle_time {
             turn.settling = Settling::NewHints;
         }
+    }
+
+    /// Notes that these hosts were asked.
+    pub(super) fn note_asked<'a>(&mut self, hosts: impl IntoIterator<Item = &'a String>) {
+        self.rounds += 1;
+        for host in hosts {
+            if let Some(last_round) = self.hints.get_mut(host) {
+                *last_round = self.rounds;
+            }
+        }
+    }
+
+    /// Notes the hosts at which the guide has met a peer. Like each peer that has answered, they are in every whole round.
+    pub(super) fn note_met_by_guide(&mut self, hosts: &[String]) {
+        self.note_asked(hosts);
+        for host in hosts {
+            if self.is_hint(host) && self.kin.len() < MEMBERS_MAX {
+                self.kin.insert(host.clone());
+            }
+        }
+    }
+
+    /// The hints for which it is no use to wait any longer that the guide asks them.
+    pub(super) fn hints_left_by_guide(&mut self, now: Moment) -> Vec<String> {
+        if !self.is_guide_ready || self.quiet.length(now) < SETTLE_TIME {
+            return Vec::new();
+        }
+        self.unasked_hints.iter().take(HINTS_PER_ROUND).cloned().collect()
+    }
+
+    /// A partial round may have left out the addresses that are rarely asked, and the next whole one must not.
+    pub(super) fn repeat_rare_turn(&mut self) {
+        self.last_rare_turn = None;
     }
 
     /// The hints need their time again.
@@ -177,6 +213,16 @@ impl Contacts {
     /// The former members, the callers, and the agents of this fleet that have answered.
     pub(crate) fn beyond_hints(&self) -> BTreeSet<String> {
         self.former_members.iter().chain(&self.callers).chain(&self.kin).cloned().collect()
+    }
+
+    /// The same with only the next few former members.
+    pub(super) fn next_beyond_hints(&mut self) -> BTreeSet<String> {
+        let count = self.former_members.len();
+        let former_members =
+            self.former_members.iter().cycle().skip(self.next_former_member).take(SAMPLE_SIZE);
+        let contacts = former_members.chain(&self.callers).chain(&self.kin).cloned().collect();
+        self.next_former_member = (self.next_former_member + SAMPLE_SIZE) % count.max(1);
+        contacts
     }
 
     /// Notes whether an agent of this fleet has answered at an address.
@@ -225,7 +271,7 @@ impl Contacts {
     /// For a new node.
     pub(super) fn forget_last_round(&mut self) {
         self.listed_by_others.clear();
-        self.silent.clear();
+        self.is_guide_ready = false;
     }
 
     /// Notes the address of an agent that has called from another cluster. A list may hide it from this one.
@@ -260,7 +306,12 @@ mod tests {
     }
 
     fn turn(contacts: &mut Contacts, seconds: u64, hints: Hints) -> DueContacts {
-        contacts.next_turn(Moment::ZERO + Duration::from_secs(seconds), Some(hints), |_| false, false)
+        contacts.next_turn(
+            Moment::ZERO + Duration::from_secs(seconds),
+            Some(hints),
+            |_| false,
+            Some(HINTS_PER_ROUND),
+        )
     }
 
     #[test]

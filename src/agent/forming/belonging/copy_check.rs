@@ -46,7 +46,9 @@ pub(crate) struct CheckAnswers {
     pub(crate) failures: Failures,
     /// The addresses of members that have become known meanwhile.
     pub(crate) unasked: BTreeSet<String>,
-    /// With a fixed list: the cluster in the directory, if a later generation of it has refused the question.
+    /// Whether a later generation of the cluster has refused the question.
+    pub(crate) is_outdated: bool,
+    /// With a fixed list: the cluster in the directory, if it is outdated.
     pub(crate) outdated: Option<StoredCluster>,
 }
 

@@ -26,6 +26,8 @@ use crate::{
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
 pub(super) const SILENT_ELECTIONS: u32 = 4;
+/// All learners call the same voters. So the pause between two roll calls grows with each of this many hosts that they leave out.
+const HOSTS_PER_PAUSE: usize = 16;
 /// A conflict is over when no round has shown it for this long.
 const CONFLICT_MEMORY: Duration = Duration::from_secs(8);
 /// How often a conflict is logged.
@@ -44,6 +46,8 @@ pub(super) struct Membership {
     last_message: Option<Moment>,
     has_heard_leader: bool,
     silence: Streak,
+    /// The length of that silence before which no roll call is due.
+    next_roll_call: Duration,
     recovery: RecoveryWatch,
     conflict: Option<Conflict>,
 }
@@ -57,6 +61,7 @@ impl Membership {
             last_message: None,
             has_heard_leader: false,
             silence: Streak::since(context.now),
+            next_roll_call: Duration::ZERO,
             recovery: RecoveryWatch::default(),
             conflict: None,
         }))
@@ -100,6 +105,11 @@ impl Membership {
         };
         if node.has_leader {
             reports.extend(reports_to_later_generations(context, view, cluster));
+        }
+
+        // The voters that were not asked may be running.
+        if round.is_partial() {
+            self.recovery = RecoveryWatch::default();
         }
 
         // A recovery comes last, because it replaces only a cluster that has long had no leader.
@@ -167,32 +177,56 @@ impl Membership {
             context.stance.may_forget = false;
             return;
         }
+
         if contact.last_message != self.last_message || contact.leads_quorum {
             self.last_message = contact.last_message;
             self.has_heard_leader = true;
-            self.silence = Streak::since(context.now);
+            self.next_roll_call = Duration::ZERO;
+            let age = if contact.leads_quorum { Duration::ZERO } else { contact.age };
+            self.silence = Streak::since(context.now - age);
         }
         let timing = context.rules.timing;
         let silence = self.silence.length(context.now);
         context.stance.may_forget = !self.has_heard_leader || silence >= timing.election_timeout_max;
+
+        // Nothing changes before the leader has been silent for that long.
+        if !context.stance.may_forget {
+            let left = timing.election_timeout_max - silence;
+            return context.ask(Pause::AtMost(left.max(timing.heartbeat)), Question::LeaderContact);
+        }
+
+        // The roll calls of others read the stance, so it must notice a leader soon.
         injected!(LostClusterNotNoticed => let silence = Duration::ZERO);
-        if silence >= timing.election_timeout_max * SILENT_ELECTIONS {
-            context.ask(Pause::None, Question::RollCall);
+        if silence >= self.next_roll_call.max(timing.election_timeout_max * SILENT_ELECTIONS) {
+            context.ask(Pause::None, Question::RollCall { is_whole: false });
         } else {
             context.ask(Pause::For(timing.heartbeat), Question::LeaderContact);
         }
     }
 
-    fn handle_roll_call(&self, context: &mut Context, roll_call: RollCall) -> Transition {
-        let RollCall { voters, sightings, has_living_member, node } = roll_call;
+    fn handle_roll_call(&mut self, context: &mut Context, roll_call: RollCall) -> Transition {
+        let RollCall { is_voter, unasked, voters, sightings, has_living_member, node } = roll_call;
+        let pause = context.rules.timing.election_timeout_min + context.rules.timing.heartbeat;
+        let pauses = u32::try_from(unasked / HOSTS_PER_PAUSE).unwrap_or(0);
+        self.next_roll_call = self.next_roll_call.max(self.silence.length(context.now) + pause * pauses);
+
         if has_living_member
             || !voters.have_probably_ended(&sightings)
             || !context.rules.can_forget(node.has_commands)
         {
-            let timing = context.rules.timing;
-            context.ask(Pause::For(timing.election_timeout_min + timing.heartbeat), Question::LeaderContact);
+            context.ask(Pause::For(pause), Question::LeaderContact);
             return None;
         }
+
+        // The evidence is about the voters, which were all asked. A host that was left out may still show that the cluster has gone on
+        // with others. A learner would just join it again, but the end of a voter may cost it its majority.
+        // And a voter with a data directory may be back at any host.
+        let may_return = voters.members.values().any(|voter| !voter.in_memory);
+        if unasked > 0 && (is_voter || may_return) {
+            context.ask(Pause::None, Question::RollCall { is_whole: true });
+            return None;
+        }
+
         if !node.has_commands {
             return context.give_up(Loss::NeverFormed, Vec::new());
         }
@@ -252,5 +286,5 @@ fn begin_questions(context: &mut Context) {
 }
 
 fn meet_later(context: &mut Context) {
-    context.ask(Pause::For(context.rules.timing.reachable_within()), Question::Meet);
+    context.ask(Pause::AtMost(context.rules.timing.reachable_within()), Question::Meet);
 }

@@ -11,7 +11,7 @@
 //! | `joining.rs` | the same with fixed addresses; the agreement of founders |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
-//! | `turn.rs`, `contacts.rs` | whom to ask |
+//! | `turn.rs`, `contacts.rs`, `sampling.rs` | whom to ask |
 //! | `answers.rs`, `round.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, and who is of this fleet |
 //!
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
@@ -27,25 +27,28 @@ pub(in crate::agent) mod newcomer;
 mod opening;
 pub(in crate::agent) mod protocol;
 pub(in crate::agent) mod round;
+pub(in crate::agent) mod sampling;
 mod seeking;
 pub(in crate::agent) mod succession;
 pub(in crate::agent) mod turn;
 mod twins;
 pub(in crate::agent) mod voters;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use self::{
     answers::Answer,
     contacts::Contacts,
     joining::Joining,
+    kinship::View,
     member::Membership,
     newcomer::Founding,
     opening::Opening,
-    protocol::{Action, Event, Loss, Pause, Question, Report},
+    protocol::{Action, Event, Loss, Meeting, Pause, Question, Report},
     round::{ListKind, Round},
+    sampling::{Asker, SAMPLE_SIZE, Sampler},
     seeking::Seeking,
-    turn::{Situation, Turn},
+    turn::{Members, Situation, Turn},
     twins::TwinWatch,
     voters::Voters,
 };
@@ -53,8 +56,11 @@ use crate::{
     config::Timing,
     error::StartError,
     rpc::Introduction,
-    types::{ClusterId, Moment, Token},
+    types::{ClusterId, Moment, Token, limits::FOUNDERS_MAX},
 };
+
+/// Rounds are whole for this many of the longest election timeouts after one has shown a doubtful cluster. It may miss some answers.
+const DOUBT_ELECTIONS: u32 = 20;
 
 /// The settings of an agent, as far as the decisions need them.
 #[derive(Debug, Default)]
@@ -78,6 +84,11 @@ pub(crate) struct Rules {
 impl Rules {
     fn has_discovery(&self) -> bool {
         self.list != ListKind::Fixed
+    }
+
+    /// Whether it is a fixed list that needs no samples.
+    fn has_short_list(&self) -> bool {
+        !self.has_discovery() && self.fixed_addresses.len() <= FOUNDERS_MAX
     }
 
     /// Whether a member has nothing of its cluster that must survive it. With discovery, that is so until its data directory has an
@@ -123,6 +134,7 @@ struct Context {
     rules: Rules,
     stance: Stance,
     contacts: Contacts,
+    sampler: Sampler,
     /// The voters of the cluster in memory that the agent has survived, until it has another one.
     survived: Option<Voters>,
     /// The cluster for which it has given up its own, until it looks for that one.
@@ -138,6 +150,8 @@ pub(crate) struct Belonging {
     state: State,
     context: Context,
     twins: TwinWatch,
+    /// When a round last showed a cluster that a sample can't judge.
+    last_doubt: Option<Moment>,
 }
 
 impl Belonging {
@@ -146,22 +160,26 @@ impl Belonging {
             rules,
             stance: Stance::default(),
             contacts,
+            sampler: Sampler::default(),
             survived: None,
             successor: None,
             now: Moment::ZERO,
             actions: Vec::new(),
         };
-        Self { state: State::Idle, context, twins: TwinWatch::default() }
+        Self { state: State::Idle, context, twins: TwinWatch::default(), last_doubt: None }
     }
 
     /// The one step of the machine. A state ignores the answers to the questions of an earlier one.
     pub(crate) fn handle(&mut self, now: Moment, mut event: Event) -> Vec<Action> {
-        let context = &mut self.context;
-        context.now = now;
+        self.context.now = now;
         if let Event::Met(meeting) = &mut event {
-            self.twins.handle_round(context, meeting);
+            if self.note_doubt(meeting) {
+                return vec![Action::Ask(Pause::None, Question::Meet)];
+            }
+            self.twins.handle_round(&mut self.context, meeting);
         }
 
+        let context = &mut self.context;
         let next = match (&mut self.state, event) {
             (_, Event::Opened { directory, stored }) => Opening::enter(context, directory, stored),
             (State::GivenUp(loss), _) => {
@@ -227,30 +245,111 @@ impl Belonging {
         &self.context.contacts
     }
 
+    pub(crate) fn sampler(&self) -> &Sampler {
+        &self.context.sampler
+    }
+
     /// Chooses the calls for [`Question::Meet`].
     pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> Turn {
         self.context.now = now;
-        if self.context.rules.has_discovery() {
-            turn::with_discovery(&mut self.context, situation)
-        } else {
-            let has_conflict = self.conflict().is_some();
-            turn::with_fixed_list(&mut self.context, situation, has_conflict)
+        let asker = self.asker(situation.members.as_ref());
+        let has_conflict = self.conflict().is_some();
+        turn::choose(&mut self.context, situation, asker, has_conflict)
+    }
+
+    /// `None` if the round must be whole. `sampling.rs` has the reasons.
+    fn asker(&self, members: Option<&Members>) -> Option<Asker> {
+        let Context { rules, sampler, now, .. } = &self.context;
+        let doubt_memory = rules.timing.election_timeout_max * DOUBT_ELECTIONS;
+        if rules.has_short_list() || self.last_doubt.is_some_and(|at| now.since(at) < doubt_memory) {
+            return None;
+        }
+
+        match (&self.state, members) {
+            (State::Opening(state), _) if state.has_stored_cluster() => None,
+            (State::Opening(state), _) if state.is_unlisted => Some(Asker::Unlisted),
+            (State::Seeking(_), _) if rules.founding == Founding::AsFounder || sampler.is_whole() => None,
+            (_, None) => Some(Asker::Newcomer),
+            (_, Some(members)) if members.has_leader() && members.is_leader => None,
+            (_, Some(members)) if members.has_leader() || members.is_in_election() => Some(Asker::Follower),
+            (_, Some(members)) if members.is_voter => Some(Asker::LeaderlessVoter),
+            (_, Some(_)) => Some(Asker::LeaderlessLearner),
         }
     }
 
     /// Takes the answers to these calls, in the order of their hosts.
     pub(crate) fn handle_answers(&mut self, own: &Introduction, turn: Turn, answers: Vec<Answer>) -> Round {
-        let Context { rules, contacts, .. } = &mut self.context;
-        if rules.has_discovery() {
+        let Context { rules, contacts, sampler, now, .. } = &mut self.context;
+        sampler.note_answers(*now, &turn.hosts, &answers);
+        let round = if rules.has_discovery() {
             answers::with_discovery(contacts, own, turn, answers)
         } else {
             answers::with_fixed_list(contacts, own, turn, answers)
+        };
+        sampler.note_round(&round);
+        round
+    }
+
+    /// Notes whether a round shows a doubtful cluster. Returns whether it must be repeated as a whole one, before any state judges it.
+    fn note_doubt(&mut self, Meeting { own, round, .. }: &Meeting) -> bool {
+        let doubtful = sampling::doubtful_hosts(View { own, round });
+        if doubtful.is_empty()
+            || !matches!(self.state, State::Opening(_) | State::Seeking(_) | State::Member(_))
+        {
+            return false;
+        }
+        self.last_doubt = Some(self.context.now);
+
+        // The repeated round must find them again, also those that were only asked because they had called.
+        if round.is_partial() {
+            for host in doubtful {
+                self.context.contacts.note_caller(host);
+            }
+        }
+        round.is_partial()
+    }
+
+    /// Chooses the hosts that [`Question::RollCall`] asks beside the voters, if it needn't be whole.
+    pub(crate) fn sample_for_roll_call(
+        &self,
+        hosts: &BTreeSet<String>,
+        voters: &Voters,
+        members: &[String],
+    ) -> BTreeSet<String> {
+        let Context { rules, sampler, .. } = &self.context;
+        if rules.has_short_list() || hosts.len() <= SAMPLE_SIZE {
+            return hosts.clone();
+        }
+
+        // No round has shown where the cluster is that this agent has just joined.
+        if !rules.has_discovery() && members.is_empty() {
+            return hosts.clone();
+        }
+
+        // A voter may have moved, or have been replaced at another address.
+        let names: BTreeSet<&str> = voters.members.values().map(|voter| voter.agent.as_str()).collect();
+        let namesakes =
+            hosts.iter().filter(|host| sampler.name_at(host).is_some_and(|name| names.contains(name)));
+        let new_hosts = hosts.iter().filter(|host| !members.is_empty() && !members.contains(host));
+        namesakes.chain(new_hosts.take(SAMPLE_SIZE)).cloned().chain(sampler.likeliest(hosts)).collect()
+    }
+
+    /// Chooses the hosts for [`Question::ContactStatuses`].
+    pub(crate) fn next_contacts(&mut self) -> BTreeSet<String> {
+        self.context.contacts.next_beyond_hints()
+    }
+
+    /// An agent has asked who this one is.
+    pub(crate) fn handle_caller(&mut self, address: String, has_other_cluster: bool) {
+        self.context.sampler.set_silent(&address, false);
+        if has_other_cluster {
+            self.context.contacts.note_caller(address);
         }
     }
 
-    /// An agent of another cluster has asked who this one is.
-    pub(crate) fn handle_caller(&mut self, address: String) {
-        self.context.contacts.note_caller(address);
+    /// A call outside of a round has got no answer.
+    pub(crate) fn handle_silence(&mut self, host: &str) {
+        self.context.sampler.set_silent(host, true);
     }
 
     /// A member of any cluster has made any call.

@@ -139,6 +139,15 @@ impl Newcomer<'_> {
                 Decision::wait("waiting for the cluster of the founders", "start them", self.missing_agents())
             }
         };
+
+        // A host that was not asked may know a cluster.
+        if self.view.round.is_partial() && matches!(decision, Decision::Form(_) | Decision::Found) {
+            return Decision::Wait(Wait::passing(
+                "asking the remaining agents for a cluster",
+                Failures::new(),
+            ));
+        }
+
         let Some(caller) = self.caller.clone() else { return decision };
         let (what, mut failures) = match decision {
             Decision::Wait(Wait { what, failures, .. }) if self.view.own.expect.is_some() => (what, failures),
@@ -252,7 +261,7 @@ impl Newcomer<'_> {
         } else {
             "start a majority of its voters with their data directories"
         };
-        let have_all_answered = round.listing.is_complete() && round.silent.is_empty();
+        let have_all_answered = round.listing.is_complete() && round.silent.is_empty() && !round.is_partial();
         let has_data = round.agents.values().any(|agent| agent.cluster.is_some() && !is_in_memory(agent));
         let suspicion = (have_all_answered && has_data && !own.member.learner_only).then_some(DATA_IS_LOST);
         (!failures.is_empty()).then(|| {
@@ -291,10 +300,13 @@ impl Newcomer<'_> {
         let voting = everybody().filter(|agent| !agent.member.learner_only);
         let voting: BTreeSet<(&String, NodeId)> =
             voting.map(|agent| (&agent.member.addr, agent.node)).collect();
-        let (found, place) = (voting.len() as u64, voting.iter().position(|(_, node)| *node == own.node));
+        let place = voting.iter().position(|(_, node)| *node == own.node);
+        // A partial round only chooses the reason to wait, and must not call agents missing that it has left out.
+        let found = (voting.len() + round.unasked) as u64;
+
         // A host that only others list shows that an answer is not the whole list.
-        let is_partial = round.listing.is_sample || !round.hosts.is_subset(&round.listing.hosts);
-        let steady_time = if is_partial { STEADY_TIME_WITH_SAMPLES } else { STEADY_TIME };
+        let lacks_hosts = round.listing.is_sample || !round.hosts.is_subset(&round.listing.hosts);
+        let steady_time = if lacks_hosts { STEADY_TIME_WITH_SAMPLES } else { STEADY_TIME };
         let steady_time = match (place, voting.first()) {
             (Some(0), _) if found >= expect => steady_time,
             (_, Some((first, _))) if found >= expect => {

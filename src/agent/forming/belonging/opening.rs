@@ -19,7 +19,8 @@ use super::{
     member::SILENT_ELECTIONS,
     newcomer::Founding,
     protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster, Wait},
-    round::ListKind,
+    round::{ListKind, backoff_for},
+    sampling::Sampler,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
 };
 use crate::{error::StartError, runtime::injected_bug::injected, types::user};
@@ -28,6 +29,8 @@ use crate::{error::StartError, runtime::injected_bug::injected, types::user};
 const SETTLING_MAX: Duration = Duration::from_secs(30);
 /// A cluster that may have replaced the stored one counts for this many of the longest election timeouts after its last answer.
 const SUCCESSOR_ELECTIONS: u32 = 20;
+/// The pause of an agent that looks for its own address grows with the listing up to this size.
+const PAUSED_HOSTS_MAX: usize = 72;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Step {
@@ -52,9 +55,13 @@ enum Obstacle {
 pub(super) struct Opening {
     step: Step,
     has_address: bool,
+    /// Whether a round has not shown its address.
+    pub(super) is_unlisted: bool,
     stored: Option<OwnCluster>,
     /// `None` in memory.
     check: Option<CopyCheck>,
+    /// The number of addresses in its last question.
+    asked_by_check: usize,
     unsettled: Streak,
     recovery: RecoveryWatch,
     /// Since an unused recovery has first met a running member of an earlier generation.
@@ -71,6 +78,7 @@ impl Opening {
     ) -> Transition {
         let has_discovery = context.rules.has_discovery();
         context.contacts.forget_last_round();
+        context.sampler = Sampler::default();
         context.stance = Stance {
             may_forget: context.rules.can_forget(directory.as_ref().is_some_and(|it| it.has_commands)),
             looks_for_cluster: has_discovery && context.rules.founding == Founding::AsFounder,
@@ -109,6 +117,10 @@ impl Opening {
         }
     }
 
+    pub(super) fn has_stored_cluster(&self) -> bool {
+        self.stored.is_some()
+    }
+
     fn is_unused_recovery(&self) -> bool {
         self.check.as_ref().is_some_and(|check| check.directory.is_unused_recovery)
     }
@@ -141,13 +153,21 @@ impl Opening {
 
         // Of two waits, that for the address is told first: without one, the agent may not reach the others.
         if !self.has_address {
-            wait = wait_for_address(context, view).or(wait);
+            let for_address = wait_for_address(context, view);
+            self.is_unlisted = for_address.is_some();
+            wait = for_address.or(wait);
         }
         if let Some(wait) = wait {
             self.step = Step::Looking;
             context.act(Action::CancelQuestions);
             context.act(Action::Wait(wait));
-            context.ask(view.round.backoff(), Question::Meet);
+            // The samples of an unlisted agent burden no single host, and any of them may have its own.
+            let pause = if view.round.is_partial() {
+                backoff_for(view.round.due.min(PAUSED_HOSTS_MAX))
+            } else {
+                view.round.backoff()
+            };
+            context.ask(pause, Question::Meet);
             return None;
         }
         self.has_address = true;
@@ -290,6 +310,7 @@ impl Opening {
             context.ask(Pause::None, Question::Meet);
             return None;
         }
+        self.asked_by_check = answers.evidence.len() + answers.failures.len();
         let judgement = self.check.as_mut()?.judge(context, answers);
         self.follow(context, judgement)
     }
@@ -307,7 +328,7 @@ impl Opening {
             Judgement::Wait(wait) => {
                 self.step = Step::WaitingForMembers;
                 context.act(Action::Wait(wait));
-                context.ask(Pause::Backoff(1), self.check.as_ref()?.question());
+                context.ask(backoff_for(self.asked_by_check), self.check.as_ref()?.question());
             }
         }
         None

@@ -122,12 +122,19 @@ pub(crate) enum Formation {
 pub(crate) struct LeaderContact {
     /// It changes with each message of a leader.
     pub(crate) last_message: Option<Moment>,
+    /// The time since then.
+    pub(crate) age: Duration,
     pub(crate) leads_quorum: bool,
     pub(crate) has_commands: bool,
 }
 
 /// The answer to [`Question::RollCall`].
+#[derive(Default)]
 pub(crate) struct RollCall {
+    /// Whether this agent is one of the voters.
+    pub(crate) is_voter: bool,
+    /// How many hosts a sample has left out. It never leaves out a voter.
+    pub(crate) unasked: usize,
     pub(crate) voters: Voters,
     pub(crate) sightings: Sightings,
     /// Whether another member hears a leader, or waits for one as long as it takes.
@@ -166,6 +173,8 @@ pub(crate) enum Pause {
     /// A short random time, multiplied by this.
     Backoff(u32),
     For(Duration),
+    /// At least half of this. It ends when the node wakes anyway.
+    AtMost(Duration),
 }
 
 #[derive(Debug)]
@@ -194,7 +203,10 @@ pub(crate) enum Question {
     /// Reads whether the node hears a leader.
     LeaderContact,
     /// Asks which agents run at the addresses of the voters, and at the listed ones.
-    RollCall,
+    RollCall {
+        /// Whether a few of the listed ones are not enough.
+        is_whole: bool,
+    },
     Report(Vec<Report>),
 }
 

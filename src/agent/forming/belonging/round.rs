@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::protocol::{Pause, Wait};
 use crate::{agent::progress_log::Failures, config::AddressKind, rpc::Introduction, types::ClusterId};
 
-/// Every agent asks every other one. So the pause between two rounds grows with each of this many hosts.
+/// One agent asks all others, and all ask it. So the pause between two rounds grows with each of this many hosts.
 const HOSTS_PER_PAUSE: usize = 8;
 
 /// What a source of peers proves. DNS, mDNS, gossip and the settings differ in nothing else.
@@ -54,6 +54,11 @@ pub(crate) enum Settling {
     Offline,
 }
 
+/// The pause of an agent that waits, and has this many hosts to ask.
+pub(super) fn backoff_for(hosts: usize) -> Pause {
+    Pause::Backoff(u32::try_from(1 + hosts / HOSTS_PER_PAUSE).unwrap_or(1))
+}
+
 /// The answers of the listed hosts and the contacts.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
@@ -83,6 +88,8 @@ pub(crate) struct Round {
     pub(crate) former_cluster: Option<ClusterId>,
     /// The number of addresses that were worth asking.
     pub(crate) due: usize,
+    /// How many of them a sample has left out (`sampling.rs`). They are neither among the agents nor silent.
+    pub(crate) unasked: usize,
     /// Further voters of [contested](super::kinship::View::contested) clusters.
     pub(crate) witnesses: Vec<Introduction>,
     /// How many voters of each such cluster didn't answer.
@@ -96,11 +103,13 @@ impl Round {
         !self.own_hosts.is_empty()
     }
 
+    pub(crate) fn is_partial(&self) -> bool {
+        self.unasked > 0
+    }
+
     /// The time until the next round of an agent that waits.
     pub(super) fn backoff(&self) -> Pause {
-        Pause::Backoff(
-            u32::try_from(1 + self.due.max(self.listing.hosts.len()) / HOSTS_PER_PAUSE).unwrap_or(1),
-        )
+        backoff_for(self.due.max(self.listing.hosts.len()))
     }
 
     /// `None` if the hints have settled.

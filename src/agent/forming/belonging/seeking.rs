@@ -12,9 +12,10 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{
     Context, State, Streak, Transition,
     joining::Joining,
-    kinship::{Kinship, Verdict, View},
+    kinship::{Kinship, Verdict, View, has_complete_list},
     newcomer::{Decision, Founders, Founding, Newcomer, has_rivals},
     protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question, Wait},
+    sampling::SAMPLE_SIZE,
     succession::LEADERLESS_ELECTIONS,
 };
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     error::StartError,
     rpc::InitReply,
     runtime::injected_bug::injected,
-    types::{ClusterId, map_of},
+    types::{ClusterId, limits::MEMBERS_MAX, map_of},
 };
 
 /// The pause of a founder whom another one has told of a cluster. The rounds find that cluster, too.
@@ -40,7 +41,7 @@ pub(super) struct Seeking {
     steps_back: bool,
     /// The cluster for which the agent has given up its own.
     successor: Option<ClusterId>,
-    /// Since it has known of two clusters. One election, or one missed answer, must not make it join the wrong one.
+    /// Since it has known of two clusters.
     doubt: Option<Streak>,
 }
 
@@ -54,6 +55,7 @@ impl Seeking {
 
     pub(super) fn handle_command(&self, context: &mut Context) {
         context.stance.is_forming = !self.steps_back;
+        context.sampler.make_whole();
     }
 
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
@@ -90,26 +92,21 @@ impl Seeking {
         if own.cluster.is_some() {
             return None;
         }
+
         // An agent with only hints needs no listing.
         let is_listed = round.has_met_itself() || !round.listing.is_complete();
         own.listed = is_listed.then(|| round.listing.hosts.iter().cloned().collect());
         let view = View { own: &own, round: &round };
         let decision = self.judge(context, view, is_commanded);
+
+        // The agreement of founders runs beside the rounds, each of which may end it.
         if context.rules.founding == Founding::AsFounder {
             allow_founding(context, decision == Decision::Found);
         }
+
         match decision {
             Decision::Found => {}
-            Decision::Join { host, cluster } => {
-                context.survived = None;
-                context.contacts.remember_member(&host);
-                context.act(Action::AnswerCommands(Some(InitReply::Exists(cluster))));
-                let theirs = round.agents.get(&host).map_or(own.timing, |agent| agent.timing);
-                return match timing_difference(&own.timing, &theirs) {
-                    Some(detail) => context.fail(StartError::TimingDiffers { at: host, detail }),
-                    None => Joining::store(context, cluster),
-                };
-            }
+            Decision::Join { host, cluster } => return join(context, view, host, cluster),
             Decision::Form(founders) => match self.wait_for_turn(context, view, is_commanded) {
                 Some(wait) => context.act(Action::Wait(wait)),
                 None => {
@@ -123,23 +120,26 @@ impl Seeking {
                 context.act(Action::AnswerCommands(None));
             }
         }
-        context.ask(round.backoff(), Question::Meet);
+
+        ask_again(context, view);
         None
     }
 
     fn judge(&mut self, context: &mut Context, view: View<'_>, is_commanded: bool) -> Decision {
-        let View { own, round } = view;
+        let round = view.round;
         injected!(FormsAfterTimeout => let is_commanded = self.seeking.length(context.now).as_secs() >= 5);
         if !round.hosts.is_subset(&self.hosts) {
             self.steady = Streak::since(context.now);
         }
         self.hosts.clone_from(&round.hosts);
+
         // A cluster without a leader may end before this agent has joined it.
         for seen in view.clusters() {
             if !seen.known.has_leader && !seen.is_provisional && seen.verdict == Verdict::Ours {
                 context.act(Action::NoteToken(seen.known.tokens_above));
             }
         }
+
         let newcomer = Newcomer {
             view,
             voters_max: context.rules.voters_max,
@@ -149,15 +149,20 @@ impl Seeking {
             founding: context.rules.founding,
             caller: context.contacts.calling_member(context.now),
         };
-        context.stance.listed =
-            own.listed.clone().filter(|_| round.listing.is_complete() || newcomer.is_ready_to_form());
+        context.stance.listed = listed_for_others(&newcomer);
         let decision = newcomer.decide();
+        self.outlast_rivals(context, view, decision)
+    }
+
+    /// After two clusters were seen, one election or one missed answer must not make the agent join the wrong one.
+    fn outlast_rivals(&mut self, context: &Context, view: View<'_>, decision: Decision) -> Decision {
         if matches!(decision, Decision::Wait(_)) && has_rivals(&view.clusters()) {
             self.doubt = Some(Streak::since(context.now));
         }
         self.doubt.take_if(|it| {
             it.length(context.now) >= context.rules.timing.election_timeout_max * LEADERLESS_ELECTIONS
         });
+
         match decision {
             Decision::Join { cluster, .. } if self.doubt.is_some() && self.successor != Some(cluster) => {
                 let what = "waiting whether another cluster, which had a leader a moment ago, has ended";
@@ -186,6 +191,60 @@ impl Seeking {
             .ordinary()
         })
     }
+}
+
+/// A cluster with another timing would refuse the agent.
+fn join(
+    context: &mut Context,
+    View { own, round }: View<'_>,
+    host: String,
+    cluster: ClusterId,
+) -> Transition {
+    context.survived = None;
+    context.contacts.remember_member(&host);
+    context.act(Action::AnswerCommands(Some(InitReply::Exists(cluster))));
+
+    let theirs = round.agents.get(&host).map_or(own.timing, |agent| agent.timing);
+    match timing_difference(&own.timing, &theirs) {
+        Some(detail) => context.fail(StartError::TimingDiffers { at: host, detail }),
+        None => Joining::store(context, cluster),
+    }
+}
+
+fn ask_again(context: &mut Context, view: View<'_>) {
+    let round = view.round;
+    let has_grown = context.sampler.resize(context.now, view, context.survived.as_ref());
+
+    // The list of a guide that has a complete one says nothing about answers.
+    let guide = context.sampler.guide().and_then(|host| round.agents.get(host));
+    context.contacts.is_guide_ready = guide.is_some_and(|guide| guide.listed.is_some());
+    if let Some(guide) = guide
+        && !has_complete_list(guide)
+    {
+        context.contacts.note_met_by_guide(guide.listed.as_deref().unwrap_or_default());
+    }
+
+    // The whole fleet may be waiting for this agent to find out that it is the coordinator.
+    let is_urgent = has_grown && view.clusters().is_empty();
+    context.ask(if is_urgent { Pause::Backoff(1) } else { round.backoff() }, Question::Meet);
+}
+
+/// See [`Introduction::listed`](crate::rpc::Introduction::listed).
+fn listed_for_others(newcomer: &Newcomer<'_>) -> Option<Vec<String>> {
+    let View { own, round } = newcomer.view;
+    if round.listing.is_complete() {
+        return own.listed.clone();
+    }
+    if !newcomer.is_ready_to_form() {
+        return None;
+    }
+
+    // In a small fleet, each peer asks all of its hints itself. And an agent with a complete list would take these hosts for listed ones.
+    if round.due <= SAMPLE_SIZE || round.agents.values().any(has_complete_list) {
+        return Some(Vec::new());
+    }
+    let without_cluster = round.agents.iter().filter(|(_, agent)| agent.cluster.is_none());
+    Some(without_cluster.map(|(host, _)| host.clone()).take(MEMBERS_MAX).collect())
 }
 
 /// A founder with hints talks to the other founders only while no peer knows a cluster.

@@ -2,14 +2,15 @@
 //!
 //! With discovery, these are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
 //! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, every member is
-//! worth asking.
+//! worth asking. If that gives many hosts, `sampling.rs` may choose a few of them.
 
 use std::collections::BTreeSet;
 
 use super::{
     Context,
-    contacts::Hints,
+    contacts::{HINTS_PER_ROUND, HINTS_PER_ROUND_OF_MEMBER, Hints},
     round::{Listing, Round},
+    sampling::Asker,
 };
 
 /// What an agent knows at the beginning of a round.
@@ -20,6 +21,10 @@ pub(crate) struct Situation {
     pub(crate) own_address: String,
     /// The listed hosts to which its advertised address leads. A network may not lead an agent back to them.
     pub(crate) own_hosts: Vec<String>,
+    /// The listed hosts that have an address of its machine, and its port.
+    pub(crate) local_hosts: BTreeSet<String>,
+    /// The listed hosts of voters that advertise a name, and have not answered there. A roll call must know them when the name is gone.
+    pub(crate) voter_hosts: BTreeSet<String>,
     /// `None` unless its node runs.
     pub(crate) members: Option<Members>,
 }
@@ -32,6 +37,8 @@ pub(crate) struct Members {
     /// The others.
     pub(crate) missed: BTreeSet<String>,
     pub(crate) other_voters: BTreeSet<String>,
+    pub(crate) is_voter: bool,
+    pub(crate) is_leader: bool,
     /// Whether its replica is older than an election explains.
     pub(crate) is_behind: bool,
 }
@@ -61,8 +68,50 @@ pub(crate) struct Turn {
     pub(super) round: Round,
 }
 
+/// Chooses the calls of a round. Without an `asker`, the round is whole.
+pub(super) fn choose(
+    context: &mut Context,
+    mut situation: Situation,
+    asker: Option<Asker>,
+    has_conflict: bool,
+) -> Turn {
+    let mut needed = std::mem::take(&mut situation.local_hosts);
+    let own_host = needed.first().unwrap_or(&situation.own_address).clone();
+    needed.insert(situation.own_address.clone());
+    needed.extend(context.sampler.own_hosts.iter().cloned());
+    needed.append(&mut situation.voter_hosts);
+    let electing = match &situation.members {
+        Some(members) if members.is_in_election() => members.missed.clone(),
+        _ => BTreeSet::new(),
+    };
+
+    let mut turn = if context.rules.has_discovery() {
+        with_discovery(context, situation, asker)
+    } else {
+        with_fixed_list(context, situation, has_conflict)
+    };
+    let Some(asker) = asker else { return turn };
+
+    // A call back costs no more than the call did, and the caller knows a cluster.
+    needed.extend(turn.callers.iter().cloned());
+    needed.extend(context.contacts.hints_left_by_guide(context.now));
+
+    // An election is no reason to ask the members.
+    let optional = turn.hosts.iter().filter(|host| !needed.contains(*host) && !electing.contains(*host));
+    let sample = context.sampler.draw(context.now, asker, optional.cloned().collect(), &own_host);
+    let due = turn.hosts.len();
+    turn.hosts.retain(|host| needed.contains(host) || sample.contains(host));
+    turn.round.unasked = due - turn.hosts.len();
+
+    context.contacts.note_asked(&turn.hosts);
+    if turn.round.is_partial() {
+        context.contacts.repeat_rare_turn();
+    }
+    turn
+}
+
 /// The listed hosts, the missed members, and the contacts whose turn it is.
-pub(super) fn with_discovery(context: &mut Context, situation: Situation) -> Turn {
+fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Asker>) -> Turn {
     let Situation { listing, hints, own_address, own_hosts, members, .. } = situation;
     let has_leader = members.as_ref().is_some_and(Members::has_leader);
     let Members { mut known, missed, .. } = members.unwrap_or_default();
@@ -74,7 +123,12 @@ pub(super) fn with_discovery(context: &mut Context, situation: Situation) -> Tur
 
     let listed = &listing.hosts | &contacts.listed_by_others;
     let is_known = |host: &String| known.contains(host) || listed.contains(host) || *host == own_address;
-    let due = contacts.next_turn(context.now, hints, is_known, has_leader);
+    let hints_max = match asker {
+        Some(_) => None,
+        None if has_leader => Some(HINTS_PER_ROUND_OF_MEMBER),
+        None => Some(HINTS_PER_ROUND),
+    };
+    let due = contacts.next_turn(context.now, hints, is_known, hints_max);
     let mut hosts = due.addresses;
     hosts.extend(missed.into_iter().filter(|member| !is_known(member)));
 
@@ -96,7 +150,7 @@ pub(super) fn with_discovery(context: &mut Context, situation: Situation) -> Tur
 }
 
 /// The same for founders, or members to join.
-pub(super) fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> Turn {
+fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> Turn {
     let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
     let callers = context.contacts.callers();
     let mut named = BTreeSet::new();

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::{StreamExt, stream};
+
 use super::{
     BootstrapPlan, BootstrapRequest, BootstrapResponse, Bootstrapper, FleetPlan, PromiseError,
     REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, send_request, sleep_between,
@@ -19,7 +21,7 @@ use crate::{
     rpc::Call,
     runtime::{self, clock::Clock},
     transport::Transport,
-    types::{ClusterId, NodeId, map_of},
+    types::{ClusterId, NodeId, limits::FOUNDERS_MAX, map_of},
 };
 
 /// How often a founder asks the coordinator whether it still runs.
@@ -366,10 +368,18 @@ impl Bootstrapper {
     ) -> Result<(), StartError> {
         let others = plan.members.iter().filter(|(node, _)| **node != self.node);
         let mut left: Vec<String> = others.map(|(_, member)| member.addr.clone()).collect();
+        let request = &BootstrapRequest::Promise(plan.clone());
+        // One refusal ends the plan, so it binds as few agents as possible. But the time for a fleet's plan doesn't grow with the fleet.
+        let at_once = if left.len() > FOUNDERS_MAX { left.len() } else { 1 };
+
         loop {
             let mut failures = Failures::new();
-            for address in std::mem::take(&mut left) {
-                let answer = self.send(transport, &address, &BootstrapRequest::Promise(plan.clone())).await;
+            let calls = stream::iter(std::mem::take(&mut left)).map(|address: String| async move {
+                let answer = self.send(transport, &address, request).await;
+                (address, answer)
+            });
+            let mut answers = calls.buffered(at_once);
+            while let Some((address, answer)) = answers.next().await {
                 let reason = match answer.map(|(response, _)| response) {
                     Ok(BootstrapResponse::Promised) => continue,
                     Ok(BootstrapResponse::OtherCluster { cluster }) => {

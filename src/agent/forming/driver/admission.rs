@@ -98,7 +98,7 @@ impl Driver {
     }
 
     pub(super) async fn ask_contacts(&self) -> Event {
-        let mut addresses = self.live.belonging.lock().contacts().beyond_hints();
+        let mut addresses = self.live.belonging.lock().next_contacts();
         addresses.remove(&self.live.address.get());
         let ask = |address: String| async move {
             let answer = try_call_once(&*self.transport, &address, &Call::status(), REQUEST_TIMEOUT).await;

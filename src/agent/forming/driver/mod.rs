@@ -148,8 +148,12 @@ impl Driver {
             Pause::None => {}
             Pause::Backoff(factor) => sleep_between((RETRY_PAUSE.0 * factor, RETRY_PAUSE.1 * factor)).await,
             Pause::For(span) => runtime::sleep(span).await,
+            Pause::AtMost(span) => match data {
+                Data::Running(node) => node.consensus.pause_between_checks(span).await,
+                _ => runtime::sleep(span).await,
+            },
         }
-        // The large futures are boxed, because a member asks for its contact to the leader at each heartbeat.
+        // The large futures are boxed, because a member often asks for its contact to the leader.
         let answer = match (question, data) {
             (Question::Meet, _) => Ok(Box::pin(self.meet(data)).await),
             (Question::CheckDirectory(addresses), _) => Box::pin(self.check_directory(data, addresses)).await,
@@ -167,8 +171,10 @@ impl Driver {
             }
             (Question::Report(reports), _) => Ok(Box::pin(self.report(data, reports)).await),
             (Question::LeaderContact, Data::Running(node)) => Ok(own_cluster::leader_contact(node)),
-            (Question::RollCall, Data::Running(node)) => Ok(Box::pin(self.call_roll(node)).await),
-            (Question::LeaderContact | Question::RollCall, _) => Err(StartError::Stopped),
+            (Question::RollCall { is_whole }, Data::Running(node)) => {
+                Ok(Box::pin(self.call_roll(node, is_whole)).await)
+            }
+            (Question::LeaderContact | Question::RollCall { .. }, _) => Err(StartError::Stopped),
         };
         answer.unwrap_or_else(Event::Failed)
     }

@@ -47,6 +47,7 @@ pub(super) fn describe(node: &NodeContext) -> RunningNode {
 pub(super) fn leader_contact(NodeContext { consensus, .. }: &NodeContext) -> Event {
     Event::LeaderContact(LeaderContact {
         last_message: consensus.last_leader_message(),
+        age: consensus.silence(),
         leads_quorum: consensus.has_recent_quorum_ack(),
         has_commands: consensus.has_commands(),
     })
@@ -79,8 +80,8 @@ impl Driver {
         data: Data<'_>,
         addresses: BTreeSet<String>,
     ) -> Result<Event, StartError> {
-        let (mut answers, is_outdated) = self.check.ask(&*self.transport, &self.live, addresses).await;
-        if is_outdated && self.live.belonging.stance().stored_token.is_none() {
+        let mut answers = self.check.ask(&*self.transport, &self.live, addresses).await;
+        if answers.is_outdated && self.live.belonging.stance().stored_token.is_none() {
             answers.outdated = self.read_stored(data)?;
         }
         Ok(Event::Checked(answers))

@@ -50,7 +50,7 @@ impl Driver {
     }
 
     /// Asks the voters, and the agents in the settings.
-    pub(super) async fn call_roll(&self, node: &NodeContext) -> Event {
+    pub(super) async fn call_roll(&self, node: &NodeContext, is_whole: bool) -> Event {
         let voters = self.voters(&node.consensus);
         let own_address = self.live.address.get();
         let resolver = self.live.resolver.as_ref();
@@ -62,12 +62,20 @@ impl Driver {
             sightings.unlisted = unlisted.await.into_iter().cloned().collect();
             sightings.taken.insert(own_address.clone());
         }
+
         let known = self.live.listed_addresses();
-        let mut addresses: BTreeSet<&String> = known.iter().chain(of_voters).collect();
         // A contact may show that the cluster lives, but never that a voter has ended: it may be a stranger with the same name.
         let mut contacts = self.live.belonging.kin();
-        contacts.retain(|contact| !addresses.contains(contact));
-        addresses.extend(&contacts);
+        contacts.retain(|contact| !known.contains(contact) && !of_voters.contains(&contact));
+        let mut others: BTreeSet<String> = known.into_iter().chain(contacts.clone()).collect();
+        others.retain(|host| *host != own_address && !of_voters.contains(&host));
+        let due = others.len();
+        if !is_whole {
+            let members = own_cluster::describe(node).members;
+            others = self.live.belonging.lock().sample_for_roll_call(&others, &voters, &members);
+        }
+
+        let mut addresses: BTreeSet<&String> = others.iter().chain(of_voters).collect();
         addresses.remove(&own_address);
         let found = futures_util::future::join_all(
             addresses
@@ -90,6 +98,8 @@ impl Driver {
             }
         }
         Event::RollCall(Box::new(RollCall {
+            is_voter: voters.members.contains_key(&self.node_id),
+            unasked: due - others.len(),
             voters,
             sightings,
             has_living_member,

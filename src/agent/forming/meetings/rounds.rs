@@ -15,6 +15,7 @@ use crate::{
             contacts::Hints,
             kinship::View,
             round::{ListKind, Round, Settling},
+            sampling::SAMPLE_SIZE,
             turn::{Members, Situation},
         },
     },
@@ -69,9 +70,15 @@ impl Meetings {
             situation.own_hosts = situation.listing.hosts_of(&*self.transport, &situation.own_address).await;
         }
 
+        if situation.listing.hosts.len() > SAMPLE_SIZE {
+            self.find_needed_hosts(resolver, &mut situation).await;
+        }
+
+        let is_in_election = situation.members.as_ref().is_some_and(Members::is_in_election);
         let has_leader = situation.members.as_ref().is_some_and(Members::has_leader);
         if let Some(lan) = &self.live.lan
             && !has_leader
+            && !is_in_election
         {
             lan.search_again();
         }
@@ -83,6 +90,26 @@ impl Meetings {
         situation
     }
 
+    /// Finds the listed hosts that no sample may leave out.
+    async fn find_needed_hosts(&self, resolver: &Resolver, situation: &mut Situation) {
+        let listing = &situation.listing;
+        if situation.own_hosts.is_empty() && !listing.hosts.contains(&situation.own_address) {
+            situation.local_hosts = match self.bound {
+                Some(bound) if self.settings.backends.is_tcp() => {
+                    loopback::find_local(&listing.hosts, bound.port())
+                }
+                _ => self.settings.backends.simulated_address().into_iter().collect(),
+            };
+        }
+
+        let voters = situation.members.iter().flat_map(|members| &members.other_voters);
+        let unmet: Vec<&String> =
+            voters.filter(|voter| !listing.hosts.contains(*voter) && !resolver.has_answered(voter)).collect();
+        for voter in unmet {
+            situation.voter_hosts.extend(listing.hosts_of(&*self.transport, voter).await);
+        }
+    }
+
     fn members(&self, consensus: &Consensus) -> Members {
         let has_leader = consensus.has_quorum();
         let (replication, _) = consensus.replication();
@@ -91,11 +118,13 @@ impl Meetings {
             consensus.other_voters().into_iter().filter_map(|voter| consensus.address_of(voter));
         let mut members = Members {
             other_voters: other_voters.collect(),
+            is_leader: consensus.leadership().is_leader,
             is_behind: !is_recent(consensus.replica_age()),
             ..Members::default()
         };
 
         for (node, seat) in consensus.membership().members {
+            members.is_voter |= node == self.node_id && seat.is_voter;
             // Only the leader knows which members answer.
             let answers =
                 replication.get(&node).is_none_or(|state| state.last_ack_age.is_some_and(is_recent));

@@ -20,9 +20,10 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 use tokio::sync::Notify;
 
 use crate::{
-    agent::{context::NodeContext, settings::AgentSettings},
-    raft::{Member, Replica},
-    rpc::{LeasesSince, OlderLeases},
+    agent::{context::NodeContext, forming::bootstrap::REQUEST_TIMEOUT, settings::AgentSettings},
+    lease::call_once,
+    raft::Replica,
+    rpc::{Call, LeasesSince, OlderLeases},
     runtime::{self, clock, injected_bug::injected, lock},
     types::{
         ClusterId, Moment, NodeId, Token, ceil_ms,
@@ -200,22 +201,48 @@ impl OlderLeaseWait {
 }
 
 /// The addresses to which this agent passes a report on.
-fn recipients(context: &NodeContext, since: LeasesSince) -> Vec<String> {
+async fn recipients(context: &NodeContext, since: LeasesSince) -> Vec<String> {
     let members = context.consensus.membership().members;
-    let mut all: Vec<String> = members.values().map(|seat| seat.member.addr.clone()).collect();
-    let voters = members.into_iter().filter(|(_, seat)| seat.is_voter);
-    let mut voters: BTreeMap<NodeId, Member> = map_of(voters.map(|(node, seat)| (node, seat.member)));
+    let mut all: Vec<String> = members.into_values().map(|seat| seat.member.addr).collect();
     if all.is_empty() {
         all = context.live.known_addresses();
-        voters = context.meetings.planned_voters();
     }
 
     // Every survivor of a lost cluster brings a report of this kind, so in a large fleet all would call all. Only a voter can lead.
-    let is_learner = !voters.is_empty() && !voters.contains_key(&context.node_id);
-    if since == LeasesSince::Formation && is_learner && all.len() > FOUNDERS_MAX {
-        return voters.into_values().map(|voter| voter.addr).collect();
+    if since == LeasesSince::Formation && all.len() > FOUNDERS_MAX {
+        let voters = find_voters(context).await;
+        if !voters.is_empty() && !voters.contains_key(&context.node_id) {
+            return voters.into_values().collect();
+        }
     }
     all
+}
+
+/// The addresses of the voters. Empty if this agent can't find them out.
+async fn find_voters(context: &NodeContext) -> BTreeMap<NodeId, String> {
+    let members = context.consensus.membership().members;
+    if !members.is_empty() {
+        let voters = members.into_iter().filter(|(_, seat)| seat.is_voter);
+        return map_of(voters.map(|(node, seat)| (node, seat.member.addr)));
+    }
+
+    let planned = context.meetings.planned_voters();
+    if !planned.is_empty() {
+        return map_of(planned.into_iter().map(|(node, voter)| (node, voter.addr)));
+    }
+
+    // An agent that joins gets no log during the wait of a new cluster.
+    let met = context.live.belonging.met_members(context.cluster);
+    let Some((host, _)) = met.into_iter().find(|(_, agent)| agent.has_leader()) else {
+        return BTreeMap::new();
+    };
+    match call_once(&*context.transport, &host, &Call::status(), REQUEST_TIMEOUT).await {
+        Ok(status) if status.has_quorum => {
+            let voters = status.members.into_iter().filter(|member| member.voter);
+            map_of(voters.map(|voter| (voter.node, voter.address)))
+        }
+        _ => BTreeMap::new(),
+    }
 }
 
 /// Tells the other members of older leases, as long as they last. Runs until it is dropped.
@@ -238,7 +265,8 @@ pub(crate) async fn pass_on(context: NodeContext) {
             );
         }
         for leases in reports {
-            context.meetings.report(&recipients(&context, leases.since), leases).await;
+            let addresses = recipients(&context, leases.since).await;
+            context.meetings.report(&addresses, leases).await;
         }
         runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max)).await;
     }

@@ -73,6 +73,8 @@ enum Phase {
     RollingRestart,
     FullStop,
     FullRestart,
+    /// All voters crash and start again without data, so the survivors need a new cluster.
+    LostVoters,
 }
 
 /// Some calls of all agents.
@@ -89,7 +91,7 @@ struct Crowd {
     size: usize,
     source: Source,
     storage: Storage,
-    /// The agents whose present process holds its lease. It acquires the lease only once.
+    /// The agents whose present process holds its lease.
     holders: Rc<RefCell<BTreeSet<usize>>>,
 }
 
@@ -104,15 +106,14 @@ impl Crowd {
         drop(self.sim.spawn_on(agent, async move {
             let handle = sim.ready(agent).await;
             let name = format!("own/{agent}-{}", sim.starts(agent));
-            let lease = loop {
-                match handle.acquire(&name).await {
-                    Ok(lease) => break lease,
-                    Err(_) => sim.sleep(S).await,
+            loop {
+                if let Ok(lease) = handle.acquire(&name).await {
+                    holders.borrow_mut().insert(agent);
+                    lease.lost().await;
+                    holders.borrow_mut().remove(&agent);
                 }
-            };
-            holders.borrow_mut().insert(agent);
-            lease.lost().await;
-            holders.borrow_mut().remove(&agent);
+                sim.sleep(S).await;
+            }
         }));
     }
 
@@ -193,6 +194,12 @@ impl Crowd {
         }
     }
 
+    fn crash_the_voters(&self) {
+        let votes = |agent: &usize| self.sim.agent(*agent).unwrap().status().role != MemberRole::Learner;
+        let voters: Vec<usize> = (0..self.size).filter(votes).collect();
+        voters.into_iter().for_each(|voter| self.start(voter));
+    }
+
     async fn play(&self, phase: Phase) {
         match phase {
             Phase::CommonStart => self.start_together().await,
@@ -200,6 +207,7 @@ impl Crowd {
             Phase::RollingRestart => self.restart_in_waves().await,
             Phase::FullStop => self.stop(&Vec::from_iter(0..self.size)).await,
             Phase::FullRestart => self.restart_all().await,
+            Phase::LostVoters => self.crash_the_voters(),
         }
         if phase != Phase::FullStop {
             self.all_hold().await;
@@ -277,6 +285,9 @@ fn check_bounds(size: usize, source: Source, storage: Storage) {
             let mut exceeded = Vec::new();
             for phase in [CommonStart, Failover, RollingRestart, FullStop, FullRestart] {
                 exceeded.extend(crowd.measure(phase).await);
+            }
+            if (source, storage) == (Source::Dns, Storage::Memory) {
+                exceeded.extend(crowd.measure(LostVoters).await);
             }
             exceeded
         });

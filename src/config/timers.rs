@@ -24,7 +24,7 @@
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/answer_times.rs` |
 //! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer.rs` |
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
-//! | a relay is looked for | when one of the above suspects a voter; for other peers, at most 12 times a second | `agent/relay/routes.rs` |
+//! | a relay is looked for | when one of the above suspects a peer; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
 //! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover.rs` |
 //! | a learner replaces a silent voter; the voters shrink | 3.3 s + R; 30 s | `agent/membership/planner.rs` |

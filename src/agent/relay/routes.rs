@@ -1,7 +1,8 @@
 //! [`Routes`]: which peers an agent reaches through a relay, and which agents it may ask to be one.
 //!
-//! It also limits the rate of searches. Rule L11 needs the way to a voter at once, and the voters are few. Searches for other peers
-//! begin in the order of arrival, so each has its turn, however many peers are silent.
+//! It also limits the rate of searches. Rule L11 needs the way to a voter at once, and the voters are few. A learner hears of a
+//! new leader only from that leader, so the leader's first search for it can't wait either. All other searches begin in the order of
+//! arrival, so each has its turn, however many peers are silent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,23 +11,26 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, futures::Notified};
 
 use crate::{
     config::{AddressKind, is_loopback, split_address},
-    runtime::{self, Either, lock},
+    runtime::{self, Either, Stopwatch, lock},
     transport::Peer,
     types::{limits::PEER_ADDRESSES_MAX, sort_by_key},
 };
 
 /// A search asks this many agents.
 const RELAYS_PER_SEARCH: usize = 4;
-/// The searches for peers without a vote that begin in one second.
+/// The queued searches that begin in one second.
 const FIRST_SEARCHES_PER_SECOND: usize = 8;
 /// The same for peers that the last search has not found. They have their own queue, so that the dead don't delay the living.
 const REPEATED_SEARCHES_PER_SECOND: usize = 4;
+/// After this time, a search says nothing about its peer.
+const SEARCH_MEMORY: Duration = Duration::from_secs(10);
 /// The number of agents that are remembered because they have answered.
 const ANSWERED_MAX: usize = 8;
 /// A relay is given up after this many searches without a call.
@@ -85,6 +89,8 @@ struct Suspect {
     unused_searches: u32,
     /// The searches in a row that have found no way.
     failures: u32,
+    /// Since the last search that has found no relay.
+    last_search: Option<Stopwatch>,
 }
 
 /// The right to look for the way to one address. Its route ends with it.
@@ -184,6 +190,10 @@ impl Routes {
         }
         let suspect = state.peers.entry(peer.address.clone()).or_default();
         (suspect.is_searched, suspect.unused_searches) = (true, 0);
+        if suspect.last_search.is_some_and(|search| search.elapsed() >= SEARCH_MEMORY) {
+            suspect.last_search = None;
+            suspect.failures = 0;
+        }
         Some(SearchTurn { routes: self.clone(), address: peer.address.clone() })
     }
 }
@@ -193,8 +203,13 @@ impl SearchTurn {
         change(lock(&self.routes.state).peers.entry(self.address.clone()).or_default())
     }
 
-    /// Waits until the search may begin. The search for a voter needs no permit.
-    pub(super) async fn wait_for_permit(&mut self) -> Option<OwnedSemaphorePermit> {
+    /// Waits until the search may begin. `None` if it needs no permit. `is_for_raft`: its transport sends Raft messages.
+    pub(super) async fn wait_for_permit(&mut self, is_for_raft: bool) -> Option<OwnedSemaphorePermit> {
+        // One search for each member in `SEARCH_MEMORY` costs a leader much less than its heartbeats.
+        if is_for_raft && self.change(|suspect| suspect.last_search.is_none()) {
+            return None;
+        }
+
         let has_failed = self.change(|suspect| suspect.failures > 0);
         let permits = if has_failed { &self.routes.permits.repeated } else { &self.routes.permits.first };
         let mut permit = pin!(Arc::clone(permits).acquire_owned());
@@ -250,6 +265,7 @@ impl SearchTurn {
     /// Counts another search. Returns the number of failures in a row.
     pub(super) fn count_failures(&mut self, has_failed: bool) -> u32 {
         self.change(|suspect| {
+            suspect.last_search = Some(Stopwatch::start());
             suspect.failures = if has_failed { suspect.failures.saturating_add(1) } else { 0 };
             suspect.failures
         })

@@ -36,7 +36,8 @@ enum Found {
 
 /// Waits until the rate of searches allows another one. Then looks for the best way to a peer, and again while calls take a relay.
 pub(super) async fn run(transport: Arc<dyn Transport>, mut search_turn: SearchTurn, peer: Peer) {
-    let permit = search_turn.wait_for_permit().await;
+    let is_for_raft = sends_raft_messages(&*transport, &search_turn);
+    let permit = search_turn.wait_for_permit(is_for_raft).await;
     let return_permit = async {
         if let Some(permit) = permit {
             runtime::sleep(Duration::from_secs(1)).await;
@@ -46,10 +47,15 @@ pub(super) async fn run(transport: Arc<dyn Transport>, mut search_turn: SearchTu
     join(keep_route(&*transport, search_turn, peer), return_permit).await;
 }
 
+/// Only the listening transport of a voter does.
+fn sends_raft_messages(transport: &dyn Transport, search_turn: &SearchTurn) -> bool {
+    search_turn.is_of_voter() && transport.address().is_some()
+}
+
 async fn keep_route(transport: &dyn Transport, mut search_turn: SearchTurn, peer: Peer) {
     loop {
-        // Only the listening transport of a voter sends Raft messages. Any other one would need handshakes for control connections.
-        let has_control_connections = search_turn.is_of_voter() && transport.address().is_some();
+        // Any other transport would need handshakes for control connections.
+        let has_control_connections = sends_raft_messages(transport, &search_turn);
         let class = if has_control_connections { ConnectionClass::Control } else { ConnectionClass::Request };
 
         match search(transport, &peer, class, search_turn.relays(&peer)).await {

@@ -136,6 +136,19 @@ async fn searches_for_many_silent_peers_have_a_bounded_rate_and_never_leave_one_
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_searches_for_all_silent_learners_at_once_but_not_again_soon() {
+    let leader = Searcher::new();
+    leader.routes.set_has_vote(true);
+    for (pause_ms, expected) in [(0, 100), (1_000, 4), (60_000, 100)] {
+        sleep(pause_ms * MS).await;
+        leader.take_calls();
+        leader.suspect_learners();
+        sleep(MS).await;
+        assert_eq!(leader.take_calls().len(), expected, "after {pause_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn search_leaves_the_queue_when_its_peer_is_a_voter() {
     let agent = Searcher::new();
     agent.suspect_learners();

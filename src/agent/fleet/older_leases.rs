@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 use tokio::sync::Notify;
 
 use crate::{
-    agent::{context::NodeContext, forming::bootstrap::REQUEST_TIMEOUT, settings::AgentSettings},
+    agent::{context::NodeContext, settings::AgentSettings},
     lease::call_once,
     raft::Replica,
     rpc::{Call, LeasesSince, OlderLeases},
@@ -58,6 +58,10 @@ struct State {
 }
 
 impl State {
+    fn has_wait(&self, now: Moment) -> bool {
+        self.waits.iter().any(|(_, until)| *until > now)
+    }
+
     /// Keeps a report for the agent's next cluster, if there is room.
     fn keep_report(&mut self, leases: &OlderLeases) {
         if self.reports.len() < REPORTS_MAX || self.reports.contains_key(&leases.cluster) {
@@ -152,7 +156,10 @@ impl OlderLeaseWait {
             (LeasesSince::Now, _) => settings.clock.now(),
         };
         let until = since + settings.timing.clock_drift_max.lengthen(leases.ttl);
-        if state.extend_wait(leases, until) {
+
+        // Hundreds of members may forward their reports, so only the first one is urgent.
+        let is_urgent = !leases.is_forwarded || !state.has_wait(settings.clock.now());
+        if state.extend_wait(leases, until) && is_urgent {
             self.told.notify_one();
         }
     }
@@ -182,14 +189,19 @@ impl OlderLeaseWait {
     }
 
     /// What the other members must be told now.
-    pub(crate) fn to_pass_on(&self, now: Moment, replica: &Replica) -> Vec<OlderLeases> {
+    pub(crate) fn to_pass_on(
+        &self,
+        now: Moment,
+        replica: &Replica,
+        with_forwarded: bool,
+    ) -> Vec<OlderLeases> {
         let forward = |(leases, left): (OlderLeases, Duration)| {
             let ttl = if leases.since == LeasesSince::Now { left } else { leases.ttl };
             OlderLeases { ttl, is_forwarded: true, ..leases }
         };
         self.active(now, replica)
             .into_iter()
-            .filter(|(leases, _)| !leases.is_forwarded)
+            .filter(|(leases, _)| with_forwarded || !leases.is_forwarded)
             .map(forward)
             .collect()
     }
@@ -201,19 +213,23 @@ impl OlderLeaseWait {
 }
 
 /// The addresses to which this agent passes a report on.
-async fn recipients(context: &NodeContext, since: LeasesSince) -> Vec<String> {
+async fn recipients(context: &NodeContext) -> Vec<String> {
     let members = context.consensus.membership().members;
     let mut all: Vec<String> = members.into_values().map(|seat| seat.member.addr).collect();
     if all.is_empty() {
         all = context.live.known_addresses();
     }
 
-    // Every survivor of a lost cluster brings a report of this kind, so in a large fleet all would call all. Only a voter can lead.
-    if since == LeasesSince::Formation && all.len() > FOUNDERS_MAX {
+    // Every survivor of a lost cluster brings a report, so in a large fleet all would call all. Only a voter can lead.
+    if all.len() > FOUNDERS_MAX {
         let voters = find_voters(context).await;
         if !voters.is_empty() && !voters.contains_key(&context.node_id) {
             return voters.into_values().collect();
         }
+
+        // A leader that told itself would prolong its wait each time.
+        let own_address = context.live.address.get();
+        all.retain(|address| *address != own_address && voters.get(&context.node_id) != Some(address));
     }
     all
 }
@@ -236,7 +252,9 @@ async fn find_voters(context: &NodeContext) -> BTreeMap<NodeId, String> {
     let Some((host, _)) = met.into_iter().find(|(_, agent)| agent.has_leader()) else {
         return BTreeMap::new();
     };
-    match call_once(&*context.transport, &host, &Call::status(), REQUEST_TIMEOUT).await {
+    match call_once(&*context.transport, &host, &Call::status(), context.settings.timing.election_timeout_min)
+        .await
+    {
         Ok(status) if status.has_quorum => {
             let voters = status.members.into_iter().filter(|member| member.voter);
             map_of(voters.map(|voter| (voter.node, voter.address)))
@@ -251,12 +269,23 @@ pub(crate) async fn pass_on(context: NodeContext) {
     let older_leases = &context.live.older_leases;
     let mut has_warned = false;
     loop {
-        let reports = older_leases.to_pass_on(clock.now(), &context.replica);
+        // In a large fleet, a learner tells only the voters. The leader tells the rest, because each of them may lead later.
+        let leads_large_fleet =
+            context.consensus.has_recent_quorum_ack() && context.consensus.count_members() > FOUNDERS_MAX;
+        let reports = older_leases.to_pass_on(clock.now(), &context.replica, leads_large_fleet);
         let Some(OlderLeases { cluster, ttl, .. }) = reports.iter().max_by_key(|leases| leases.ttl) else {
             has_warned = false;
-            older_leases.wait_until_told().await;
+            // This agent may become that leader while a forwarded wait lasts.
+            let has_wait = lock(&older_leases.state).has_wait(clock.now());
+            if has_wait {
+                runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max))
+                    .await;
+            } else {
+                older_leases.wait_until_told().await;
+            }
             continue;
         };
+
         if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(
                 older = %cluster,
@@ -265,7 +294,7 @@ pub(crate) async fn pass_on(context: NodeContext) {
             );
         }
         for leases in reports {
-            let addresses = recipients(&context, leases.since).await;
+            let addresses = recipients(&context).await;
             context.meetings.report(&addresses, leases).await;
         }
         runtime::select2(older_leases.wait_until_told(), runtime::sleep(timing.election_timeout_max)).await;

@@ -206,3 +206,47 @@ fn recovered_cluster_waits_for_a_lease_from_before_the_recovery_that_is_still_re
         assert!(grant.unwrap().token() > old.token());
     });
 }
+
+/// In a large fleet, a learner passes a report only to the voters.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn wait_for_older_leases_outlives_the_learner_that_was_told_and_all_voters() {
+    tell(Storage::Disks, async |fleet| {
+        (0..3).for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(LONG_TTL)));
+        fleet.start(0..3);
+        fleet.settled_within(2 * LONG_TTL).await;
+        let client = fleet.connect(CLIENT).await;
+        let _witness = client.lease("witness").ttl(LONG_TTL).acquire().await.unwrap();
+
+        let agents: Vec<usize> = (3..15).collect();
+        fleet.partition(&[CLIENT], &agents);
+        fleet.wipe(0..3);
+        let older_leases_end = fleet.now() + LONG_TTL;
+        fleet.start(agents.clone());
+        fleet.settled().await;
+        fleet.until(10 * S, "five voters", || fleet.voters(3).len() == 5).await;
+
+        let voters = fleet.voters(3);
+        let mut learners: Vec<usize> = agents.into_iter().filter(|agent| !voters.contains(agent)).collect();
+        let told = learners.remove(0);
+        let survivor = fleet.ready(learners[0]).await;
+        fleet.apply(NemesisOp::HealAll);
+        fleet.partition(&[CLIENT], &[voters.clone(), learners].concat());
+        let report = async {
+            while survivor.cluster_health().await.unwrap().grants_in.is_none() {
+                fleet.sleep(S).await;
+            }
+        };
+        fleet.within(35 * S, "the leader hears of the older leases", report).await;
+
+        fleet.sleep(S).await;
+        fleet.apply(NemesisOp::Crash(told));
+        fleet.stop(voters);
+        fleet.stopped().await;
+        assert!(fleet.now() + 5 * S < older_leases_end, "the voters were replaced too late to show anything");
+
+        let grant = fleet.within(LONG_TTL, "grants resume", survivor.acquire("orders.db")).await;
+        assert!(grant.is_ok(), "{grant:?}");
+        assert!(fleet.now() >= older_leases_end, "a former learner grants during the older leases");
+    });
+}

@@ -15,7 +15,7 @@
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
 //! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
-//! that may be behind, which costs time but no safety: a waiter renews its lease at the leader before it uses it, and
+//! that may be behind, which costs time but no safety: a waiter counts its ttl from before its request or a renewal, and
 //! a watcher names the last index that it knows.
 //!
 //! If agents refuse the client because they belong to another cluster, [`FailoverClient::follow_cluster`] looks whether

@@ -136,9 +136,10 @@ struct AcquireReply {
 /// The result of an attempt with one lease id.
 enum Attempt {
     Granted(Lease),
-    /// The lease id has ended. Another one may succeed.
+    /// The lease id is of no use. Another one may succeed, until the wait is over.
     Retry,
-    /// The request was too old for the cluster, or for the tick of a run. The next attempt takes the place of this one, also after the time limit.
+    /// The request was too old for the cluster, or for the tick of a run. An attempt with another lease id takes the place of this one, also
+    /// after the wait, until the limit for an answer.
     Repeat,
 }
 

@@ -112,6 +112,7 @@ impl Acquisition {
         };
         match answer.result.and_then(Response::into_outcome) {
             Ok(outcome) => Ok(Some(AcquireReply { outcome, sent, repeated, cancel })),
+            // Nothing is to cancel: the queue reports an overload only if no copy had an effect.
             // The next attempt waits for its turn again, and its ttl counts from then.
             Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
                 cancel.disarm();

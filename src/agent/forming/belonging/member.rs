@@ -94,6 +94,7 @@ impl Membership {
         self.note_conflict(context, view, &node);
 
         // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
+        // A fixed list gives an agent no name in common with another cluster, so no answer makes that one its own (`kinship.rs`).
         let newer = newer_clusters(view, cluster, &node);
         let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
 
@@ -230,6 +231,8 @@ impl Membership {
         if !node.has_commands {
             return context.give_up(Loss::NeverFormed, Vec::new());
         }
+
+        // Only an agent in memory can forget a cluster that has commands.
         context.survived = Some(voters);
         context.contacts.remember(Some(self.cluster), node.members);
         context.give_up(Loss::MajorityEnded, Vec::new())

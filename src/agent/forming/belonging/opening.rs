@@ -189,9 +189,12 @@ impl Opening {
     fn find_obstacle(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Obstacle> {
         injected!(OlderClusterGoesOn => return None);
 
+        // Only a data directory has a stored cluster.
+        let voters = self.check.as_ref()?.directory.voters.clone();
+
         // These measure time, so they see every round.
         let wait_for_hints = self.wait_for_hints(context, view, stored);
-        let recovery = self.recovery.judge(context, view, stored, &self.check.as_ref()?.directory.voters);
+        let recovery = self.recovery.judge(context, view, stored, &voters);
         let newer = possible_successors(view, stored);
         if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|seen| !seen.is_provisional) {
             self.successor_silence = Some(Streak::since(context.now));
@@ -271,13 +274,13 @@ impl Opening {
         if self.unsettled.update(context.now, wait.is_some()) < SETTLING_MAX { wait } else { None }
     }
 
-    /// Whether the stored cluster has granted nothing, and all other agents have started over.
+    /// Whether the stored cluster has granted nothing, and all other agents answer without it.
     fn was_never_formed(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> bool {
         let is_known = view.members_of(stored.id).next().is_some();
         let have_all_started_over =
             !is_known && view.round.silent.is_empty() && !view.round.agents.is_empty();
-        let has_waited = matches!(self.step, Step::Checking | Step::WaitingForMembers);
-        has_waited && stored.last_token.is_none() && have_all_started_over && context.rules.has_discovery()
+        let is_checking = matches!(self.step, Step::Checking | Step::WaitingForMembers);
+        is_checking && stored.last_token.is_none() && have_all_started_over && context.rules.has_discovery()
     }
 
     fn wait_for_silent_successor(

@@ -30,7 +30,7 @@ pub(crate) enum Event {
     Recovered(Commitment),
     /// It votes and answers in this cluster. The driver has no open question.
     Running(ClusterId),
-    /// The leader of this cluster knows a later start of this member.
+    /// The leader of this cluster knows a later start of this member. Only at the first registration: later, the node stops.
     Superseded(ClusterId),
     Met(Box<Meeting>),
     Checked(CheckAnswers),

@@ -1,4 +1,4 @@
-//! [`Voters`]: whether a majority of the voters of a cluster in memory has ended, and can't come back. Pure.
+//! [`Voters`]: whether a majority of the voters has probably ended. Pure.
 //!
 //! There are two kinds of evidence about a voter:
 //!
@@ -45,7 +45,7 @@ impl Sightings {
 }
 
 impl Voters {
-    /// Whether too few of them are left, by any evidence. True without voters.
+    /// Whether too few of them are left, by any evidence. True if a set is empty.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
         self.lack_majority(|node, voter| sightings.is_replaced(node, voter) || sightings.is_absent(voter))
     }

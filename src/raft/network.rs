@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     codec,
-    runtime::{self, Either},
+    runtime::{self, Either, Stopwatch},
     transport::{CallError, ConnectionClass, Method, Peer, Transport},
     types::NodeId,
 };
@@ -53,7 +53,13 @@ impl RaftNetworkFactory<Types> for Network {
             elections: self.pacers.elections.clone(),
             node: target,
             peer: Peer { address: node.addr.clone(), node: Some(target) },
+            is_for_heartbeats: false,
+            last_heartbeat: None,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> PeerClient {
+        PeerClient { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -66,6 +72,9 @@ pub(crate) struct PeerClient {
     node: NodeId,
     /// The peer, with the address that it had when this client was created.
     peer: Peer,
+    is_for_heartbeats: bool,
+    /// Since the last heartbeat that was spaced.
+    last_heartbeat: Option<Stopwatch>,
 }
 
 impl PeerClient {
@@ -77,6 +86,19 @@ impl PeerClient {
             Some(address) => Cow::Owned(Peer { address, node: self.peer.node }),
             None => Cow::Borrowed(&self.peer),
         }
+    }
+
+    /// Waits until the peer may get another heartbeat. openraft merges the heartbeats that become due meanwhile.
+    async fn space_heartbeat(&mut self) {
+        let spacing = self.pacer.heartbeat_spacing();
+        if spacing.is_zero() {
+            return;
+        }
+
+        if let Some(left) = self.last_heartbeat.and_then(|last| spacing.checked_sub(last.elapsed())) {
+            runtime::sleep(left).await;
+        }
+        self.last_heartbeat = Some(Stopwatch::start());
     }
 
     async fn call<Q: Serialize, R: DeserializeOwned>(
@@ -155,10 +177,16 @@ impl RaftNetworkV2<Types> for PeerClient {
     where
         S: Stream<Item = raft::AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let client = &*self;
-        let call = move |rpc: pipeline::Request| client.append(rpc.into());
-        let responses: BoxStream<'s, _> = Box::pin(client.pacer.stream(input, call));
-        Box::pin(async move { Ok(responses) })
+        Box::pin(async move {
+            if self.is_for_heartbeats {
+                self.space_heartbeat().await;
+            }
+
+            let client: &'s Self = self;
+            let call = move |rpc: pipeline::Request| client.append(rpc.into());
+            let responses: BoxStream<'s, _> = Box::pin(client.pacer.stream(input, call));
+            Ok(responses)
+        })
     }
 
     async fn vote(

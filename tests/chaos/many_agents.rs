@@ -78,3 +78,30 @@ fn learners_that_join_or_stop_together_share_log_entries() {
     assert!(sizes.windows(2).filter(|pair| pair[0] < pair[1]).count() <= 12, "{sizes:?}");
     assert!(sizes.windows(2).filter(|pair| pair[0] > pair[1]).count() <= 3, "{sizes:?}");
 }
+
+#[test]
+fn confirmations_of_the_leadership_cost_many_learners_few_heartbeats() {
+    let report = Sim::builder().agents(3).voters_max(3).spares(6).run(|sim| async move {
+        for agent in 3..9 {
+            sim.nemesis(NemesisOp::Join { agent, learner_only: false });
+            let _ = sim.ready(agent).await;
+        }
+        sim.sleep(S).await;
+
+        let reader = sim.ready(8).await;
+        let end = sim.now() + S;
+        sim.take_calls();
+        while sim.now() < end {
+            assert!(reader.holder("orders.db").await.unwrap().is_none());
+            sim.sleep(10 * MS).await;
+        }
+        sim.take_calls()
+    });
+
+    let mut received = [0; 9];
+    for ((_, callee, _), calls) in report.unwrap().value {
+        received[callee] += calls;
+    }
+    assert!(received[..3].iter().all(|calls| *calls > 40), "{received:?}");
+    assert!(received[3..].iter().all(|calls| (9..=16).contains(calls)), "{received:?}");
+}

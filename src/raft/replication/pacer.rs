@@ -51,6 +51,8 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(5);
 /// Pause per learner in the cluster: 2,000 messages a second to up to 50 of them.
 const PAUSE_PER_LEARNER: Duration = Duration::from_micros(500);
+/// With more learners than this, their heartbeats are [spaced](Pacer::heartbeat_spacing).
+const UNSPACED_LEARNERS_MAX: u32 = 4;
 
 /// The shortest pause after the answer of a learner. Nothing ends it sooner.
 fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
@@ -183,6 +185,14 @@ impl Pacer {
     /// The pause before a lost part of a snapshot is sent again.
     pub(crate) fn retry_pause(&self) -> Duration {
         self.heartbeat
+    }
+
+    /// The shortest time between two heartbeats. It delays no regular one, unless another came between them.
+    ///
+    /// To confirm a renewal, openraft sends a heartbeat to every member, although only the voters count. If every member holds a lease,
+    /// these heartbeats grow with the square of the members.
+    pub(crate) fn heartbeat_spacing(&self) -> Duration {
+        if self.learners() > UNSPACED_LEARNERS_MAX { self.heartbeat * 3 / 4 } else { Duration::ZERO }
     }
 
     /// The number of learners in the cluster if the peer is one of them, else 0.

@@ -265,10 +265,25 @@ fn stored_cluster_asks_all_before_it_votes() {
 }
 
 #[test]
+fn stored_cluster_waits_for_its_hints_with_samples_and_then_asks_all() {
+    let mut fleet = Fleet::new(ListKind::Hints, 99);
+    fleet.leader = Leader::LongGone;
+    let stored = OwnCluster { id: cluster(1), last_token: Some(Token::new(1)) };
+    fleet.start(99, opened('a', Some(stored)), Some(1));
+
+    for (second, asked) in (0..).zip([64, 5, 5, 36, 5, 99]) {
+        fleet.now = Moment::ZERO + Duration::from_secs(second);
+        let outcome = fleet.round(99);
+        assert_eq!(outcome.asked.len(), asked, "at {second} s");
+        assert_eq!(outcome.actions.contains("CheckDirectory"), asked == 99, "at {second} s");
+    }
+}
+
+#[test]
 fn election_is_no_reason_to_ask_with_any_list() {
     for (list, of_voter, of_learner) in [
-        (ListKind::Complete, vec![0, 96, 97, 98, 99], vec![48, 49]),
-        (ListKind::Hints, vec![0, 96, 97, 98, 99], vec![48, 49]),
+        (ListKind::Complete, vec![0, 96, 97, 98, 99], vec![0, 48, 49]),
+        (ListKind::Hints, vec![0, 96, 97, 98, 99], vec![0, 48, 49]),
         (ListKind::Fixed, vec![0, 2], vec![0, 1, 2]),
     ] {
         let mut fleet = Fleet::new(list, SIZE);
@@ -282,6 +297,7 @@ fn election_is_no_reason_to_ask_with_any_list() {
         fleet.leader = Leader::LongGone;
         assert_eq!(fleet.round(1).asked, of_voter);
         assert_eq!(fleet.round(50).asked, of_learner);
+        assert_eq!(fleet.round(50).asked.len(), if list == ListKind::Fixed { 3 } else { 1 });
     }
 }
 

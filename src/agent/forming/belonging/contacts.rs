@@ -69,8 +69,8 @@ pub(crate) struct Contacts {
     last_call: Option<(Moment, String, String)>,
     /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
     pub(crate) listed_by_others: BTreeSet<String>,
-    /// Whether the guide of this newcomer was ready to form a cluster in the last round.
-    pub(super) is_guide_ready: bool,
+    /// Whether no guide will ask further hints for this agent: its guide is ready to form a cluster, or it has a stored one.
+    pub(super) asks_remaining_hints: bool,
 }
 
 /// The present hints of an agent that has any source of them.
@@ -174,9 +174,9 @@ impl Contacts {
         }
     }
 
-    /// The hints for which it is no use to wait any longer that the guide asks them.
-    pub(super) fn hints_left_by_guide(&mut self, now: Moment) -> Vec<String> {
-        if !self.is_guide_ready || self.quiet.length(now) < SETTLE_TIME {
+    /// The hints that a sample must have, so that they can settle.
+    pub(super) fn remaining_hints(&mut self, now: Moment) -> Vec<String> {
+        if !self.asks_remaining_hints || self.quiet.length(now) < SETTLE_TIME {
             return Vec::new();
         }
         self.unasked_hints.iter().take(HINTS_PER_ROUND).cloned().collect()
@@ -271,7 +271,7 @@ impl Contacts {
     /// For a new node.
     pub(super) fn forget_last_round(&mut self) {
         self.listed_by_others.clear();
-        self.is_guide_ready = false;
+        self.asks_remaining_hints = false;
     }
 
     /// Notes the address of an agent that has called from another cluster. A list may hide it from this one.

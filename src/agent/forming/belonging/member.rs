@@ -54,6 +54,7 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn enter(context: &mut Context, cluster: ClusterId) -> Transition {
+        context.contacts.asks_remaining_hints = false;
         begin_questions(context);
         Some(State::Member(Self {
             cluster,

@@ -266,7 +266,7 @@ impl Belonging {
         }
 
         match (&self.state, members) {
-            (State::Opening(state), _) if state.has_stored_cluster() => None,
+            (State::Opening(state), _) if state.needs_whole_round() => None,
             (State::Opening(state), _) if state.is_unlisted => Some(Asker::Unlisted),
             (State::Seeking(_), _) if rules.founding == Founding::AsFounder || sampler.is_whole() => None,
             (_, None) => Some(Asker::Newcomer),

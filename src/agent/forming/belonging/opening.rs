@@ -19,7 +19,7 @@ use super::{
     member::SILENT_ELECTIONS,
     newcomer::Founding,
     protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster, Wait},
-    round::{ListKind, backoff_for},
+    round::{ListKind, Round, backoff_for},
     sampling::Sampler,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
 };
@@ -29,7 +29,7 @@ use crate::{error::StartError, runtime::injected_bug::injected, types::user};
 const SETTLING_MAX: Duration = Duration::from_secs(30);
 /// A cluster that may have replaced the stored one counts for this many of the longest election timeouts after its last answer.
 const SUCCESSOR_ELECTIONS: u32 = 20;
-/// The pause of an agent that looks for its own address grows with the listing up to this size.
+/// The pause after a partial round grows with the listing up to this size.
 const PAUSED_HOSTS_MAX: usize = 72;
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -62,6 +62,8 @@ pub(super) struct Opening {
     check: Option<CopyCheck>,
     /// The number of addresses in its last question.
     asked_by_check: usize,
+    /// Whether the last round has found the hints unsettled. Then the next one may be partial.
+    awaits_hints: bool,
     unsettled: Streak,
     recovery: RecoveryWatch,
     /// Since an unused recovery has first met a running member of an earlier generation.
@@ -117,8 +119,8 @@ impl Opening {
         }
     }
 
-    pub(super) fn has_stored_cluster(&self) -> bool {
-        self.stored.is_some()
+    pub(super) fn needs_whole_round(&self) -> bool {
+        self.stored.is_some() && !self.awaits_hints
     }
 
     fn is_unused_recovery(&self) -> bool {
@@ -136,6 +138,16 @@ impl Opening {
         // A successor may have been silent only because its link is slow.
         if self.stored.is_some() && view.round.was_too_short {
             context.ask(Pause::None, Question::Meet);
+            return None;
+        }
+
+        // A partial round only shows whether the hints have settled. It never judges a stored cluster.
+        if let Some(stored) = self.stored
+            && view.round.is_partial()
+        {
+            context.contacts.asks_remaining_hints = true;
+            let is_settled = self.wait_for_hints(context, view, stored).is_none();
+            context.ask(if is_settled { Pause::None } else { pause_after(view.round) }, Question::Meet);
             return None;
         }
 
@@ -161,13 +173,7 @@ impl Opening {
             self.step = Step::Looking;
             context.act(Action::CancelQuestions);
             context.act(Action::Wait(wait));
-            // The samples of an unlisted agent burden no single host, and any of them may have its own.
-            let pause = if view.round.is_partial() {
-                backoff_for(view.round.due.min(PAUSED_HOSTS_MAX))
-            } else {
-                view.round.backoff()
-            };
-            context.ask(pause, Question::Meet);
+            context.ask(pause_after(view.round), Question::Meet);
             return None;
         }
         self.has_address = true;
@@ -271,7 +277,9 @@ impl Opening {
     fn wait_for_hints(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {
         let needs_hints = context.rules.list == ListKind::Hints && !succession::has_leader(view, stored.id);
         let wait = if needs_hints { view.round.wait_for_hints() } else { None };
-        if self.unsettled.update(context.now, wait.is_some()) < SETTLING_MAX { wait } else { None }
+        let unsettled_for = self.unsettled.update(context.now, wait.is_some());
+        self.awaits_hints = wait.is_some() && unsettled_for < SETTLING_MAX;
+        if self.awaits_hints { wait } else { None }
     }
 
     /// Whether the stored cluster has granted nothing, and all other agents answer without it.
@@ -336,6 +344,11 @@ impl Opening {
         }
         None
     }
+}
+
+/// Any sample may have the agent's own address, so a large fleet must not make it wait for minutes.
+fn pause_after(round: &Round) -> Pause {
+    if round.is_partial() { backoff_for(round.due.min(PAUSED_HOSTS_MAX)) } else { round.backoff() }
 }
 
 /// An older cluster that works needs some rounds to notice the stored one, which has no bootstrap wait. A stored cluster with a leader

@@ -11,7 +11,7 @@
 //! | the leader | two clusters meet in its next round, if it lists and reaches an agent of the other |
 //! | any agent that has seen a second cluster, or a doubtful one | the rules for those count answers, and rely on what nobody has said |
 //!
-//! The others ask in turn. So if only one of them reaches a second cluster, it finds that one after at most a round for every two hosts.
+//! The others ask in turn. So if only one follower reaches a second cluster, it finds that one after at most a round for every two hosts.
 //! At a host where its own cluster has answered before, that may take [`ALIAS_MEMORY`] longer.
 //!
 //! A newcomer doesn't know whether it has the first address. So it doubles its sample until it has a *guide*: another newcomer that
@@ -47,8 +47,8 @@ const LIKELIEST: usize = 3;
 const IN_TURN: usize = 2;
 /// A sample that is doubled beyond this size becomes a whole round.
 const DOUBLED_MAX: usize = 8 * SAMPLE_SIZE;
-/// A newcomer with a guide asks further hosts once in this time.
-const TURN_INTERVAL: Duration = Duration::from_secs(1);
+/// An agent that waits, and has a guide or a member to ask, asks further hosts once in this time.
+const TURN_INTERVAL: Duration = Duration::from_secs(5);
 /// A guide that only hints lead to counts for this long after its last answer.
 const GUIDE_MEMORY: Duration = Duration::from_secs(10);
 /// A follower doesn't ask a host again for this long that has turned out to be a member under another address.
@@ -175,7 +175,11 @@ impl Sampler {
             Asker::Newcomer => {
                 sample = self.likeliest(&hosts);
                 sample.extend(self.guide.iter().filter(|guide| hosts.contains(*guide)).cloned());
-                self.turn_of_newcomer(now)
+                if self.take_turn(now, self.guide.is_some()) {
+                    self.doubled.unwrap_or(SAMPLE_SIZE) - LIKELIEST
+                } else {
+                    0
+                }
             }
             Asker::Follower => {
                 let is_alias = |agent: &MetAgent| {
@@ -185,7 +189,12 @@ impl Sampler {
                 IN_TURN
             }
             Asker::Unlisted => SAMPLE_SIZE,
-            Asker::LeaderlessLearner => IN_TURN,
+            // Nearly all agents may be such learners at once, as during the wait of a new cluster.
+            Asker::LeaderlessLearner => {
+                sample.extend(hosts.iter().min_by_key(|host| self.outlook(host)).cloned());
+                let has_informant = sample.iter().any(|host| self.outlook(host) <= Outlook::HasCluster);
+                if self.take_turn(now, has_informant) { IN_TURN } else { 0 }
+            }
             // Only voters can elect a leader, and they may have to find each other at new addresses.
             Asker::LeaderlessVoter => SAMPLE_SIZE,
         };
@@ -201,14 +210,14 @@ impl Sampler {
         sample
     }
 
-    /// How many hosts a newcomer asks now beside the likeliest ones.
-    fn turn_of_newcomer(&mut self, now: Moment) -> usize {
+    /// Whether this round asks hosts in turn. An agent that has an informant seldom does.
+    fn take_turn(&mut self, now: Moment, has_informant: bool) -> bool {
         let is_due = self.last_turn.is_none_or(|at| at > now || now.since(at) >= TURN_INTERVAL);
-        if self.guide.is_some() && !is_due {
-            return 0;
+        if has_informant && !is_due {
+            return false;
         }
         self.last_turn = Some(now);
-        self.doubled.unwrap_or(SAMPLE_SIZE) - LIKELIEST
+        true
     }
 
     /// Among equals these are the first hosts, where the coordinator usually is.

@@ -217,7 +217,7 @@ fn ask_again(context: &mut Context, view: View<'_>) {
 
     // The list of a guide that has a complete one says nothing about answers.
     let guide = context.sampler.guide().and_then(|host| round.agents.get(host));
-    context.contacts.is_guide_ready = guide.is_some_and(|guide| guide.listed.is_some());
+    context.contacts.asks_remaining_hints = guide.is_some_and(|guide| guide.listed.is_some());
     if let Some(guide) = guide
         && !has_complete_list(guide)
     {

@@ -94,7 +94,7 @@ pub(super) fn choose(
 
     // A call back costs no more than the call did, and the caller knows a cluster.
     needed.extend(turn.callers.iter().cloned());
-    needed.extend(context.contacts.hints_left_by_guide(context.now));
+    needed.extend(context.contacts.remaining_hints(context.now));
 
     // An election is no reason to ask the members.
     let optional = turn.hosts.iter().filter(|host| !needed.contains(*host) && !electing.contains(*host));

@@ -42,6 +42,10 @@ const RAFT_CALLS_PER_SECOND_MAX: usize = 25;
 /// A start with a data directory may cause this many more calls for each other agent: it meets that agent and compares their
 /// data, for which that agent asks the leader.
 const CALLS_TO_ASK_ONE: usize = 3;
+/// If that agent has moved, a search for its old address asks this many relays.
+const CALLS_TO_SEARCH_ONE: usize = 4;
+/// The survivor of a lost cluster also reports its leases to five voters, twice a second.
+const REPORTS_PER_SECOND: usize = 10;
 
 const RAFT: &str = "raft";
 
@@ -240,10 +244,17 @@ impl Crowd {
         let has_data =
             self.storage == Storage::Disks && matches!(phase, Phase::RollingRestart | Phase::FullRestart);
         let asked = if has_data { self.size } else { 0 };
+        let calls_max = CALLS_PER_SECOND_MAX * seconds
+            + match phase {
+                Phase::FullRestart => (CALLS_TO_ASK_ONE + CALLS_TO_SEARCH_ONE) * asked,
+                Phase::LostVoters => REPORTS_PER_SECOND * seconds,
+                _ => CALLS_TO_ASK_ONE * asked,
+            };
+
         let raft_calls = by_kind[RAFT].calls;
         let bounds = [
             ("callees", all.pairs.len(), CALLEES_MAX + asked),
-            ("calls", all.calls - raft_calls, CALLS_PER_SECOND_MAX * seconds + CALLS_TO_ASK_ONE * asked),
+            ("calls", all.calls - raft_calls, calls_max),
             ("calls of Raft", raft_calls, RAFT_CALLS_PER_SECOND_MAX * seconds),
         ];
 

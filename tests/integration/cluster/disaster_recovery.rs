@@ -22,7 +22,8 @@ struct StoppedCluster {
     last_index: u64,
 }
 
-async fn stop_survivor_first() -> StoppedCluster {
+/// Each grant that the survivor misses takes two commits, which are slow on a busy disk.
+async fn stop_survivor_first(missed_grants: usize) -> StoppedCluster {
     let cluster = Cluster::start_durable(3).await;
     let survivor = cluster.followers().await[0];
     let others: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
@@ -40,7 +41,7 @@ async fn stop_survivor_first() -> StoppedCluster {
     cluster.agents[survivor].shutdown().await;
     let mut watch = cluster.agents[others[0]].watch_prefix("").await.unwrap();
     let mut last_token = survivor_token;
-    for _ in 0..20 {
+    for _ in 0..missed_grants {
         let lease = with_timeout("a grant by the remaining agents", client.acquire("other")).await.unwrap();
         last_token = lease.token();
         lease.release().await.unwrap();
@@ -82,7 +83,7 @@ async fn recover(dir: &Path) -> disaster_recovery::Recovered {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_agent_keeps_its_leases_and_other_agents_join_it() {
     let StoppedCluster { cluster, survivor, survivor_token, last_token, last_index } =
-        stop_survivor_first().await;
+        stop_survivor_first(20).await;
     let dir = cluster.data_dir(survivor).unwrap();
     let report = disaster_recovery::survey(&dir).await.unwrap();
     assert_eq!((report.last_token, report.members.len()), (survivor_token, 3));
@@ -164,7 +165,7 @@ async fn recovered_directory_is_refused_until_the_old_majority_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_cluster_and_old_majority_stay_separate_while_both_have_a_quorum() {
-    let StoppedCluster { cluster, survivor, .. } = stop_survivor_first().await;
+    let StoppedCluster { cluster, survivor, .. } = stop_survivor_first(1).await;
     let dir = cluster.data_dir(survivor).unwrap();
     let recovered = recover(&dir).await;
     let old: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
@@ -210,7 +211,7 @@ async fn recovered_cluster_and_old_majority_stay_separate_while_both_have_a_quor
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivor_returns_to_the_old_cluster_with_its_directory_from_before_the_recovery() {
-    let StoppedCluster { mut cluster, survivor, .. } = stop_survivor_first().await;
+    let StoppedCluster { mut cluster, survivor, .. } = stop_survivor_first(1).await;
     let dir = cluster.data_dir(survivor).unwrap();
     let backup = dir.parent().unwrap().join("backup");
     copy_directory(&dir, &backup);

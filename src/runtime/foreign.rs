@@ -1,4 +1,4 @@
-//! Runs a future of the program so that it can't harm the library's thread.
+//! Runs a future of the program, or a heavy one, so that it can't harm the library's thread.
 
 use std::{
     io,
@@ -23,13 +23,18 @@ impl Wake for Wakeup {
 /// waits takes no thread. Its sockets and timers belong to the current runtime, so they work while the program's own runtime is busy.
 ///
 /// `admit` limits the threads: its result is kept until the poll has ended. Cancel-safe.
-pub(crate) async fn run_foreign<T: Send + 'static, Permit: Send + 'static>(
+pub(crate) async fn run_foreign<
+    T: Send + 'static,
+    Permit: Send + 'static,
+    Admission: Future<Output = io::Result<Permit>>,
+>(
     mut future: BoxFuture<'static, T>,
-    admit: impl Fn() -> io::Result<Permit>,
+    admit: impl Fn() -> Admission,
 ) -> io::Result<Option<T>> {
     let wakeup = Arc::new(Wakeup::default());
     loop {
-        let (permit, waker) = (admit()?, Waker::from(wakeup.clone()));
+        let permit = admit().await?;
+        let waker = Waker::from(wakeup.clone());
         let poll = spawn_blocking(move || {
             let _permit = permit;
             (future.as_mut().poll(&mut Context::from_waker(&waker)), future)

@@ -77,7 +77,7 @@ pub(crate) use self::{
 #[cfg(feature = "chaos")]
 pub(crate) use self::dispatch::*;
 #[cfg(feature = "tls")]
-pub(crate) use self::turns::in_turns;
+pub(crate) use self::turns::{in_turns, in_turns_or_beside};
 #[cfg(not(feature = "chaos"))]
 pub(crate) use {
     self::{

@@ -33,8 +33,8 @@ use crate::{
     recorder,
 };
 
-/// The library needs little CPU time. The second thread continues while the first one is busy.
-const WORKER_THREADS: usize = 2;
+/// The library needs little CPU time. A second worker would wake at each heartbeat, and find no work.
+const WORKER_THREADS: usize = 1;
 /// How often Python looks for event loops that were closed while a task waited.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// For how long after the last close the errors of other threads are held back, if the interpreter takes so long to end.

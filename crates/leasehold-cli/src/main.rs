@@ -65,21 +65,22 @@ fn main() -> ExitCode {
     } else if args.get(1).is_some_and(|arg| arg == leasehold::local::SERVER_COMMAND) {
         local_server::detach();
         let server = local_server::local_server(&args[2..]);
-        // A second worker would mostly wake to find no work.
-        block_on(Builder::new_multi_thread().worker_threads(1), server)
-            .map(|()| ExitCode::SUCCESS)
-            .map_err(CliError::for_log)
+        block_on(&mut agent_runtime(), server).map(|()| ExitCode::SUCCESS).map_err(CliError::for_log)
     } else if args.get(1).is_some_and(|arg| arg == leasehold::local::HOST_AGENT_COMMAND) {
         host_agent::check_no_arguments(&args[2..]).and_then(|()| {
             local_server::detach();
-            block_on(Builder::new_multi_thread().worker_threads(2), host_agent::host_agent())
+            block_on(&mut agent_runtime(), host_agent::host_agent())
                 .map(|()| ExitCode::SUCCESS)
                 .map_err(CliError::for_log)
         })
     } else {
         let command = config_file::parse(args).map(|cli| cli.command);
         is_long_running = command.as_ref().is_ok_and(Command::is_long_running);
-        command.and_then(|command| block_on(&mut Builder::new_multi_thread(), commands::execute(command)))
+        // An operator may give a very busy agent more workers, with tokio's own variable.
+        let has_one_worker =
+            matches!(command, Ok(Command::Agent(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none();
+        let mut runtime = if has_one_worker { agent_runtime() } else { Builder::new_multi_thread() };
+        command.and_then(|command| block_on(&mut runtime, commands::execute(command)))
     };
     let exit_code = result.unwrap_or_else(CliError::print);
     // The message of a query is a part of its answer, and a pager may read it much later.
@@ -89,6 +90,13 @@ fn main() -> ExitCode {
         standard_error::flush_without_limit();
     }
     exit_code
+}
+
+/// One worker, as an embedded agent has. A second one would wake at each heartbeat, and find no work.
+fn agent_runtime() -> Builder {
+    let mut runtime = Builder::new_multi_thread();
+    runtime.worker_threads(1);
+    runtime
 }
 
 fn block_on<T>(

@@ -172,7 +172,8 @@ impl Network for StreamNetwork {
             let (shared, address) = (self.0.clone(), host.to_owned());
             let dial = Box::pin(async move { (shared.dial)(address).await });
             let panicked = || Err(io::Error::other("the program's dial function has panicked"));
-            runtime::run_foreign(dial, || RunningDial::begin(&self.0, host)).await?.unwrap_or_else(panicked)
+            let admit = || std::future::ready(RunningDial::begin(&self.0, host));
+            runtime::run_foreign(dial, admit).await?.unwrap_or_else(panicked)
         })
     }
 

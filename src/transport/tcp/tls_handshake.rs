@@ -186,7 +186,9 @@ async fn accept_with(
     config: &Arc<ServerConfig>,
     stream: Stream,
 ) -> Result<server::TlsStream<Stream>, AcceptError> {
-    match runtime::in_turns(TlsAcceptor::from(config.clone()).accept(stream).into_fallible()).await {
+    let handshake = TlsAcceptor::from(config.clone()).accept(stream).into_fallible();
+    let result = runtime::in_turns_or_beside(Box::pin(handshake)).await;
+    match result.ok_or("the TLS handshake was interrupted")? {
         Ok(stream) => Ok(stream),
         Err((error, stream)) => {
             reload_after_failure(tls);

@@ -1,16 +1,21 @@
-"""A fleet of a released program and today's forms, restarts, merges and is upgraded, with `--ttl-max`.
+"""A fleet of a released program and today's forms, fails over, restarts, merges and is upgraded, with `--ttl-max`.
 
 The checks of rollbacks follow "Rolling back" in docs/upgrades.md. They need a release with an older format.
 """
 
+import signal
+import time
 from pathlib import Path
 
 from loopback_cluster import LoopbackCluster
 from processes import HOLD, PRINT_TOKEN, TIMEOUT_SECONDS, Process, wait_for
 
 # Longer than the default of `--memory-ttl-max`.
-TTL_MAX = "12s"
+TTL_SECONDS = 12
+TTL_MAX = f"{TTL_SECONDS}s"
 FIRST_THREE = slice(0, 3)
+ALL = slice(None)
+VOTERS_MAX = 5
 
 
 class Fleet(LoopbackCluster):
@@ -60,6 +65,71 @@ class Fleet(LoopbackCluster):
         holder.assert_running()
         (lease,) = self.query("holder", "orders", "--connect", self.addresses[0])
         assert lease["token"] == holder.stdout.read_text().strip()
+
+
+class Lifecycle:
+    """All agents list each other. The releases alternate, and each agent keeps its release."""
+
+    def __init__(self, fleet: Fleet, forming: Path, other: Path) -> None:
+        self.fleet = fleet
+        self.programs = {index: other if index % 2 else forming for index in range(len(fleet.addresses))}
+        self.tokens: list[int] = []
+
+    def check(self) -> None:
+        fleet = self.fleet
+        cluster = self.start(*self.programs)
+        forming = [index for index, agent in fleet.agents.items() if "forming the cluster" in agent.stderr.read_text()]
+        assert forming == [0], f"the agents {forming} have formed the cluster"
+        self.check_grants(*self.programs)
+
+        holder = fleet.hold(self.programs[1])
+        # Only a killed leader closes its connections.
+        for fault in (signal.SIGKILL, signal.SIGSTOP):
+            assert self.lose_leader(fault) == cluster
+        expiry = time.monotonic() + TTL_SECONDS + 1
+        for index in self.programs:
+            fleet.agents[index].stop()
+            assert self.start(index) == cluster
+        # Only renewals by later leaders keep the lease for this long.
+        time.sleep(max(0, expiry - time.monotonic()))
+        fleet.check_lease(holder)
+        holder.process.communicate(timeout=TIMEOUT_SECONDS)
+
+        # In memory, each of these crashes ends the cluster. After the first one, the survivors must give it up.
+        voters = self.members("leader", "follower")
+        for crashed in (voters[: len(voters) // 2 + 1], list(self.programs)):
+            for index in crashed:
+                fleet.agents[index].kill()
+            before = cluster
+            cluster = self.start(*crashed)
+            assert (cluster != before) == fleet.in_memory, f"after a crash of {crashed}, {before} is {cluster}"
+            self.check_grants(*self.programs)
+
+    def start(self, *indexes: int) -> str:
+        """Returns the cluster, when it has all agents and all of its voters."""
+        fleet = self.fleet
+        size = len(self.programs)
+        (cluster,) = fleet.start({index: self.programs[index] for index in indexes}, ALL)
+        fleet.output("status", "--wait", f"{TIMEOUT_SECONDS}s")
+        wait_for(f"one cluster of {size}", lambda: fleet.clusters(0) == [cluster] * size)
+        wait_for("all voters", lambda: len(self.members("leader", "follower")) == min(size, VOTERS_MAX))
+        return cluster
+
+    def members(self, *roles: str) -> list[int]:
+        members = self.fleet.query("members")
+        return [self.fleet.names.index(member["agent"]) for member in members if member["role"] in roles]
+
+    def lose_leader(self, fault: signal.Signals) -> str:
+        """Returns the cluster to which that agent comes back."""
+        (leader,) = wait_for("a leader", lambda: self.members("leader"))
+        self.fleet.agents[leader].process.send_signal(fault)
+        self.check_grants(*(index for index in self.programs if index != leader))
+        self.fleet.agents[leader].kill()
+        return self.start(leader)
+
+    def check_grants(self, *indexes: int) -> None:
+        self.tokens += [self.fleet.token(index) for index in indexes]
+        assert self.tokens == sorted(set(self.tokens)), f"the tokens don't grow: {self.tokens}"
 
 
 def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:

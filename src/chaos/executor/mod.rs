@@ -222,7 +222,11 @@ impl Executor {
 
     /// Whether a timer is due until this true time since the start.
     pub(crate) fn has_timer_until(&self, time: Duration) -> bool {
-        self.0.next_timer().is_some_and(|next| Duration::from_nanos(next.saturating_sub(START)) <= time)
+        self.0
+            .next_timers()
+            .into_iter()
+            .flatten()
+            .any(|next| Duration::from_nanos(next.saturating_sub(START)) <= time)
     }
 
     /// Whether another thread has woken a task.
@@ -474,31 +478,34 @@ impl Core {
         artificial_version::enter_program(machine.map_or(FORMAT_VERSION, |machine| machine.newest_version))
     }
 
-    /// The true time of the next timer. It is in the past for a machine that has just been resumed.
-    fn next_timer(&self) -> Option<u64> {
+    /// The true time of the next timer of each machine. It is in the past for a machine that has just been resumed.
+    fn next_timers(&self) -> Vec<Option<u64>> {
         let next = |(number, machine): (usize, &Machine)| match machine.state {
             MachineState::Running => self.clocks.due(number, machine.timers.first_key_value()?.0.0),
             MachineState::Paused | MachineState::Suspended | MachineState::Off => None,
         };
-        self.state.borrow().machines.iter().enumerate().filter_map(next).min()
+        self.state.borrow().machines.iter().enumerate().map(next).collect()
     }
 
     /// Moves the time to the next timer, and wakes all tasks that are due. Returns false if no timer is set.
     fn advance(&self) -> bool {
-        let Some(next) = self.next_timer() else { return false };
-        self.clocks.advance_to(next);
-        let woken = {
-            let mut state = self.state.borrow_mut();
-            let mut woken = Vec::new();
-            for (number, machine) in state.machines.iter_mut().enumerate() {
-                if machine.state == MachineState::Running {
-                    let now = self.clocks.timers(number);
-                    let later = machine.timers.split_off(&(now + Duration::from_nanos(1), 0));
-                    woken.extend(std::mem::replace(&mut machine.timers, later).into_values());
+        let next_timers = self.next_timers();
+        let Some(next) = next_timers.iter().flatten().min() else { return false };
+        self.clocks.advance_to(*next);
+
+        // Of hundreds of machines, usually only one has a timer that is due.
+        let true_now = self.clocks.now();
+        let mut woken = Vec::new();
+        for (number, machine) in self.state.borrow_mut().machines.iter_mut().enumerate() {
+            if next_timers[number].is_some_and(|due| due <= true_now) {
+                let now = self.clocks.timers(number);
+                while let Some(timer) = machine.timers.first_entry()
+                    && timer.key().0 <= now
+                {
+                    woken.push(timer.remove());
                 }
             }
-            woken
-        };
+        }
         woken.into_iter().for_each(Waker::wake);
         true
     }

@@ -169,6 +169,10 @@ impl MembershipManager {
         }
 
         for (node, member) in &changed {
+            if let Some(observation) = self.observation().as_mut() {
+                observation.registered.insert(*node, view.now);
+            }
+
             let listed = view.membership.members.get(node);
             if listed.is_some_and(|seat| seat.member.learner_only && !member.learner_only) {
                 // It is back from standby, and may take the vote of the next one that stops.

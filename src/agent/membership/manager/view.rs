@@ -26,6 +26,8 @@ pub(super) struct Observation {
     last_update: Moment,
     /// When the leader first saw each member.
     first_seen: BTreeMap<NodeId, Moment>,
+    /// When each member last changed its entry, as it does at a start.
+    pub(super) registered: BTreeMap<NodeId, Moment>,
     pub(super) progress: BTreeMap<NodeId, LogProgress>,
 }
 
@@ -124,10 +126,12 @@ impl MembershipManager {
             start: now,
             last_update: now,
             first_seen: BTreeMap::new(),
+            registered: BTreeMap::new(),
             progress: BTreeMap::new(),
         }));
         observation.last_update = now;
         observation.first_seen.retain(|node, _| membership.members.contains_key(node));
+        observation.registered.retain(|node, _| membership.members.contains_key(node));
         observation.progress.retain(|node, _| membership.members.contains_key(node));
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
@@ -177,6 +181,14 @@ impl MembershipManager {
                     );
                 }
             }
+
+            // A learner that has just come back must not be forgotten before its first answer. Only that answer makes it reachable.
+            if let Some(registered) = observation.registered.get(node)
+                && !is_voter
+            {
+                last_heard = last_heard.max(*registered - self.policy.reachable_within);
+            }
+
             let is_proven = lock(&self.outages)
                 .get(node)
                 .is_some_and(|outages| outages.is_proven(&self.policy, now, first_seen));
@@ -256,6 +268,7 @@ mod tests {
             start: at(0),
             last_update: at(0),
             first_seen: BTreeMap::new(),
+            registered: BTreeMap::new(),
             progress: BTreeMap::new(),
         };
         // (time, index of the member, index of the leader, stalled since)

@@ -191,3 +191,9 @@ fn working_cluster_outlives_restarts_and_strangers() {
         run_case(seed, source, Storage::Disks, history)
     });
 }
+
+/// With this seed, a learner registers a moment before the leader would forget it.
+#[test]
+fn learner_that_has_just_returned_is_not_forgotten() {
+    run_case(758, Source::Hints, Storage::Disks, History::MixedStorage).unwrap();
+}

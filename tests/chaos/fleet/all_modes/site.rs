@@ -110,6 +110,9 @@ impl<'a> Site<'a> {
             let existing =
                 results.iter().filter(|it| matches!(it, Err(InitError::AlreadyFormed { .. }))).count();
             assert_eq!((formed, existing), (1, callers.len() - 1), "{results:?}");
+        } else if self.source == Source::FoundersWithHints {
+            // Founders, too, must wait for as long as addresses of dead machines keep arriving.
+            self.settled_hints_for(2 * S, agents).await;
         }
         let cluster = self.settled().await;
         let knows_voters = |agent: &usize| {

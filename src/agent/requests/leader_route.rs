@@ -76,6 +76,7 @@ impl LeaderRoute {
         let mut now = self.clock.now();
         let (mut attempts, mut missed) = (Attempts::new(now, timeout), 0);
         let mut failures = 0;
+        let mut pause_for_new_leader = PAUSE_MIN;
         let mut retrying: Option<Arc<()>> = None;
         while let Some(left) = attempts.remaining(now) {
             let (leader, updated) = (self.consensus.leadership().leader, attempts.updated(request));
@@ -99,7 +100,13 @@ impl LeaderRoute {
                     rounds = usize::min(failures, 1 + crowd / AGENTS_PER_DOUBLING);
                 }
 
-                let longest = attempts.pause(rounds);
+                // A new leader refuses commands until a quorum has answered it, and a request can be faster than that answer.
+                let mut longest = attempts.pause(rounds);
+                if leader.is_some() && matches!(waited, Waited::Failed(RequestError::NotLeader { .. })) {
+                    longest = longest.min(pause_for_new_leader);
+                    pause_for_new_leader = pause_for_new_leader.saturating_mul(2);
+                }
+
                 let pause = async {
                     runtime::sleep(PAUSE_MIN).await;
                     runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await

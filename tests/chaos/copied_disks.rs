@@ -3,7 +3,7 @@
 
 use leasehold::{
     Agent, MemberRole, NodeId, Token,
-    chaos::{CopyMethod, NemesisOp, Sim, SimBuilder, check},
+    chaos::{CopyMethod, InjectedBug, NemesisOp, Sim, SimBuilder, check},
 };
 
 use crate::{MS, S, seeds::seeds};
@@ -86,6 +86,31 @@ fn agent_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
             start_with_copy(sim, agent, method).await;
         },
     );
+}
+
+/// No leader knows what the member has acknowledged, so only the number of its last start shows the snapshot.
+pub(crate) fn restore_during_a_full_restart(seed: u64, bug: Option<InjectedBug>) {
+    let mut builder = Sim::builder().seed(seed).agents(AGENTS);
+    if let Some(bug) = bug {
+        builder = builder.inject_bug(bug);
+    }
+    let script = async |sim: Sim| {
+        sim.nemesis(NemesisOp::CopyDisk(0));
+        sim.nemesis(NemesisOp::Restart(0));
+        let node = ready(&sim, 0).await.status().node;
+        sim.sleep(S).await;
+
+        (0..AGENTS).for_each(|agent| sim.nemesis(NemesisOp::Crash(agent)));
+        sim.nemesis(NemesisOp::RestoreDisk { agent: 0, from: 0, method: CopyMethod::Volume });
+        (0..AGENTS).for_each(|agent| sim.nemesis(NemesisOp::Restart(agent)));
+        assert_ne!(ready(&sim, 0).await.status().node, node);
+    };
+    builder.run(script).unwrap();
+}
+
+#[test]
+fn old_snapshot_of_a_disk_is_recognized_at_a_full_restart() {
+    seeds(1, 4).for_each(|seed| restore_during_a_full_restart(seed, None));
 }
 
 /// There is no other start to compare, and maybe no log.

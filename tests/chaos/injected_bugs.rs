@@ -20,8 +20,8 @@ use leasehold::{
 };
 
 use crate::{
-    MS, S, batching, deployment, fleet, leadership, overload, redeployment, schedules, sets, shards,
-    slow_links, slow_parts, swarm,
+    MS, S, batching, copied_disks, deployment, fleet, leadership, overload, redeployment, schedules, sets,
+    shards, slow_links, slow_parts, swarm,
 };
 
 /// Each bug must be found with this many seeds.
@@ -88,6 +88,11 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if bug == InjectedBug::NewClusterGrantsAtOnce {
         // This panics when two agents hold a lease.
         redeployment::run(seed, is_injected.then_some(bug)).unwrap();
+        return Ok(());
+    }
+    if bug == InjectedBug::StartNumbersIgnored {
+        // This panics when the old snapshot goes on as the same member.
+        copied_disks::restore_during_a_full_restart(seed, is_injected.then_some(bug));
         return Ok(());
     }
     if bug == InjectedBug::AnyFollowerConfirms {

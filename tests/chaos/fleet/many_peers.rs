@@ -32,9 +32,11 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(40);
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// A rolling restart replaces the agents in this many groups.
 const WAVES: usize = 5;
+const VOTERS: usize = 5;
 
-/// How many other agents an agent may call in one phase.
-const CALLEES_MAX: usize = 20;
+/// How many other agents an agent may call in one phase: the voters and relays, its samples, and two more for every five seconds
+/// that it waits. That is less than the smallest fleet here.
+const CALLEES_MAX: usize = 25;
 /// How many calls an agent may make in each second of a phase, beside those of Raft.
 const CALLS_PER_SECOND_MAX: usize = 15;
 /// The same for Raft, whose heartbeats are ten.
@@ -251,9 +253,11 @@ impl Crowd {
                 _ => CALLS_TO_ASK_ONE * asked,
             };
 
+        // A survivor calls the voters of two clusters.
+        let former_voters = if phase == Phase::LostVoters { VOTERS } else { 0 };
         let raft_calls = by_kind[RAFT].calls;
         let bounds = [
-            ("callees", all.pairs.len(), CALLEES_MAX + asked),
+            ("callees", all.pairs.len(), CALLEES_MAX + asked + former_voters),
             ("calls", all.calls - raft_calls, calls_max),
             ("calls of Raft", raft_calls, RAFT_CALLS_PER_SECOND_MAX * seconds),
         ];

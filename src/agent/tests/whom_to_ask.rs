@@ -189,6 +189,7 @@ fn one_silent_host_prevents_the_cluster_although_most_samples_lack_it() {
     fleet.peers.remove(&7);
     assert_eq!(fleet.run(8), None);
     assert!(fleet.round(0).actions.contains(r#""007": "silent""#));
+    assert!(fleet.round(50).actions.contains("probably waits for a listed agent"));
 }
 
 #[test]

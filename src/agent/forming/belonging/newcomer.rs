@@ -70,6 +70,9 @@ const SURVIVOR_TURN: Duration = Duration::from_secs(1);
 
 const OTHER_FLEET: &str = "it is of another fleet, whose discovery doesn't list this agent; if it is the same fleet, give all \
                            agents the same AgentBuilder::discover or AgentBuilder::cluster_name";
+/// The suspicion if the coordinator forms no cluster, and a sample doesn't show why.
+const OTHER_AGENT_IS_MISSING: &str =
+    "it probably waits for a listed agent that it can't reach; its log and `leasehold status` name that one";
 /// The suspicion if every listed agent answers, and those with the cluster's data elect no leader.
 const DATA_IS_LOST: &str = "all listed agents run, and too few of them have the cluster's data; start a majority of its voters with their \
                             data directories; if those are lost, see `leasehold disaster-recovery --help`";
@@ -316,7 +319,12 @@ impl Newcomer<'_> {
                     "if this lasts, see its log",
                     failures,
                 );
-                return Decision::Wait(wait.ordinary().with_suspicion(suspect_nat(&own.member.addr)));
+                let suspicion = if round.is_partial() {
+                    Some(OTHER_AGENT_IS_MISSING)
+                } else {
+                    suspect_nat(&own.member.addr)
+                };
+                return Decision::Wait(wait.ordinary().with_suspicion(suspicion));
             }
             (Some(place), _) if found > expect / 2 && self.has_seen_voters_replaced() => {
                 steady_time + SURVIVOR_TURN.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX))

@@ -94,7 +94,9 @@ fn texts(document: &Path, kind: Kind) -> Vec<String> {
 #[test]
 fn every_command_in_a_document_is_run_by_a_test_or_by_ci() {
     let scripts = fs::read_dir(repository().join(".ci")).unwrap();
-    let scripts: String = scripts.map(|script| fs::read_to_string(script.unwrap().path()).unwrap()).collect();
+    // Python may have left a folder with its cache there.
+    let scripts = scripts.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let scripts: String = scripts.map(|script| fs::read_to_string(script).unwrap()).collect();
     let scripts = scripts.replace("$TEST", "cargo test").replace(" --locked", "").replace('"', " ");
     let is_in_ci = |command: &str| {
         // Without a package, a step tests all of them.

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// An agent waits for a majority for this many of the longest election timeouts.
-const DOUBT_ELECTIONS: u32 = 20;
+const PATIENCE_ELECTIONS: u32 = 20;
 /// The reason if only the identity file shows the copy.
 pub(super) const COPIED: &str = "the directory was copied or moved";
 
@@ -110,7 +110,7 @@ impl CopyCheck {
             self.forgotten.take().or_else(|| evidence.iter().find_map(|it| it.forgotten.clone()));
         self.add_addresses(unasked.iter());
         let has_waited =
-            self.asking.length(context.now) >= context.rules.timing.election_timeout_max * DOUBT_ELECTIONS;
+            self.asking.length(context.now) >= context.rules.timing.election_timeout_max * PATIENCE_ELECTIONS;
         if self.is_doubtful() {
             if !context.rules.fixed_membership && evidence.iter().any(|it| it.has_quorum) {
                 return Judgement::OldCopy(self.forgotten.clone().unwrap_or_else(|| COPIED.to_owned()));

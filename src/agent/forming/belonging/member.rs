@@ -27,7 +27,7 @@ use crate::{
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
 pub(super) const SILENT_ELECTIONS: u32 = 4;
 /// All learners call the same voters. So the pause between two roll calls grows with each of this many hosts that they leave out.
-const HOSTS_PER_PAUSE: usize = 16;
+const UNASKED_PER_PAUSE: usize = 16;
 /// A conflict is over when no round has shown it for this long.
 const CONFLICT_MEMORY: Duration = Duration::from_secs(8);
 /// How often a conflict is logged.
@@ -209,7 +209,7 @@ impl Membership {
     fn handle_roll_call(&mut self, context: &mut Context, roll_call: RollCall) -> Transition {
         let RollCall { is_voter, unasked, voters, sightings, has_living_member, node } = roll_call;
         let pause = context.rules.timing.election_timeout_min + context.rules.timing.heartbeat;
-        let pauses = u32::try_from(unasked / HOSTS_PER_PAUSE).unwrap_or(0);
+        let pauses = u32::try_from(unasked / UNASKED_PER_PAUSE).unwrap_or(0);
         self.next_roll_call = self.next_roll_call.max(self.silence.length(context.now) + pause * pauses);
 
         if has_living_member

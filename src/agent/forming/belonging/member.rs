@@ -136,17 +136,27 @@ impl Membership {
 
     /// The rule for a provisional cluster.
     fn give_way(&self, context: &mut Context, view: View<'_>, node: &RunningNode) -> Option<Loss> {
-        if !context.stance.may_give_way || !node.is_leader || node.has_commands || self.has_proposed_bootstrap
-        {
+        if !context.stance.may_give_way {
             return None;
         }
-        let others = succession::other_clusters(view, self.cluster);
-        let working = others.iter().filter(|it| it.verdict == Verdict::Ours && it.known.has_leader);
-        let (tokens_above, cluster) =
-            working.filter_map(|it| Some((it.known.tokens_above?, it.known.id))).max()?;
-        // Storage may have seen the same token as this agent. Then only the new cluster is of use.
-        context.stance.may_give_way = Some(tokens_above.unix_ms()) >= node.seen_token.map(Token::unix_ms);
-        context.stance.may_give_way.then_some(Loss::GaveWay(cluster))
+
+        // Others may give up for this cluster once its bootstrap entry is committed. Only the leader knows that none is under way.
+        let may_be_bootstrapped = node.has_commands || self.has_proposed_bootstrap;
+        if !node.is_leader || may_be_bootstrapped {
+            return None;
+        }
+
+        let (tokens_above, cluster) = newest_working_cluster(view, self.cluster)?;
+
+        // Storage may have seen the same token as this agent, and would refuse the other cluster's. Then only this one is of use.
+        let has_seen_later_token =
+            node.seen_token.is_some_and(|seen| seen.unix_ms() > tokens_above.unix_ms());
+        if has_seen_later_token {
+            context.stance.may_give_way = false;
+            return None;
+        }
+
+        Some(Loss::GaveWay(cluster))
     }
 
     /// Rival generations never end each other. Nor do two clusters with fixed lists, which may be of two fleets.
@@ -238,6 +248,20 @@ impl Membership {
         context.contacts.remember(Some(self.cluster), node.members);
         context.give_up(Loss::MajorityEnded, Vec::new())
     }
+}
+
+/// Of this fleet's other clusters with a leader, the one with the largest tokens: a token below its next one, and its id.
+fn newest_working_cluster(view: View<'_>, own: ClusterId) -> Option<(Token, ClusterId)> {
+    let mut working = Vec::new();
+    for other in succession::other_clusters(view, own) {
+        if other.verdict == Verdict::Ours
+            && other.known.has_leader
+            && let Some(tokens_above) = other.known.tokens_above
+        {
+            working.push((tokens_above, other.known.id));
+        }
+    }
+    working.into_iter().max()
 }
 
 /// A cluster that is in use and has no token yet will start above the present time, so none is newer.

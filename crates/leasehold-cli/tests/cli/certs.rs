@@ -4,9 +4,10 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::harness::{NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, wait_for};
+use crate::harness::{
+    Cluster, NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, wait_for,
+};
 
 fn output(args: &[&str]) -> Output {
     Process::spawn(&mut leasehold(args)).wait()
@@ -37,48 +38,37 @@ fn tls_flags(dir: &Path, name: &str) -> Vec<String> {
 }
 
 /// Agents that use TLS, and certificates for some clients.
-struct SecureCluster {
-    addresses: Vec<String>,
-    agents: Vec<Process>,
-    dir: TempDir,
+fn start_with_tls(size: usize, agent_flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::stopped(&free_addresses::<3>()[..size], "10s");
+    let certs = cluster.path("certs");
+    let path = certs.to_str().unwrap();
+    succeed(&["certs", "init", "--dir", path]);
+    succeed(&["certs", "issue", "agent-0", "agent-1", "agent-2", "--dir", path]);
+    succeed(&["certs", "issue", "worker", "other", "--dir", path, "--role", "client"]);
+    succeed(&["certs", "issue", "monitor", "--dir", path, "--role", "reader"]);
+
+    for index in 0..size {
+        cluster.add_flags(index, &tls_flags(&certs, &format!("agent-{index}")));
+        cluster.add_flags(index, agent_flags);
+    }
+    cluster.start_all();
+    cluster
 }
 
-impl SecureCluster {
-    fn start(size: usize, agent_flags: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().to_str().unwrap();
-        succeed(&["certs", "init", "--dir", path]);
-        succeed(&["certs", "issue", "a", "b", "c", "--dir", path]);
-        succeed(&["certs", "issue", "worker", "other", "--dir", path, "--role", "client"]);
-        succeed(&["certs", "issue", "monitor", "--dir", path, "--role", "reader"]);
-        let addresses = free_addresses::<3>()[..size].to_vec();
-        let founders = addresses.join(",");
-        let spawn = |(name, address): (&str, &String)| {
-            let args = ["agent", "--name", name, "--listen", address, "--founder", &founders];
-            let mut agent = leasehold(&args);
-            agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join(name));
-            Process::spawn(agent.args(tls_flags(dir.path(), name)).args(agent_flags))
-        };
-        let agents: Vec<Process> = ["a", "b", "c"].into_iter().zip(&addresses).map(spawn).collect();
-        for agent in &agents {
-            wait_for("an agent", || agent.stdout().starts_with("ready ").then_some(()));
-        }
-        Self { addresses, agents, dir }
-    }
-
+impl Cluster {
     /// Runs a command with the certificate of this name.
     fn output_as(&self, name: &str, args: &[&str]) -> Output {
         // The flags come before the command of `run`.
         let (args, command) = args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
         let mut leasehold = leasehold(args);
-        leasehold.args(tls_flags(self.dir.path(), name)).args(["--connect", &self.addresses.join(",")]);
+        leasehold.args(tls_flags(&self.path("certs"), name)).args(["--connect", &self.addresses().join(",")]);
         Process::spawn(leasehold.args(command)).wait()
     }
 }
 
 #[test]
 fn each_certificate_allows_what_its_role_says() {
-    let cluster = SecureCluster::start(3, &["--allow-client", "worker"]);
+    let cluster = start_with_tls(3, &["--allow-client", "worker"]);
     let run =
         cluster.output_as("worker", &["run", "orders", "--", "sh", "-c", "echo token $LEASEHOLD_TOKEN"]);
     assert!(run.code == 0 && run.stdout.starts_with("token "), "{run:?}");
@@ -90,26 +80,26 @@ fn each_certificate_allows_what_its_role_says() {
     assert!(agents.iter().all(|agent| agent["certificate_expires"].is_string()), "{status:?}");
     let run = cluster.output_as("monitor", &["run", "orders", "--", "true"]);
     assert!(run.code == 1 && run.stderr.contains("reader monitor"), "{run:?}");
-    let flags = tls_flags(cluster.dir.path(), "monitor");
-    let revoke = ["revoke", "orders", "--reason", "x", "--connect", &cluster.addresses[0]];
+    let flags = tls_flags(&cluster.path("certs"), "monitor");
+    let revoke = ["revoke", "orders", "--reason", "x", "--connect", &cluster.addresses()[0]];
     let revoke = revoke.into_iter().chain(flags.iter().map(String::as_str));
     let while_held = ["run", "orders", "--", env!("CARGO_BIN_EXE_leasehold")].into_iter().chain(revoke);
     let revoke = cluster.output_as("worker", &while_held.collect::<Vec<_>>());
     assert!(revoke.code == 1 && revoke.stderr.contains("\"orders\" was not revoked"), "{revoke:?}");
 
     // A client can't change the membership, a member can.
-    let leave = cluster.output_as("worker", &["leave", "c", "--yes"]);
+    let leave = cluster.output_as("worker", &["leave", "agent-2", "--yes"]);
     assert!(leave.code == 1 && leave.stderr.contains("member"), "{leave:?}");
 
     // A client that is not on the list, and one that uses another name than its certificate's.
     let other = cluster.output_as("other", &["status"]);
     assert!(other.code == 1 && other.stderr.contains("allowed"), "{other:?}");
-    let renamed = cluster.output_as("worker", &["run", "orders", "--as", "a", "--", "true"]);
+    let renamed = cluster.output_as("worker", &["run", "orders", "--as", "agent-0", "--", "true"]);
     assert!(renamed.code == 2 && renamed.stderr.contains("client worker"), "{renamed:?}");
-    assert!(renamed.stderr.contains("certs issue a --role client"), "{renamed:?}");
+    assert!(renamed.stderr.contains("certs issue agent-0 --role client"), "{renamed:?}");
 
     // A connection without TLS, and a certificate of another authority.
-    let address = &cluster.addresses[0];
+    let address = &cluster.addresses()[0];
     fail(&["status", "--connect", address], 1, &["TLS", "--tls-ca"]);
     let foreign = tempfile::tempdir().unwrap();
     let dir = foreign.path().to_str().unwrap();
@@ -123,25 +113,25 @@ fn each_certificate_allows_what_its_role_says() {
     args.extend(["--", "true"].map(str::to_owned));
     fail(&args.iter().map(String::as_str).collect::<Vec<_>>(), 1, &["can't connect to", "authority"]);
 
-    let leave = cluster.output_as("a", &["leave", "c"]);
+    let leave = cluster.output_as("agent-0", &["leave", "agent-2"]);
     assert!(leave.code == 1 && leave.stderr.contains("survives 0 failures instead of 1"), "{leave:?}");
-    let leave = cluster.output_as("a", &["leave", "c", "--yes"]);
+    let leave = cluster.output_as("agent-0", &["leave", "agent-2", "--yes"]);
     assert_eq!(leave.code, 0, "{leave:?}");
 }
 
 #[test]
 fn tls_flags_can_come_from_the_environment_or_a_file() {
-    let cluster = SecureCluster::start(1, &[]);
-    let flags = tls_flags(cluster.dir.path(), "monitor");
+    let cluster = start_with_tls(1, &[]);
+    let flags = tls_flags(&cluster.path("certs"), "monitor");
     let [_, ca, _, cert, _, key] = flags.as_slice() else { panic!("{flags:?}") };
-    let connect = cluster.addresses.join(",");
+    let connect = cluster.addresses().join(",");
     let mut command = leasehold(&["holder", "x"]);
     command.env("LEASEHOLD_CONNECT", &connect);
     command.env("LEASEHOLD_TLS_CA", ca).env("LEASEHOLD_TLS_CERT", cert).env("LEASEHOLD_TLS_KEY", key);
     let output = Process::spawn(&mut command).wait();
     assert_eq!((output.code, &*output.stdout), (0, "\"x\" is free\n"), "{output:?}");
 
-    let file = cluster.dir.path().join("leasehold.toml");
+    let file = cluster.path("leasehold.toml");
     let text = format!("connect = {connect:?}\ntls-ca = {ca:?}\ntls-cert = {cert:?}\ntls-key = {key:?}\n");
     fs::write(&file, text).unwrap();
     assert_eq!(succeed(&["holder", "x", "--config", file.to_str().unwrap()]), "\"x\" is free\n");
@@ -203,7 +193,7 @@ fn permissions_are_read_again_at_sighup() {
     let write = |text: &str| fs::write(&file, text).unwrap();
     let other = "[client.other]\nread = [\"*\"]\n";
     write(&format!("[client.worker]\nacquire = [\"orders/*\"]\n{other}"));
-    let cluster = SecureCluster::start(1, &["--permissions", file.to_str().unwrap()]);
+    let cluster = start_with_tls(1, &["--permissions", file.to_str().unwrap()]);
     let run = |name: &str| cluster.output_as("worker", &["run", name, "--", "true"]);
     for _ in 0..5 {
         // It may not read all names, and once reported that as an outage.
@@ -221,11 +211,9 @@ fn permissions_are_read_again_at_sighup() {
 
     let reload = |text: &str, logged: &str| {
         write(text);
-        for agent in &cluster.agents {
-            let count = agent.stderr().matches(logged).count();
-            agent.signal(Signal::HUP);
-            wait_for(logged, || (agent.stderr().matches(logged).count() > count).then_some(()));
-        }
+        let count = cluster.log(0).matches(logged).count();
+        cluster.signal(0, Signal::HUP);
+        wait_for(logged, || (cluster.log(0).matches(logged).count() > count).then_some(()));
     };
     reload("[client.worker]\naquire = []\n", "the old permissions stay in use");
     assert_eq!(run("orders/1").code, 0);

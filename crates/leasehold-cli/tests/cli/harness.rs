@@ -264,6 +264,8 @@ pub(crate) fn json_lines(text: &str) -> Vec<Value> {
 pub(crate) struct Cluster {
     addresses: Vec<String>,
     agents: Vec<Option<Process>>,
+    /// Further flags of each agent.
+    flags: Vec<Vec<String>>,
     ttl: &'static str,
     /// The memory that each agent may allocate, in KiB.
     memory_max: Option<u64>,
@@ -286,15 +288,27 @@ impl Cluster {
     }
 
     fn start_at(addresses: &[String], ttl: &'static str, memory_max: Option<u64>) -> Self {
-        let mut cluster = Self {
-            addresses: addresses.to_vec(),
-            agents: addresses.iter().map(|_| None).collect(),
-            ttl,
-            memory_max,
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let mut cluster = Self::stopped(addresses, ttl);
+        cluster.memory_max = memory_max;
         cluster.start_all();
         cluster
+    }
+
+    /// A cluster whose agents don't run yet.
+    pub(crate) fn stopped(addresses: &[String], ttl: &'static str) -> Self {
+        Self {
+            addresses: addresses.to_vec(),
+            agents: addresses.iter().map(|_| None).collect(),
+            flags: vec![Vec::new(); addresses.len()],
+            ttl,
+            memory_max: None,
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    /// Gives an agent these flags from its next start on.
+    pub(crate) fn add_flags<S: ToString>(&mut self, index: usize, flags: &[S]) {
+        self.flags[index].extend(flags.iter().map(S::to_string));
     }
 
     pub(crate) fn start_all(&mut self) {
@@ -317,6 +331,7 @@ impl Cluster {
             }
         };
         agent.args(["agent", "--name", &name, "--listen", &self.addresses[index], "--founder", &founders]);
+        agent.args(&self.flags[index]);
         self.agents[index] = Some(Process::spawn(
             agent.args(NO_EARLIER_CLUSTER).args(["--ttl", self.ttl, "--data-dir"]).arg(data_dir),
         ));

@@ -233,6 +233,22 @@ impl Agent {
         self.shared.current.waiting_for()
     }
 
+    /// Whether a rollout may count this replica as started, and stop an old one. Use it in the readiness probe of a
+    /// [Kubernetes pod](crate::operations::deployment#an-agent-in-your-own-deployment). Immediate, without network traffic.
+    ///
+    /// It becomes true when the agent is [ready](Self::ready), or when there is no cluster to protect: [discovery](AgentBuilder::discover)
+    /// lists this agent, and for 10 s no listed agent has had a leader. Then the rollout can remove the replicas that keep a cluster from
+    /// forming. It stays true until the agent [stops](Self::stopped), also without a quorum. So it doesn't mean that a lease can be acquired.
+    ///
+    /// A listed agent that refuses this one, as for another secret or cluster name, counts as a working cluster, unless most listed agents
+    /// accept this one. A blocked port can't be told from a replica without an agent. With only hints, founders or members to join, the
+    /// agent must become ready.
+    #[must_use]
+    pub fn allows_rollout(&self) -> bool {
+        let current = &self.shared.current;
+        current.live().belonging.allows_rollout() && current.stop_reason().is_none()
+    }
+
     /// The address on which the agent accepts other agents and clients. `None` on another network than TCP.
     #[must_use]
     pub fn listen_address(&self) -> Option<SocketAddr> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{
-    extract::State,
+    extract::{RawQuery, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -32,7 +32,16 @@ pub(super) async fn livez(State(shared): State<Arc<Shared>>) -> Response {
 }
 
 /// Whether the agent can serve. It can with a slow part, also with its own disk hanging.
-pub(super) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
+///
+/// With `?rollout`, it is enough that the agent allows a rollout. That is no path of its own, because older releases ignore the query:
+/// so one manifest works with their images, too.
+pub(super) async fn readyz(State(shared): State<Arc<Shared>>, RawQuery(query): RawQuery) -> Response {
+    let query = query.unwrap_or_default();
+    let is_for_rollout = query.split('&').any(|parameter| parameter.split('=').next() == Some("rollout"));
+    if is_for_rollout && shared.agent.allows_rollout() {
+        return answer(None, &shared.agent.slowdowns());
+    }
+
     let expires = shared.agent.security().certificate_expires();
     let has_expired = expires.is_some_and(|expires| expires < clock::wall_now().timestamp());
     let fault = shared.agent.waiting_for().or_else(|| find_fault(&shared.agent.status()));

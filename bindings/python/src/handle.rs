@@ -272,6 +272,10 @@ impl Handle {
         Ok(self.connection()?.agent().is_none_or(Agent::has_quorum))
     }
 
+    fn allows_rollout(&self) -> PyResult<bool> {
+        Ok(self.connection()?.agent().is_some_and(Agent::allows_rollout))
+    }
+
     fn waiting_for(&self) -> PyResult<Option<String>> {
         let wait = self.connection()?.agent().and_then(Agent::waiting_for);
         Ok(wait.map(|wait| SettingNames::Python.translate(&wait)))

@@ -12,7 +12,7 @@ from typing import Any
 
 import leasehold
 import pytest
-from conftest import PATIENCE, QUIET, Program, free_addresses
+from conftest import PATIENCE, QUIET, Program, free_addresses, wait_until
 
 TOKEN = "0123456789abcdef0123456789abcdef"
 
@@ -55,6 +55,13 @@ def test_waiting_agent_is_alive_but_not_ready() -> None:
     with closing(leasehold.Agent(discover=free_addresses(3), expect=3)) as agent:
         address = agent.serve_http("127.0.0.1:0")
         assert [ask(address, path)[0] for path in ("/livez", "/readyz")] == [200, 503]
+
+
+def test_agent_beside_replicas_without_agents_allows_a_rollout() -> None:
+    with closing(leasehold.Agent(discover=free_addresses(3), expect=3)) as agent:
+        address = agent.serve_http("127.0.0.1:0")
+        wait_until(agent.allows_rollout)
+        assert [ask(address, path)[0] for path in ("/readyz?rollout", "/readyz", "/readyz?other")] == [200, 503, 503]
 
 
 def test_change_needs_the_bearer_token() -> None:

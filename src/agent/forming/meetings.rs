@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 
 use super::{
     belonging::kinship::{self, COMPLETE_PEERS},
-    bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, send_request},
+    bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, agreement::Failure, send_request},
 };
 use crate::{
     agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
@@ -152,24 +152,24 @@ impl Meetings {
 
     /// Asks the agent at this address who it is. The error is the reason why it didn't say so.
     pub(crate) async fn meet(&self, address: &str) -> Result<Introduction, String> {
-        self.meet_as(address, self.bootstrapper.cluster()).await
+        self.meet_as(address, self.bootstrapper.cluster()).await.map_err(|failure| failure.reason)
     }
 
     /// The same as an agent of this cluster.
-    async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, String> {
+    async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, Failure> {
         let within = self.measured_answer_time();
         let question = (self.live.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
-        if let Some((introduction, standing)) = answer.map_err(|error| error.reason())? {
+        if let Some((introduction, standing)) = answer? {
             return Ok(Introduction { standing, ..introduction });
         }
         let call = Call::meet(self.live.address.get(), cluster, self.names());
-        match try_call_once(&*self.transport, address, &call, self.answer_time()).await {
-            Ok(Ok(introduction)) => Ok(introduction),
-            Ok(Err(RequestError::Refused(reason))) => self.meet_older_release(address).await.ok_or(reason),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(error) => Err(error.reason()),
-        }
+        let answer = match try_call_once(&*self.transport, address, &call, self.answer_time()).await? {
+            Ok(introduction) => Ok(introduction),
+            Err(RequestError::Refused(reason)) => self.meet_older_release(address).await.ok_or(reason),
+            Err(error) => Err(error.to_string()),
+        };
+        answer.map_err(Failure::of_agent)
     }
 
     /// Release 0.1.0 says less, but enough to join its cluster.

@@ -33,6 +33,10 @@ impl SharedBelonging {
         self.lock().handle_silence(host);
     }
 
+    pub(crate) fn allows_rollout(&self) -> bool {
+        self.lock().allows_rollout()
+    }
+
     pub(crate) fn stance(&self) -> Stance {
         self.lock().stance().clone()
     }

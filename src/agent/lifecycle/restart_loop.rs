@@ -49,8 +49,8 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                     live.renewer.resume();
                 }
                 node.registration().warn_of_other_storage();
-                agent.set_node(node.clone());
                 live.belonging.handle_ready();
+                agent.set_node(node.clone());
                 let Some(loss) = wait_for_loss(&agent, &node).await else { return };
                 give_up_cluster(&agent, node, loss).await;
             }

@@ -20,4 +20,6 @@ mod lifecycle;
 #[cfg(test)]
 pub(super) mod planner;
 #[cfg(test)]
+mod rollout;
+#[cfg(test)]
 mod whom_to_ask;

@@ -180,3 +180,29 @@ async fn one_agent_more_than_the_list_has_ports_is_told_of_all_of_them() {
     assert!(error.contains(&addresses.join(", ")) && error.contains("per_host()"), "{error}");
     join_all(agents.iter().map(Agent::shutdown)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents() {
+    let addresses = free_addresses(3);
+    let secret = leasehold::Secret::generate();
+    let good = replica(&addresses).secret(secret).cluster_name("app");
+    let member = good.clone().start_in_background().await.unwrap();
+    member.init().await.unwrap();
+    member.ready().await.unwrap();
+    assert!(member.allows_rollout());
+
+    let mut refused = start(&good.clone().cluster_name("other"), 1).await;
+    refused.extend(start(&good.secret(leasehold::Secret::generate()), 1).await);
+
+    // These start later, one after the other. So the refused agents have had twice the time that is needed.
+    for _ in 0..2 {
+        let first = replica(&free_addresses(3)).expect(3).start_in_background().await.unwrap();
+        waits_for(&first, &["may have no agent"]).await;
+        wait_until("the rollout", || first.allows_rollout()).await;
+        assert!(first.waiting_for().is_some());
+
+        first.shutdown().await;
+        assert!(!first.allows_rollout());
+    }
+    assert!(!refused.iter().any(Agent::allows_rollout));
+}

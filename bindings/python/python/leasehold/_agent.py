@@ -94,8 +94,8 @@ class Agent(Cluster):
     Identical replicas need only `discover`, `expect` and the secret. A server with several worker processes uses
     `per_host` instead. Only `from_env` reads environment variables.
 
-    A readiness probe needs `waiting_for() is None` and `has_quorum()`. An agent stops for good if its disk fails, so
-    let the liveness probe fail when `stopped(0)` returns a reason. `serve_http` serves both probes, and metrics.
+    The readiness probe of a pod needs `allows_rollout()`. An agent stops for good if its disk fails, so let the
+    liveness probe fail when `stopped(0)` returns a reason. `serve_http` serves both probes, and metrics.
 
     On one LAN, agents and clients need only the secret. They find each other with mDNS:
 
@@ -288,6 +288,17 @@ class Agent(Cluster):
     def has_quorum(self) -> bool:
         """Whether a majority of the voters is connected, as far as this agent knows. For health checks."""
         return self._handle.has_quorum()
+
+    def allows_rollout(self) -> bool:
+        """Whether a rollout may count this replica as started, and stop an old one. For the readiness probe of a pod.
+
+        It becomes true when the agent is ready, or has found no working cluster among the listed replicas for 10
+        seconds. It stays false while a running cluster refuses the agent. Once true, it stays so until the agent stops,
+        also without a quorum. `serve_http` gives the same answer at `/readyz?rollout`.
+
+        The probe must be able to answer before there is a cluster, so don't wait with `with agent` or `ready` first.
+        """
+        return self._handle.allows_rollout()
 
     def leave(self) -> None:
         """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""

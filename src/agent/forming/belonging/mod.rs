@@ -13,6 +13,7 @@
 //! | `succession.rs` | which of two clusters goes on |
 //! | `turn.rs`, `contacts.rs`, `sampling.rs` | whom to ask |
 //! | `answers.rs`, `round.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, and who is of this fleet |
+//! | `rollout.rs` | what the evidence means for a rollout; no decision depends on it |
 //!
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
 //! cluster two leaders.
@@ -26,6 +27,7 @@ mod member;
 pub(in crate::agent) mod newcomer;
 mod opening;
 pub(in crate::agent) mod protocol;
+pub(in crate::agent) mod rollout;
 pub(in crate::agent) mod round;
 pub(in crate::agent) mod sampling;
 mod seeking;
@@ -45,6 +47,7 @@ use self::{
     newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Meeting, Pause, Question, Report},
+    rollout::RolloutGate,
     round::{ListKind, Round},
     sampling::{Asker, SAMPLE_SIZE, Sampler},
     seeking::Seeking,
@@ -150,6 +153,7 @@ pub(crate) struct Belonging {
     state: State,
     context: Context,
     twins: TwinWatch,
+    rollout: RolloutGate,
     /// When a round last showed a cluster that a sample can't judge.
     last_doubt: Option<Moment>,
 }
@@ -166,13 +170,20 @@ impl Belonging {
             now: Moment::ZERO,
             actions: Vec::new(),
         };
-        Self { state: State::Idle, context, twins: TwinWatch::default(), last_doubt: None }
+        Self {
+            state: State::Idle,
+            context,
+            twins: TwinWatch::default(),
+            rollout: RolloutGate::default(),
+            last_doubt: None,
+        }
     }
 
     /// The one step of the machine. A state ignores the answers to the questions of an earlier one.
     pub(crate) fn handle(&mut self, now: Moment, mut event: Event) -> Vec<Action> {
         self.context.now = now;
         if let Event::Met(meeting) = &mut event {
+            self.rollout.handle_round(now, View { own: &meeting.own, round: &meeting.round });
             if self.note_doubt(meeting) {
                 return vec![Action::Ask(Pause::None, Question::Meet)];
             }
@@ -214,6 +225,7 @@ impl Belonging {
 
     /// The node is a member, and can acquire leases. It needs no way back to an earlier cluster.
     pub(crate) fn handle_ready(&mut self) {
+        self.rollout.open();
         if matches!(self.state, State::Idle | State::Member(_)) {
             self.context.survived = None;
             self.context.contacts.remember(None, []);
@@ -230,6 +242,10 @@ impl Belonging {
             State::Idle => !self.context.stance.may_give_way,
             _ => false,
         }
+    }
+
+    pub(crate) fn allows_rollout(&self) -> bool {
+        self.rollout.is_open()
     }
 
     pub(crate) fn stance(&self) -> &Stance {

@@ -295,7 +295,8 @@ impl Newcomer<'_> {
         let Some(expect) = own.expect else { return Decision::Wait(self.wait_for_command()) };
         let failures = self.hosts_in_the_way();
         if !failures.is_empty() {
-            let remedy = "start them, or take them out of the list (AgentBuilder::discover): a cluster forms only with all of them";
+            let remedy = "start them, or take them out of the list (AgentBuilder::discover): a cluster forms only with all of them; \
+                          a listed pod or host may have no agent, such as a job with the same label";
             return Decision::wait("waiting for the agents that discovery lists", remedy, failures);
         }
         let everybody = || round.agents.values().chain([own]);

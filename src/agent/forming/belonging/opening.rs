@@ -428,11 +428,17 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
         .map(|(host, agent)| (host.clone(), format!("it is {}", user(&agent.member.agent))));
     let mut failures = round.listing.failures.clone();
     failures.extend(others.chain(round.silent.clone()));
-    Some(Wait::new(
-        format!("waiting until {} lists this agent, which listens on {listen}", context.rules.list_name),
-        "add its address to the list (AgentBuilder::discover); a name must list agents that aren't ready yet, each with its own address \
-         (in Kubernetes: a headless service with publishNotReadyAddresses); an agent that is never listed needs \
-         AgentBuilder::learner_only and AgentBuilder::advertise",
-        failures,
-    ))
+    let what =
+        format!("waiting until {} lists this agent, which listens on {listen}", context.rules.list_name);
+    let remedy = "add its address to the list (AgentBuilder::discover); a name must list agents that aren't ready yet, each with its own \
+                  address (in Kubernetes: a headless service with publishNotReadyAddresses); an agent that is never listed needs \
+                  AgentBuilder::learner_only and AgentBuilder::advertise";
+
+    // Addresses in the settings never change, so waiting doesn't help.
+    let has_only_addresses = round.listing.hosts.iter().all(|host| own.discover.contains(host));
+    if has_only_addresses && round.listing.failures.is_empty() {
+        return Some(Wait::new(what, remedy, failures));
+    }
+    let remedy = format!("a cache may repeat an old list, often for 30 s; if this lasts longer, {remedy}");
+    Some(Wait::new(what, remedy, failures).ordinary())
 }

@@ -77,6 +77,8 @@ pub(crate) struct Round {
     pub(crate) beyond_source: BTreeSet<String>,
     /// The listed hosts that didn't answer, and why. With only hints, the former members that didn't.
     pub(crate) silent: Failures,
+    /// The asked hosts at which an agent has refused this one, as for another secret. For decisions, they are silent.
+    pub(crate) refusing: BTreeSet<String>,
     /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.
     pub(crate) useless_hints: Failures,
     pub(crate) settling: Settling,

@@ -20,7 +20,7 @@ use crate::{
     raft::{FLEET_VERSION, Member},
     rpc::Call,
     runtime::{self, clock::Clock},
-    transport::Transport,
+    transport::{CallError, Transport},
     types::{ClusterId, NodeId, limits::FOUNDERS_MAX, map_of},
 };
 
@@ -31,15 +31,21 @@ const START_FOUNDERS: &str = "the first start needs every founder, so start them
                               cluster has never run before, start the other founders again with its address as \
                               AgentBuilder::missing_founders";
 
-/// Why another founder doesn't take part.
-struct Failure {
-    reason: String,
+/// Why another agent gives no useful answer.
+pub(crate) struct Failure {
+    pub(crate) reason: String,
     /// Whether nobody answers at its address.
-    is_silent: bool,
+    pub(crate) is_silent: bool,
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        Self { reason: error.reason(), is_silent: !error.is_refusal() }
+    }
 }
 
 impl Failure {
-    fn of_agent(reason: impl Into<String>) -> Self {
+    pub(crate) fn of_agent(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_silent: false }
     }
 }
@@ -161,7 +167,7 @@ impl Bootstrapper {
         match send_request(transport, (address, None), request, REQUEST_TIMEOUT).await {
             Ok(response) => codec::decode_with_version(&response)
                 .map_err(|error| Failure::of_agent(format!("its response can't be decoded ({error})"))),
-            Err(error) => Err(Failure { reason: error.reason(), is_silent: !error.is_refusal() }),
+            Err(error) => Err(error.into()),
         }
     }
 

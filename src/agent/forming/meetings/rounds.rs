@@ -38,9 +38,18 @@ impl Meetings {
             let cluster = if turn.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
             self.meet_as(host, cluster)
         });
-        let answers = join_all(calls).await;
+        let mut answers = Vec::new();
+        let mut refusing = BTreeSet::new();
+        for (answer, host) in join_all(calls).await.into_iter().zip(&turn.hosts) {
+            if answer.as_ref().is_err_and(|failure| !failure.is_silent) {
+                refusing.insert(host.clone());
+            }
+            answers.push(answer.map_err(|failure| failure.reason));
+        }
+
         let own = self.introduction(None);
         let mut round = self.live.belonging.lock().handle_answers(&own, turn, answers);
+        round.refusing = refusing;
 
         if let Some(resolver) = &self.live.resolver {
             self.compare_with_sources(resolver, &mut round);

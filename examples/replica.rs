@@ -1,5 +1,5 @@
 //! One replica of a service, with an embedded agent: the program of `deploy/kubernetes/embedded/`. One replica at a time holds the
-//! lease `scheduler`, and each answers on port 8080 who that is.
+//! lease `scheduler`, and each answers on port 8080 whether it does.
 //!
 //! The agent's settings come from the environment. For a cluster of one:
 //!
@@ -14,9 +14,15 @@
     reason = "an example prints what it does, and runs in real time"
 )]
 
-use std::{error::Error, io};
+use std::{
+    cell::RefCell,
+    error::Error,
+    io,
+    rc::{Rc, Weak},
+    time::Duration,
+};
 
-use leasehold::{Agent, settings::AgentBuilder};
+use leasehold::{Agent, Lease, settings::AgentBuilder};
 use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
@@ -32,10 +38,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let filter = Targets::new().with_target("leasehold", LevelFilter::INFO);
     tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(filter).init();
 
+    // Not `start`, which would wait for a cluster before the port can open.
     let agent = AgentBuilder::from_env()?.start_in_background().await?;
+    let held = RefCell::default();
     let result = tokio::select! {
-        result = serve(&agent) => result,
-        result = schedule(&agent) => result,
+        result = serve(&agent, &held) => result,
+        result = schedule(&agent, &held) => result,
         reason = agent.stopped() => Err(reason.into()),
         signal = wait_for_signal() => signal.map_err(Into::into),
     };
@@ -43,19 +51,21 @@ async fn main() -> Result<(), Box<dyn Error>> {
     result
 }
 
-/// The port opens when the agent is ready, so a probe of the port waits for the agent.
-async fn serve(agent: &Agent) -> Result<(), Box<dyn Error>> {
-    agent.ready().await?;
+async fn serve(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn Error>> {
+    // The readiness probe connects to the port. A program with a probe of its own adds this condition to it instead.
+    while !agent.allows_rollout() {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
     let listener = match TcpListener::bind(("::", PORT)).await {
         Ok(listener) => listener,
         Err(_) => TcpListener::bind(("0.0.0.0", PORT)).await?, // a machine without IPv6
     };
     loop {
         let (mut stream, _) = listener.accept().await?;
-        let answer = match agent.holder_local(LEASE) {
-            Ok(Some(holder)) => format!("{} has token {}\n", holder.agent, holder.token),
-            Ok(None) => "nobody has the lease\n".to_owned(),
-            Err(error) => format!("{error}\n"),
+        let answer = match held.borrow().upgrade() {
+            Some(lease) if lease.check().is_ok() => format!("{} has token {}\n", agent.name(), lease.token()),
+            _ => format!("{} stands by\n", agent.name()),
         };
         // A probe hangs up without reading.
         let _ = stream.write_all(answer.as_bytes()).await;
@@ -63,11 +73,13 @@ async fn serve(agent: &Agent) -> Result<(), Box<dyn Error>> {
 }
 
 /// Waits for the lease, and again whenever it is lost.
-async fn schedule(agent: &Agent) -> Result<(), Box<dyn Error>> {
+async fn schedule(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn Error>> {
     agent.ready().await?;
     loop {
         match agent.acquire(LEASE).await {
             Ok(lease) => {
+                let lease = Rc::new(lease);
+                held.replace(Rc::downgrade(&lease));
                 println!("this replica runs the scheduler, with token {}", lease.token());
                 lease.lost().await; // your work runs until then
             }

@@ -44,6 +44,7 @@ spec:
           env:
             - name: LEASEHOLD_DISCOVER
               value: app-agents:7100
+            # No cluster forms with fewer pods. Keep `replicas`, and the minimum of an autoscaler, at or above it.
             - name: LEASEHOLD_EXPECT
               value: "3"
             - name: POD_NAMESPACE
@@ -61,8 +62,9 @@ spec:
               containerPort: 7100
             - name: app
               containerPort: 8080
-          # Your program's own port, which it opens when its agent is ready. Any other probe that waits for the agent will do.
-          # A liveness probe must not depend on that: an agent that waits for the others must not be restarted.
+          # Your program's own port, which it opens when `allows_rollout()` is true. Any other probe with that condition will do.
+          # Never wait for a quorum here: pods without an agent could then block the rollout that would remove them.
+          # A liveness probe must not have the condition: an agent that waits for the others must not be restarted.
           readinessProbe:
             tcpSocket: { port: app }
             periodSeconds: 2

@@ -10,4 +10,5 @@ images:
   - name: app
     # The image of your program.
     newName: app
+    # Give each release its own tag: a node keeps the image that it has for a tag.
     newTag: latest

@@ -6,9 +6,10 @@ metadata:
   name: app-agents
 spec:
   clusterIP: None
-  # No pod is ready before the cluster has formed. And the name must list every agent that runs, also while its pod is stopped:
+  # A pod becomes ready only after the name lists it. And the name must list every agent that runs, also while its pod is stopped:
   # otherwise new agents could form a second cluster.
   publishNotReadyAddresses: true
+  # Only pods with an agent may have this label. Never change it while agents run: they would drop out of DNS.
   selector:
     app.kubernetes.io/name: app
   ports:

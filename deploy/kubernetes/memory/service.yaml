@@ -5,7 +5,7 @@ metadata:
   name: leasehold
 spec:
   clusterIP: None
-  # No agent is ready before the cluster has formed. And the name must list every agent that runs: otherwise new agents could
+  # A pod becomes ready only after the name lists it. And the name must list every agent that runs: otherwise new agents could
   # form a second cluster.
   publishNotReadyAddresses: true
   selector:

@@ -45,6 +45,7 @@ spec:
           env:
             - name: LEASEHOLD_DISCOVER
               value: leasehold:7100
+            # No cluster forms with fewer pods. Keep `replicas`, and the minimum of an autoscaler, at or above it.
             - name: LEASEHOLD_EXPECT
               value: "3"
             - name: POD_NAMESPACE
@@ -72,8 +73,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # Without `?rollout`, pods with a wrong image would block the update that corrects it.
           readinessProbe:
-            httpGet: { path: /readyz, port: https, scheme: HTTPS }
+            httpGet: { path: "/readyz?rollout", port: https, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 2
           # No limit for the CPU: a throttled agent misses heartbeats.

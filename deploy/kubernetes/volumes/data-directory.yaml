@@ -17,6 +17,9 @@ spec:
             # Not the root of the volume, which may contain `lost+found`.
             - name: LEASEHOLD_DATA_DIR
               value: /data/agent
+          # No controller waits for this probe. The disruption budget does, and must count only agents that have caught up.
+          readinessProbe:
+            httpGet: { path: /readyz }
           volumeMounts:
             - name: data
               mountPath: /data

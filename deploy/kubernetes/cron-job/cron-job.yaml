@@ -1,0 +1,53 @@
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: report
+spec:
+  schedule: "0 2 * * *"
+  timeZone: Etc/UTC
+  jobTemplate:
+    spec:
+      template:
+        metadata:
+          labels:
+            # Not the label of the application: its Service would list this pod, which has no agent, and no cluster could form.
+            app.kubernetes.io/name: report
+        spec:
+          restartPolicy: Never
+          enableServiceLinks: false
+          automountServiceAccountToken: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            fsGroup: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: report
+              image: report
+              imagePullPolicy: IfNotPresent
+              # Kubernetes may start a job twice, so `--once-per` has the period of the schedule.
+              # Without `--retry-failed`, the retry of a failed job would do nothing, and count as a success.
+              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --]
+              # Your command.
+              args: [report]
+              env:
+                - { name: LEASEHOLD_CONNECT, value: "app-agents:7100" }
+                - name: POD_NAMESPACE
+                  valueFrom:
+                    fieldRef: { fieldPath: metadata.namespace }
+                - { name: LEASEHOLD_CLUSTER_NAME, value: app.$(POD_NAMESPACE) }
+                - { name: LEASEHOLD_SECRET_FILE, value: /etc/leasehold/secret }
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - { name: secret, mountPath: /etc/leasehold, readOnly: true }
+          volumes:
+            - name: secret
+              secret:
+                secretName: app-leasehold
+                defaultMode: 0440

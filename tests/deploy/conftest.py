@@ -1,6 +1,7 @@
 import os
 
 import pytest
+from namespace import Namespace
 from support import ROOT, Project, docker, private_network, run, unique_name
 
 
@@ -25,3 +26,22 @@ def image(tmp_path_factory):
     docker("build", "--tag", name, "image", cwd=folder)
     yield name
     docker("rmi", name)
+
+
+def kubernetes_namespace(request, folder, workload):
+    namespace = Namespace(folder, workload)
+    failures = request.session.testsfailed
+    yield namespace
+    if request.session.testsfailed > failures:
+        namespace.print_state()
+    namespace.remove()
+
+
+@pytest.fixture
+def app(request, tmp_path):
+    yield from kubernetes_namespace(request, tmp_path, "deployment/app")
+
+
+@pytest.fixture
+def stateful_set(request, tmp_path):
+    yield from kubernetes_namespace(request, tmp_path, "statefulset/leasehold")

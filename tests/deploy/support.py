@@ -1,4 +1,4 @@
-"""What the tests of deploy/ share. `.ci/containers` runs them."""
+"""What the tests of deploy/ share. `.ci/containers` and `.ci/kubernetes` run them."""
 
 import json
 import os
@@ -48,10 +48,10 @@ def wait_for(what, find, timeout=TIMEOUT_S):
     return found
 
 
-def documented(page, heading):
-    """The first fenced block below a heading of a page in docs/."""
+def documented(page, heading, number=0):
+    """A fenced block below a heading of a page in docs/, by default the first."""
     _, section = (ROOT / "docs" / page).read_text().split(f"# {heading}\n")
-    return re.search(r"```\w+\n(.*?)\n *```", section, re.S)[1]
+    return re.findall(r"```\w+\n(.*?)\n *```", section, re.S)[number]
 
 
 def user_environment(bin_folder, program=None):

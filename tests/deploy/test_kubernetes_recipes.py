@@ -1,0 +1,121 @@
+"""The two StatefulSets, the sidecar and the CronJob."""
+
+import json
+import os
+import shlex
+import subprocess
+from urllib.request import urlopen
+
+import pytest
+from namespace import HEADINGS, MISSING_IMAGE, RECOVERY_S
+from support import documented, wait_for
+
+
+def create_volumes(namespace, folder):
+    """Of the kind `local`, because `hostPath` ignores `fsGroup`."""
+    this_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    for number in range(3):
+        path = folder / f"volume-{number}"
+        (path / "lost+found").mkdir(parents=True)
+        spec = {
+            "capacity": {"storage": "2Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "local": {"path": str(path)},
+            "claimRef": {"namespace": namespace.name, "name": f"data-leasehold-{number}"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [this_node]}},
+        }
+        namespace.create("PersistentVolume", f"{namespace.name}-{number}", spec)
+
+
+def own_status(namespace, *options):
+    output = namespace.leasehold("status", "--json", "--connect=127.0.0.1:7100", *options)
+    return json.loads(output.splitlines()[0])
+
+
+@pytest.mark.parametrize("variant", ["memory", "volumes"])
+def test_stateful_set_of_0_1_5_is_upgraded_named_and_drained(stateful_set, variant, tmp_path):
+    create_volumes(stateful_set, tmp_path)
+    variable = "/spec/template/spec/containers/0/env/3"
+    no_name = [
+        {"op": "test", "path": f"{variable}/name", "value": "LEASEHOLD_CLUSTER_NAME"},
+        {"op": "remove", "path": variable},
+    ]
+    stateful_set.apply(variant, "leasehold:0.1.5", no_name, os.environ["RELEASE"])
+    token = stateful_set.settle("the first start")
+
+    with stateful_set.keeping_leases():
+        stateful_set.apply(variant)
+        if variant == "volumes":
+            stateful_set.shell(documented("deployment.md", HEADINGS[variant], 1))
+        assert stateful_set.settle("the upgrade") > token
+        stateful_set.drain()
+    assert own_status(stateful_set, f"--cluster-name=leasehold.{stateful_set.name}")["has_quorum"]
+
+
+def test_sidecars_replace_a_bad_release_and_keep_the_leases_in_a_rollout(app):
+    app.apply("embedded", MISSING_IMAGE)
+    wait_for("the pods", lambda: len(app.addresses()) == 3)
+    app.apply("sidecar", "app:client")
+    token = app.settle("the first release")
+
+    with app.keeping_leases():
+        app.kubectl("rollout", "restart", app.workload)
+        assert app.settle("the rollout") > token
+
+
+def test_stateful_set_shows_its_dashboard_and_scales(stateful_set):
+    stateful_set.apply("memory")
+    token = stateful_set.settle("the first start")
+
+    command = shlex.split(documented("deployment.md", "The dashboard of a StatefulSet"))
+    with subprocess.Popen(command, env=stateful_set.environment, stdout=subprocess.PIPE) as forward:
+        try:
+            assert b"Forwarding" in forward.stdout.readline()
+            for path, text in [("", "<html"), ("v1/members", "leasehold-2"), ("v1/history?name=orders", str(token))]:
+                assert text in urlopen(f"http://localhost:8080/{path}", timeout=60).read().decode()
+        finally:
+            forward.terminate()
+
+    with stateful_set.keeping_leases():
+        stateful_set.shell(documented("deployment.md", "Scaling the StatefulSet"))
+        assert stateful_set.settle("scaling") > token
+    assert "leasehold-4" in stateful_set.leasehold("members")
+
+
+def test_volumes_keep_the_cluster_when_all_pods_are_replaced(stateful_set, tmp_path):
+    create_volumes(stateful_set, tmp_path)
+    stateful_set.apply("volumes")
+    token = stateful_set.settle("the first start")
+    before = own_status(stateful_set)
+    addresses = set(stateful_set.addresses().values())
+
+    stateful_set.kubectl("delete", "pods", "--all")
+    assert stateful_set.settle("the replacement") > token
+    assert not addresses & set(stateful_set.addresses().values())
+    assert before["durable"] and own_status(stateful_set)["cluster"] == before["cluster"]
+
+
+def test_cron_job_blocks_no_bootstrap_repeats_a_failure_and_runs_once(app):
+    def start(job, exit_code):
+        command = ["python", "-c", f"print('the report runs'); raise SystemExit({exit_code})"]
+        patch = [
+            {"op": "add", "path": "/spec/suspend", "value": True},
+            {"op": "add", "path": "/spec/jobTemplate/spec/backoffLimit", "value": 1},
+            {"op": "replace", "path": "/spec/jobTemplate/spec/template/spec/containers/0/args", "value": command},
+        ]
+        app.apply("cron-job", patch=patch)
+        app.kubectl("create", "job", job, "--from=cronjob/report")
+
+    def runs(job, condition):
+        app.kubectl("wait", f"job/{job}", f"--for=condition={condition}", "--timeout=3m", timeout=RECOVERY_S)
+        return sum("the report runs" in app.log(pod) for pod in app.pods("report") if pod.startswith(job))
+
+    start("failing", 1)
+    wait_for("the job", lambda: [pod for pod in app.pods("report").values() if pod["status"]["phase"] == "Running"])
+    app.apply("embedded")
+    app.settle("the first start")
+    assert runs("failing", "Failed") == 2
+
+    for job, expected in [("good", 1), ("duplicate", 0)]:
+        start(job, 0)
+        assert runs(job, "Complete") == expected

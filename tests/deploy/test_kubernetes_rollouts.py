@@ -1,0 +1,87 @@
+"""A working Deployment with embedded agents keeps its cluster, its leases and its users."""
+
+import json
+import os
+import signal
+import time
+
+import pytest
+from namespace import STALL_S
+from support import wait_for
+
+both_languages = pytest.mark.parametrize("image", ["app:latest", "app:python"])
+
+
+@both_languages
+def test_rollout_and_drain_keep_the_leases(app, image):
+    app.apply("embedded", image)
+    token = app.settle("the first start")
+    with app.keeping_leases():
+        app.kubectl("rollout", "restart", app.workload)
+        assert app.settle("the rollout") > token
+        warnings = [line for pod in app.pods() for line in app.log(pod).splitlines() if "WARN" in line]
+        assert not [line for line in warnings if "lists this agent" in line]
+
+        app.drain()
+
+
+def test_deployment_of_0_1_5_takes_the_new_manifests(app):
+    app.apply("embedded", "app:0.1.5", commit=os.environ["RELEASE"])
+    token = app.settle("the first start")
+    service = app.request("services/app-agents")
+    with app.keeping_leases():
+        app.apply("embedded", "app:0.1.5")
+        app.settle("the new manifests with the old image")
+        app.apply("embedded")
+        assert app.settle("the upgrade") > token
+    assert app.request("services/app-agents") == service
+
+
+def test_refused_release_stalls_and_the_old_pods_keep_their_leases(app):
+    app.apply("embedded")
+    token = app.settle("the first start")
+    old = app.ready_pods()
+    app.shell("leasehold secret | kubectl create secret generic other --from-file=secret=/dev/stdin")
+    volume = {"name": "secret", "secret": {"secretName": "other"}}
+    other_secret = {"spec": {"template": {"spec": {"volumes": [volume]}}}}
+
+    for command, reason in [
+        (["patch", app.workload, "--patch", json.dumps(other_secret)], "different secrets"),
+        (["set", "env", app.workload, "LEASEHOLD_CLUSTER_NAME=other"], "the cluster name"),
+    ]:
+        app.kubectl(*command)
+        time.sleep(STALL_S)
+        [new] = app.pods().keys() - old
+        assert app.ready_pods() == old and reason in app.log(new)
+
+        app.kubectl("rollout", "undo", app.workload)
+        assert app.settle("the undo") == token
+
+
+def test_scaling_keeps_the_leases(app):
+    app.apply("embedded")
+    app.settle("the first start")
+    with app.keeping_leases():
+        for replicas in [5, 1, 3]:
+            app.kubectl("scale", app.workload, f"--replicas={replicas}")
+            app.settle(f"scaling to {replicas}")
+
+
+@both_languages
+def test_pod_stays_ready_without_a_quorum(app, image):
+    app.apply("embedded", image)
+    token = app.settle("the first start")
+    survivor = app.holders.claims[-1].pod
+    others = app.ready_pods() - {survivor}
+
+    def has_long_had_no_holder():
+        assert survivor in app.ready_pods()
+        return not app.holders.since(time.monotonic() - 20)
+
+    app.signal(others, signal.SIGSTOP)
+    wait_for("the end of the lease", has_long_had_no_holder)
+    app.signal(others)
+    assert app.settle("the new cluster") > token
+
+    [container] = app.pods()[survivor]["status"]["containerStatuses"]
+    assert container["restartCount"] == 0

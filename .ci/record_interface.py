@@ -2,7 +2,7 @@
 
 The file compiles as long as the library keeps the release's interface. `.ci/released` checks that. To record a release:
 
-    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,tls \\
+    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,object_store-0_14,tls \\
         -- -Z unstable-options --output-format json
     python3 .ci/record_interface.py target/doc/leasehold.json > tests/released/VERSION/interface.rs.in
 
@@ -26,6 +26,7 @@ fn send(future: impl Send) {}"""
 # rustdoc names the module that defines an item, which can be private.
 PUBLIC_PATHS = {
     "futures_core::Stream": "futures_util::Stream",
+    "object_store::Path": "object_store::path::Path",
     "serde_core::Deserialize": "serde::Deserialize",
     "serde_core::Serialize": "serde::Serialize",
     "tokio::AsyncRead": "tokio::io::AsyncRead",

@@ -27,9 +27,11 @@ def stub(name: str, function: Callable[..., object]) -> str:
 
 
 def has_public_constructor(kind: type) -> bool:
-    """The package itself creates the objects that wrap a native one."""
+    """The package itself creates the objects that wrap a native one, or have private arguments."""
     constructor = vars(kind).get("__init__")
     if not inspect.isfunction(constructor):
+        return False
+    if any(name.startswith("_") for name in inspect.signature(constructor).parameters):
         return False
     return not any("_native." in str(annotation) for annotation in constructor.__annotations__.values())
 

@@ -68,6 +68,7 @@ from ._peers import Peers
 from ._reports import Change, Holder, Leader, Member, NameReport, SetInfo, Waiter, Worker
 from ._secret import Secret, Ticket
 from ._shards import Recalled, Shard, ShardWorker, shard_of
+from ._sql_fence import SqlFence
 from ._watch import Observer, Watch
 
 __version__: str = _native.VERSION
@@ -102,6 +103,7 @@ __all__ = [
     "SetInfo",
     "Shard",
     "ShardWorker",
+    "SqlFence",
     "StaleToken",
     "Ticket",
     "Tls",

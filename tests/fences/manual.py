@@ -15,3 +15,9 @@ def block(start):
 def statements(start):
     code = re.sub(r"(?m)^--.*", "", block(start))
     return [statement.strip() for statement in code.split(";") if statement.strip()]
+
+
+def span(start):
+    """The one piece of code in the text that begins like this."""
+    (found,) = re.findall(f"`({start}[^`]*)`", PAGE)
+    return found

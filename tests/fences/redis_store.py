@@ -1,5 +1,6 @@
 """The manual's script for Redis, as a store for `orders.py`."""
 
+import re
 import secrets
 
 import manual
@@ -8,14 +9,16 @@ from databases import address_of
 from orders import FIRST_ENTRY, FIRST_TOKEN, Refused
 
 SCRIPT = manual.block("-- KEYS")
+KEYS = re.match(r"-- KEYS: (.*?)\.", SCRIPT)[1].split(", ")
 
 
 class RedisStore:
-    def __init__(self):
-        self.client = redis.Redis(**address_of("REDIS"), decode_responses=True)
+    def __init__(self, server="REDIS"):
+        self.client = redis.Redis(**address_of(server), decode_responses=True)
 
     def create_resource(self):
-        self.keys = [secrets.token_hex(8) for _ in ("fence", "ledger", "ids")]
+        name = secrets.token_hex(8)
+        self.keys = [key.replace("orders", name) for key in KEYS]
         self.run_script(FIRST_TOKEN, FIRST_ENTRY)
 
     def run_script(self, *arguments):

@@ -1,24 +1,32 @@
-"""The manual's three recipes for SQL, as stores for `orders.py`."""
+"""`SqlFence` and the manual's recipes for SQL, as stores for `orders.py`."""
 
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
+import leasehold
 import manual
 from orders import FIRST_ENTRY, FIRST_TOKEN, Refused
 
-CREATE_FENCE = manual.statements("CREATE TABLE fence")
+NAME = "orders"
 (UPDATE_FENCE,) = manual.statements("UPDATE fence")
 SEND_TO_ROW, WRITE_TO_ROW = manual.statements("UPDATE account")
 (FENCE_AND_INSERT,) = manual.statements("WITH admitted")
+# From the manual of release 0.1.5.
+OLD_SET_UP = ["CREATE TABLE fence (token BIGINT NOT NULL, writes BIGINT NOT NULL)", "INSERT INTO fence VALUES (0, 0)"]
+OLD_UPDATE_FENCE = "UPDATE fence SET token = :token, writes = writes + 1 WHERE token <= :token"
 
 
 class SqlStore:
-    def __init__(self, database, recipe):
+    def __init__(self, database, recipe, new_recipe=None):
         self.database = database()
         self.recipe = recipe
+        self.recipes = {"old": recipe, "new": new_recipe or recipe}
         self.connections = {"observer": self.database.connect()}
         self.execute = partial(self.database.execute, self.connections["observer"])
-        for statement in [*CREATE_FENCE, recipe.CREATE]:
-            self.execute(statement)
+
+        upgrade = [*OLD_SET_UP, *self.database.UPGRADE] if Released in self.recipes.values() else []
+        for statement in [*upgrade, *self.database.SET_UP, *self.database.SET_UP, recipe.CREATE]:
+            self.execute(statement, name=NAME)
 
     def create_resource(self):
         for statement in ["BEGIN", "UPDATE fence SET token = :token", *self.recipe.RESET, "COMMIT"]:
@@ -33,7 +41,7 @@ class SqlStore:
     def session(self, holder):
         if holder.name not in self.connections:
             self.connections[holder.name] = self.database.connect()
-        return self.recipe(self, holder)
+        return self.recipes[holder.name](self, holder)
 
     def close(self):
         for connection in self.connections.values():
@@ -50,7 +58,8 @@ class Recipe:
     def __init__(self, store, holder):
         self.store = store
         self.holder = holder
-        self.execute = partial(store.database.execute, store.connections[holder.name], token=holder.token, id=1)
+        self.connection = store.connections[holder.name]
+        self.execute = partial(store.database.execute, self.connection, name=NAME, token=holder.token, id=1)
 
     @classmethod
     def entries(cls, execute):
@@ -69,15 +78,68 @@ class Recipe:
 
 
 class Transaction(Recipe):
-    def write(self, entries):
-        with self.holder.request("update the fence"):
-            self.execute("BEGIN")
-            if self.execute(UPDATE_FENCE).rowcount == 0:
-                self.execute("ROLLBACK")
+    """Reads in a transaction that it rolls back, as the end of a session of SQLAlchemy does."""
+
+    def open(self):
+        with self.transaction():
+            pass
+
+    @contextmanager
+    def transaction(self):
+        self.execute("BEGIN")
+        try:
+            if self.execute(self.SEND).rowcount == 0:
                 raise Refused
-        with self.holder.request("write and commit", is_write=True, has_lock=True):
-            self.execute("UPDATE account SET balance = :balance", balance=" ".join(entries))
-            self.execute("COMMIT")
+            yield
+        except Exception:
+            self.execute("ROLLBACK")
+            raise
+        self.execute("COMMIT")
+
+    def send_token_and_read(self):
+        with self.holder.request("open", is_write=True):
+            self.open()
+        with self.holder.request("read and roll back"), suppress(RollBack), self.transaction():
+            entries = self.entries(self.execute)
+            raise RollBack
+        return entries
+
+    def write(self, entries):
+        with ExitStack() as transaction:
+            with self.holder.request("update the fence"):
+                transaction.enter_context(self.transaction())
+            with self.holder.request("write and commit", is_write=True, has_lock=True):
+                self.execute("UPDATE account SET balance = :balance", balance=" ".join(entries))
+                transaction.close()
+
+
+class RollBack(Exception):
+    """Ends a transaction."""
+
+
+class WithoutOpening(Transaction):
+    def open(self):
+        """The mistake: only the transaction that reads sends the token."""
+
+
+class Released(Transaction):
+    SEND = OLD_UPDATE_FENCE
+
+
+class Package(Transaction):
+    def open(self):
+        try:
+            self.fence = leasehold.SqlFence.open(self.connection, NAME, self.holder.token, evict_after=None)
+        except leasehold.StaleToken as error:
+            raise Refused from error
+
+    @contextmanager
+    def transaction(self):
+        try:
+            with self.fence.transaction(self.connection):
+                yield
+        except leasehold.StaleToken as error:
+            raise Refused from error
 
 
 class SingleRow(Recipe):

@@ -1,34 +1,32 @@
 """The one test of all fences. `orders.py` has the search and its checks."""
 
-import os
 from collections import Counter
 from contextlib import closing
 from functools import partial
 
 import pytest
-from databases import MariaDB, PostgreSQL, SQLite
+from databases import DATABASES, IS_FULL, PostgreSQL, SQLite
 from file_store import FileStore
 from gated_s3 import InPython, InRust, S3Store, TokenInMetadata
 from orders import Violation, try_every_order
 from redis_store import RedisStore
-from sql_stores import SingleRow, SingleStatement, SqlStore, Transaction
+from sql_stores import Package, Released, SingleRow, SingleStatement, SqlStore, Transaction, WithoutOpening
 
-S3_SERVERS = ["MINIO", "SEAWEEDFS"]
+S3_SERVERS = ["MINIO", "SEAWEEDFS", *(["CEPH"] if IS_FULL else [])]
 STORES = {
     "file": partial(FileStore, has_cleaner=False),
     "file-with-cleaner": partial(FileStore, has_cleaner=True),
     "redis": RedisStore,
     "PostgreSQL-SingleStatement": partial(SqlStore, PostgreSQL, SingleStatement),
 }
-for database in (SQLite, PostgreSQL, MariaDB):
-    for recipe in (Transaction, SingleRow):
-        STORES[f"{database.__name__}-{recipe.__name__}"] = partial(SqlStore, database, recipe)
+if IS_FULL:
+    STORES["redis-cluster"] = partial(RedisStore, "REDISCLUSTER")
+for database in DATABASES:
+    STORES[f"{database.__name__}-SingleRow"] = partial(SqlStore, database, SingleRow)
+    STORES[f"{database.__name__}-Transaction-Package"] = partial(SqlStore, database, Transaction, Package)
 for server in S3_SERVERS:
     for old, new in ((InPython, InRust), (InRust, InPython)):
         STORES[f"{server}-{old.__name__}-{new.__name__}"] = partial(S3Store, server, old=old, new=new)
-
-# All orders with faults take minutes, most of all on an S3 server. `.ci/full fences` sets this.
-ALL_FAULTS = "FENCES_WITH_ALL_FAULTS" in os.environ
 
 
 def check(store, **search):
@@ -44,7 +42,8 @@ def check(store, **search):
 @pytest.mark.parametrize("name", STORES)
 def test_fence_holds_in_every_order(name, old_adds, new_adds):
     store = STORES[name]()
-    with_faults = ALL_FAULTS or (old_adds and new_adds and not isinstance(store, S3Store))
+    # All orders with faults take minutes, most of all on an S3 server.
+    with_faults = IS_FULL or (old_adds and new_adds and not isinstance(store, S3Store))
     check(store, old_adds=old_adds, new_adds=new_adds, with_faults=with_faults)
 
 
@@ -54,8 +53,20 @@ def test_holders_create_an_object_in_every_order(server):
     check(store, old_adds=True, new_adds=True, with_faults=False)
 
 
-@pytest.mark.parametrize("server", S3_SERVERS)
+# Ceph refuses the quoted ETags of this recipe.
+@pytest.mark.parametrize("server", ["MINIO", "SEAWEEDFS"])
 def test_token_in_the_metadata_is_caught(server):
     store = S3Store(server, old=TokenInMetadata, new=TokenInMetadata)
     with pytest.raises(Violation, match="the stored token has fallen"):
         check(store, old_adds=True, new_adds=False, with_faults=False)
+
+
+@pytest.mark.parametrize(("old", "new"), [(Package, Transaction), (Released, Package), (Package, Released)])
+@pytest.mark.parametrize("database", DATABASES)
+def test_different_writers_share_a_table_in_every_order(database, old, new):
+    check(SqlStore(database, old, new), old_adds=True, new_adds=True, with_faults=IS_FULL)
+
+
+def test_token_that_is_rolled_back_is_caught():
+    with pytest.raises(Violation, match="a stored entry is lost"):
+        check(SqlStore(SQLite, WithoutOpening), old_adds=True, new_adds=True, with_faults=False)

@@ -40,7 +40,11 @@ class Postgres:
         self.connection.commit()
 
     def append_fenced(self, token: int, entry: str) -> None:
-        self.connection.execute((HERE / "fence.sql").read_bytes(), {"token": token, "id": entry})
+        values = {"name": "ledger", "token": token, "id": entry}
+        is_inserted = self.connection.execute((HERE / "fence.sql").read_bytes(), values).rowcount == 1
+        # A repeated id changes no row either.
+        if not is_inserted and self.connection.execute("SELECT FROM ledger WHERE id = %(id)s", values).rowcount == 0:
+            raise leasehold.StaleToken(f"token {token} is stale")
         self.connection.commit()
 
 
@@ -59,7 +63,9 @@ class Redis:
         self.connection.eval(script, 1, "ledger", f"{token} {entry}")
 
     def append_fenced(self, token: int, entry: str) -> None:
-        self.connection.eval((HERE / "fence.lua").read_text(), 3, "fence", "ledger", "ids", token, entry)
+        keys = ["{ledger}:fence", "ledger", "{ledger}:ids"]
+        if self.connection.eval((HERE / "fence.lua").read_text(), len(keys), *keys, token, entry) == 0:
+            raise leasehold.StaleToken(f"token {token} is stale")
 
 
 def take_over(store: Postgres | Redis, variant: str, token: int) -> int:

@@ -11,7 +11,7 @@ const EXTERNAL: &[&str] = &["pg_advisory_lock"];
 const WITH_OLD_NAMES: &[&str] = &["CHANGELOG.md"];
 
 /// Documents that also have names of the Python package.
-const WITH_PYTHON_NAMES: &[&str] = &["docs/testing-your-program.md"];
+const WITH_PYTHON_NAMES: &[&str] = &["docs/fencing.md", "docs/testing-your-program.md"];
 
 /// A Markdown file without its fenced blocks.
 struct Document {

@@ -1,0 +1,76 @@
+"""The examples with SQL. The old holder's write arrives between its successor's first read and first write."""
+
+import os
+import runpy
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import manual
+import psycopg
+import pytest
+from databases import IS_FULL, PostgreSQL
+from leasehold import SqlFence, StaleToken
+from object_users import EXAMPLES, ROOT
+from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
+from sql_stores import UPDATE_FENCE
+
+
+def test_partitioned_table_counts_a_payment_once(tmp_path):
+    example = runpy.run_path(ROOT / "bindings/python/examples/partitioned_table.py")
+    consume_rows = example["consume_rows"]
+    late_writes = []
+
+    class Successor(sqlite3.Connection):
+        def executemany(self, *arguments):
+            with pytest.raises(sqlite3.OperationalError, match="locked") as refusal:
+                consume_rows(old, 0, OLD_TOKEN)
+            late_writes.append(refusal)
+            return super().executemany(*arguments)
+
+    options = {"database": tmp_path / "payments.db", "timeout": 0, "isolation_level": None}
+    with closing(sqlite3.connect(**options)) as old, closing(Successor(**options)) as new:
+        old.executescript(example["SCHEMA"])
+        old.executescript("INSERT INTO checkpoints (shard) VALUES (0); INSERT INTO payments VALUES (1, 0, 'a', 50)")
+        assert consume_rows(new, 0, NEW_TOKEN) == 1 and late_writes
+        with pytest.raises(StaleToken):
+            consume_rows(old, 0, OLD_TOKEN)
+        assert old.execute("SELECT * FROM balances").fetchall() == [("a", 50)]
+
+
+def test_rust_example_has_the_statements_of_the_manual():
+    source = (ROOT / "examples/fenced_sql.rs").read_text().replace("$1", ":name").replace("$2", ":token")
+    limits = [statement for statement in manual.statements("-- PostgreSQL") if statement != "COMMIT"]
+    for statement in [*PostgreSQL.SET_UP, UPDATE_FENCE, manual.block("SELECT pg_terminate"), *limits]:
+        assert " ".join(statement.split()) in " ".join(source.split())
+
+
+if IS_FULL:
+
+    def test_rust_example_takes_over_from_a_paused_holder(tmp_path):
+        database = PostgreSQL()
+        with closing(database.connect()) as paused, closing(database.connect()) as other:
+            old = SqlFence.open(other, "account", 1)
+            other.execute("CREATE TABLE entry (number INTEGER)")
+            with pytest.raises(psycopg.OperationalError), old.transaction(paused):
+                with paused.cursor().copy("COPY entry FROM STDIN"):
+                    program = subprocess.Popen(
+                        [EXAMPLES / "fenced_sql", f"postgresql://test@127.0.0.1:{other.info.port}/{database.name}"],
+                        env={**os.environ, "LEASEHOLD_LOCAL_DIR": str(tmp_path / "cluster")},
+                        stdin=subprocess.PIPE,
+                        stdout=subprocess.PIPE,
+                        stderr=subprocess.STDOUT,
+                        text=True,
+                    )
+                    assert program.stdout.readline() == "the balance is 0\n"
+
+            with program:
+                with pytest.raises(StaleToken), old.transaction(other):
+                    other.execute("UPDATE account SET balance = 50")
+                print(1, file=program.stdin, flush=True)
+                assert program.stdout.readline() == "the balance is 1\n"
+
+                # Now the example is the old holder, and doesn't know it.
+                SqlFence.open(other, "account", 2**63 - 1)
+                assert "is stale" in program.communicate("7\n", PATIENCE_SECONDS)[0]
+            assert other.execute("SELECT balance FROM account").fetchall() == [(1,)]

@@ -358,6 +358,9 @@ pub(crate) struct GuardArgs {
     /// Don't end the processes that the command leaves behind
     #[arg(long)]
     pub(crate) leave_running: bool,
+    /// Take the terminal from the first of its owners before the command starts
+    #[arg(long)]
+    pub(crate) take_terminal: bool,
     /// The process groups that may get the terminal back when `run` is gone: the first that is alive does
     #[arg(long, value_delimiter = ',')]
     pub(crate) terminal_owners: Vec<i32>,

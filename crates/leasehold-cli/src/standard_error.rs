@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use nix::sys::signal::{SigSet, Signal};
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
@@ -84,6 +85,8 @@ fn lock() -> MutexGuard<'static, Queue> {
 }
 
 fn write_for_ever() {
+    // After `stty tostop`, a write would stop this process while the command of `run` has the terminal.
+    let _ = SigSet::from(Signal::SIGTTOU).thread_block();
     loop {
         drop(CHANGED.wait_while(lock(), |queue| queue.lines.is_empty()));
         write_queued();

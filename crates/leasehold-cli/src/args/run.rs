@@ -118,6 +118,12 @@ ends with 128 plus the signal's number.
     Before systemd 248, or with a script around `run`, the unit needs
     SuccessExitStatus=143.
 
+Terminal: the command has the terminal from its start, if `run` leads the
+foreground job and has the terminal as its standard input and output. In a
+pipeline or a script, and with --forward-signals command, the command gets it at
+its first use. That is too late for a program that handles SIGTTIN or SIGTTOU,
+such as top; in a script, give `set -m` first, or start `run` with exec.
+
 Services: with --forward-signals command, only the command gets these signals,
 so a reload doesn't end its workers. A script must start the service with exec.
 While `run` waits, it ignores SIGHUP, SIGUSR1 and SIGUSR2. Ctrl-Z and SIGCONT

@@ -310,3 +310,119 @@ fn script_goes_on_if_the_command_chooses_its_exit_code() {
     terminal.type_keys("one\n");
     assert_eq!(terminal.expect_number("next="), 130);
 }
+
+/// For scripts: prints whether the script has the terminal, without an attempt to use it.
+const PLACE: &str =
+    r#"place() { set -- $(cat /proc/$$/stat); [ $5 = $8 ] && echo foreground || echo background; }"#;
+
+/// Returns the command that runs this script.
+fn script(agent: &SingleAgent, name: &str, text: &str) -> String {
+    let path = agent.path(name);
+    std::fs::write(&path, format!("{PLACE}\n{text}\n")).unwrap();
+    format!("bash {}", path.display())
+}
+
+#[test]
+fn command_starts_with_the_terminal_only_if_run_is_a_job_of_its_own() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let command = script(&agent, "command", "echo place=$(place)");
+    for (line, place) in [
+        ("leasehold run x -- COMMAND", "foreground"),
+        ("bash -c 'set -m; leasehold run x -- COMMAND; :'", "foreground"),
+        ("bash -c 'leasehold run x -- COMMAND; :'", "background"),
+        ("leasehold run x -- COMMAND | cat", "background"),
+        ("leasehold run x -- COMMAND </dev/null", "background"),
+        ("leasehold run x -- COMMAND & wait", "background"),
+        ("leasehold run x --forward-signals command -- COMMAND", "background"),
+    ] {
+        terminal.type_keys(&format!("{}\n", line.replace("COMMAND", &command)));
+        terminal.expect("place=");
+        assert_eq!(terminal.expect("\r\n"), place, "{line}");
+        terminal.expect_shell_in_foreground();
+    }
+}
+
+#[test]
+fn ctrl_z_stops_the_job_whatever_the_command_does_with_it_and_fg_returns_the_terminal() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let go = agent.path("go");
+    // `top` stops itself with SIGSTOP.
+    for handler in ["-", "''", "'trap \"\" TSTP; kill -STOP $$'"] {
+        let wait = format!("until [ -e {} ] && [ $(place) = foreground ]; do sleep 0.05; done", go.display());
+        let command = script(&agent, "command", &format!("trap {handler} TSTP; echo ready; {wait}"));
+        terminal.type_keys(&format!("leasehold run x -- {command}\n"));
+        terminal.expect("ready");
+        terminal.type_keys(CTRL_Z);
+        terminal.expect("Stopped");
+
+        terminal.type_keys(&format!("touch {}; {RESUME}", go.display()));
+        assert_eq!(terminal.expect_number("code="), 0, "{handler}");
+        std::fs::remove_file(&go).unwrap();
+    }
+}
+
+#[test]
+fn pager_keeps_the_terminal() {
+    if command("less").arg("--version").output().is_err() {
+        return report_skipped("`run` before a pager", "needs less");
+    }
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    terminal.type_keys("leasehold run x -- seq -f line-%g 1000000 | LESS= less; echo co\"\"de=$?\n");
+    terminal.expect("line-2");
+    terminal.type_keys("500g");
+    terminal.expect("line-501");
+    terminal.type_keys("q");
+    assert_eq!(terminal.expect_number("code="), 0);
+}
+
+#[test]
+fn ctrl_c_reaches_two_runs_of_one_script() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let command = script(&agent, "command", "echo ready; exec sleep 600");
+    // A script's background jobs would ignore SIGINT, and read from /dev/null.
+    let first = format!("env --default-signal=INT leasehold run x -- {command} </dev/tty");
+    terminal.start_script("bash", &format!("{first} & leasehold run y -- {command}"));
+    terminal.expect("ready");
+    terminal.expect("ready");
+
+    terminal.type_keys(CTRL_C);
+    terminal.expect_script_stopped(130);
+    for name in ["x", "y"] {
+        wait_for("the release", || (agent.json(&["holder", name])["held"] == false).then_some(()));
+    }
+}
+
+#[test]
+fn lost_lease_ends_a_command_that_has_the_terminal() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let command = script(&agent, "command", "trap '' TERM; echo place=$(place); exec sleep 600");
+    // With `tostop`, the message about the loss must not stop `run`.
+    terminal
+        .type_keys(&format!("stty tostop; leasehold run x --grace 500ms -- {command}; echo co\"\"de=$?\n"));
+    terminal.expect("place=foreground");
+
+    agent.output(&["revoke", "x", "--reason", "maintenance"]).assert(0, &[]);
+    terminal.expect("maintenance");
+    assert_eq!(terminal.expect_number("code="), 76);
+    terminal.expect_shell_in_foreground();
+}
+
+#[test]
+fn ctrl_c_reaches_a_command_that_has_become_a_daemon() {
+    let agent = SingleAgent::start("20s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let command = script(
+        &agent,
+        "command",
+        "setsid --fork bash -c 'trap \"exit 3\" INT; while :; do sleep 0.05; done'",
+    );
+    terminal.type_keys(&format!("leasehold run x -- {command}\n"));
+    terminal.expect("has become a daemon");
+    terminal.type_keys(CTRL_C);
+    terminal.expect_shell_in_foreground();
+}

@@ -63,7 +63,7 @@ use super::{
     guard_protocol::{FromGuard, Sender, ToGuard, receive_with_streams},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
-    terminal,
+    terminal::{self, Terminal},
 };
 use crate::{
     args::GuardArgs,
@@ -142,6 +142,15 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     let (reader, writer) = UnixStream::from_std(socket).map_err(|_| misused())?.into_split();
     let (messages, mut to_run) = (BufReader::new(reader).lines(), Sender::new(writer));
 
+    let owners = args.terminal_owners.iter().filter_map(|&id| Pid::from_raw(id)).map(ProcessGroup::new);
+    let owners: Vec<ProcessGroup> = owners.collect();
+    // As late as possible, because a Ctrl-C between this and the start of the command reaches only the guard.
+    if args.take_terminal
+        && let Some(mut terminal) = owners.first().copied().and_then(Terminal::open)
+    {
+        terminal.lend_to(group);
+    }
+
     let (grace, margin) = (Duration::from_millis(args.grace_ms), Duration::from_millis(args.margin_ms));
     if SystemClock.now() >= deadline - (grace + margin) {
         to_run.send(FromGuard::TooLate);
@@ -198,8 +207,6 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     let skip_grace = matches!(reason, Reason::Exited) && !can_scan;
     let grace = if skip_grace { Duration::ZERO } else { grace };
     terminate(&mut tree, (SystemClock.now() + grace).min(guard.deadline - guard.margin)).await;
-    let owners = args.terminal_owners.iter().filter_map(|&id| Pid::from_raw(id)).map(ProcessGroup::new);
-    let owners: Vec<ProcessGroup> = owners.collect();
     if matches!(reason, Reason::RunIsGone) {
         terminal::restore(group, &owners);
     }
@@ -247,6 +254,7 @@ enum Event {
     Message(Option<ToGuard>),
     ChildChanged,
     TerminalWanted,
+    Signal(Signal),
     Timer,
 }
 
@@ -304,6 +312,8 @@ impl Guard {
                     }
                 }
                 Event::TerminalWanted => self.to_run.send_now_or_never(FromGuard::WantsTerminal),
+                Event::Signal(Signal::TSTP) => self.to_run.send_now_or_never(FromGuard::StopRequested),
+                Event::Signal(_) => {}
                 Event::Timer => drop(self.to_run.flush()),
             }
         }
@@ -355,6 +365,7 @@ impl Guard {
         race(message, identity)
             .or(self.child_changed.next(), |_| Event::ChildChanged)
             .or(self.terminal_wanted.next(), |_| Event::TerminalWanted)
+            .or(self.survived.next(), Event::Signal)
             .or(timer, |()| Event::Timer)
             .await
     }

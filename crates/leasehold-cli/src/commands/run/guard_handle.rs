@@ -59,6 +59,7 @@ impl GuardHandle {
         variables: [(&str, String); 2],
         args: &RunArgs,
         grace: Duration,
+        takes_terminal: bool,
     ) -> Result<Self, CliError> {
         let (socket, guard_socket) = StdUnixStream::pair().map_err(|error| guard_error(&error))?;
         socket.set_nonblocking(true).map_err(|error| guard_error(&error))?;
@@ -75,6 +76,7 @@ impl GuardHandle {
             .args(["--grace-ms", &grace.as_millis().to_string()])
             .args(["--margin-ms", &margin.as_millis().to_string()])
             .args(args.leave_running.then_some("--leave-running"))
+            .args(takes_terminal.then_some("--take-terminal"))
             .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
             .args(&args.command)
             .env("LEASEHOLD_NAME", lease.name().as_str())

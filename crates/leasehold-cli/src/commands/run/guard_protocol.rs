@@ -52,6 +52,8 @@ pub(super) enum FromGuard {
     TooLate,
     /// A process of the command wants to use the terminal.
     WantsTerminal,
+    /// The command's group has received SIGTSTP.
+    StopRequested,
     /// This signal has stopped the command.
     Stopped(i32),
     /// The command has exited with this code.
@@ -104,6 +106,7 @@ impl fmt::Display for FromGuard {
             Self::NotStarted(errno) => write!(f, "not-started {errno}"),
             Self::TooLate => f.write_str("too-late"),
             Self::WantsTerminal => f.write_str("wants-terminal"),
+            Self::StopRequested => f.write_str("stop-requested"),
             Self::Stopped(signal) => write!(f, "stopped {signal}"),
             Self::Exited(code) => write!(f, "exited {code}"),
             Self::Killed(signal) => write!(f, "killed {signal}"),
@@ -127,6 +130,7 @@ impl FromStr for FromGuard {
             "not-started" => Self::NotStarted(number),
             "too-late" => Self::TooLate,
             "wants-terminal" => Self::WantsTerminal,
+            "stop-requested" => Self::StopRequested,
             "stopped" => Self::Stopped(number),
             "exited" => Self::Exited(number),
             "killed" => Self::Killed(number),
@@ -244,6 +248,7 @@ mod tests {
             FromGuard::NotStarted(2),
             FromGuard::TooLate,
             FromGuard::WantsTerminal,
+            FromGuard::StopRequested,
             FromGuard::Stopped(20),
             FromGuard::Exited(255),
             FromGuard::Killed(9),

@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::pin, time::Duration};
 
-use leasehold::{Client, Clock as _, Lease, LeaseLost, LossReason, SystemClock};
+use leasehold::{Client, Clock as _, Lease, LeaseLost, LossReason, Moment, SystemClock};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
@@ -27,6 +27,8 @@ use crate::{
 
 /// `run` sends the deadline to the guard this many times within a ttl.
 const DEADLINE_UPDATES_PER_TTL: u32 = 24;
+/// After Ctrl-Z, a command that handles SIGTSTP has this long to restore the terminal, before the shell gets it.
+const STOP_DELAY: Duration = Duration::from_millis(200);
 
 /// How the command ended.
 pub(super) struct Outcome {
@@ -56,7 +58,17 @@ pub(super) async fn supervise(
             lease.ttl()
         ));
     }
-    let guard = match GuardHandle::spawn(lease, nesting.variables(client, args.leave_running), args, grace) {
+
+    // The terminal sends Ctrl-C to its whole foreground group, which would end the workers of a service.
+    let mut terminal = ProcessGroup::own().and_then(Terminal::open);
+    let lends_unasked = args.forward_signals == SignalTarget::Group
+        && terminal.as_ref().is_some_and(Terminal::is_only_for_this_process);
+    if lends_unasked && let Some(terminal) = &mut terminal {
+        terminal.leave_to_guard();
+    }
+
+    let variables = nesting.variables(client, args.leave_running);
+    let guard = match GuardHandle::spawn(lease, variables, args, grace, lends_unasked) {
         Ok(guard) => guard,
         Err(error) => return Outcome { exit_code: Err(error), survivors: Vec::new(), typed: Vec::new() },
     };
@@ -65,7 +77,10 @@ pub(super) async fn supervise(
         lease,
         reporter,
         signal_target: args.forward_signals,
-        terminal: ProcessGroup::own().and_then(Terminal::open),
+        terminal,
+        lends_unasked,
+        stop_at: None,
+        has_forwarded_stop: false,
         wants_terminal: false,
         exit_code: None,
         is_lost: false,
@@ -78,9 +93,7 @@ pub(super) async fn supervise(
         supervisor.wait(client, signals).await;
     }
     supervisor.guard.end_all().await;
-    if let Some(terminal) = &mut supervisor.terminal {
-        terminal.take_back();
-    }
+    supervisor.take_terminal_back();
     // Signals that have arrived so far were meant for the command.
     signals.discard_pending();
     let survivors = supervisor.guard.survivors();
@@ -124,6 +137,12 @@ struct Supervisor<'a> {
     reporter: &'a Reporter,
     signal_target: SignalTarget,
     terminal: Option<Terminal>,
+    /// The command has the terminal whenever the job is in the foreground.
+    lends_unasked: bool,
+    /// After Ctrl-Z: when the job stops, even if SIGTSTP has not stopped the command.
+    stop_at: Option<Moment>,
+    /// The next SIGTSTP that the guard reports is from `run`, and not from the keyboard.
+    has_forwarded_stop: bool,
     /// The command is stopped until it gets the terminal.
     wants_terminal: bool,
     /// The command's exit code.
@@ -160,6 +179,9 @@ impl Supervisor<'_> {
                 } else {
                     self.guard.update_deadline(lease);
                 }
+            }
+            if self.stop_at.take_if(|stop_at| now >= *stop_at).is_some() {
+                self.handle_terminal_stop();
             }
             let until_overdue = if self.is_killed {
                 update_interval
@@ -201,21 +223,31 @@ impl Supervisor<'_> {
                 self.is_signalled = true;
                 self.exit_code = Some(signal_exit_code(signal));
             }
-            FromGuard::BecameDaemon(pid) => self.reporter.note(&format!(
-                "the command has become a daemon, process {pid}; the lease is kept until it ends"
-            )),
+            FromGuard::BecameDaemon(pid) => {
+                // A daemon has left the session, so Ctrl-C reaches it only through `run`.
+                self.lends_unasked = false;
+                self.take_terminal_back();
+                self.reporter.note(&format!(
+                    "the command has become a daemon, process {pid}; the lease is kept until it ends"
+                ));
+            }
             // After a signal, the other processes may just be a little slower.
             FromGuard::LeftBehind(_) if self.is_signalled || self.is_lost => {}
             FromGuard::LeftBehind(count) => self.reporter.note(&format!(
                 "the command has exited and left {count} of its processes running; they are ended, because the lease is released now; if one is a daemon, start it in the foreground; if one doesn't need the lease, add --leave-running"
             )),
             FromGuard::Received(signal) if self.terminal.as_ref().is_some_and(Terminal::is_lent) => {
+                self.is_signalled = true;
                 self.typed.extend(Signal::from_named_raw(signal));
             }
             FromGuard::DeadlineNear => self.report_deadline(),
             FromGuard::WantsTerminal => {
                 self.wants_terminal = true;
                 self.lend_terminal();
+            }
+            FromGuard::StopRequested if self.has_forwarded_stop => self.has_forwarded_stop = false,
+            FromGuard::StopRequested if self.lends_unasked => {
+                self.stop_at.get_or_insert(SystemClock.now() + STOP_DELAY);
             }
             FromGuard::Stopped(signal) if signal == Signal::TSTP.as_raw() => self.handle_terminal_stop(),
             _ => {}
@@ -249,12 +281,18 @@ impl Supervisor<'_> {
             Signal::TSTP if !has_job_control() => {}
             Signal::TSTP => {
                 self.guard.signal(Signal::TSTP);
-                if let Some(terminal) = &mut self.terminal {
-                    terminal.take_back();
-                }
+                self.has_forwarded_stop = true;
+                self.take_terminal_back();
                 stop_self();
             }
             Signal::CONT => {
+                self.stop_at = None;
+                if let Some(terminal) = &mut self.terminal {
+                    terminal.leave_to_shell();
+                    if self.lends_unasked {
+                        terminal.lend_to(self.guard.group());
+                    }
+                }
                 if self.wants_terminal {
                     self.lend_terminal();
                 }
@@ -287,6 +325,12 @@ impl Supervisor<'_> {
             self.guard.signal(Signal::CONT);
         } else if let Some(job) = ProcessGroup::own().filter(|_| has_job_control()) {
             job.signal(Signal::TTIN);
+        }
+    }
+
+    fn take_terminal_back(&mut self) {
+        if let Some(terminal) = &mut self.terminal {
+            terminal.take_back();
         }
     }
 

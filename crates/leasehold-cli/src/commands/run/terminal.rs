@@ -1,11 +1,13 @@
 //! The terminal, and the process group that may read from it.
 //!
 //! A terminal has one process group in its foreground. The system stops a process of any other group when it reads from
-//! the terminal (SIGTTIN). The command runs in a group of its own, so `run` has to lend it the terminal. `run` does
-//! that when the command first wants to use the terminal, not before: until then Ctrl-C and Ctrl-Z reach `run` itself,
-//! like any job of the shell, and in a pipeline such as `leasehold run … | less` the other program keeps the terminal.
+//! the terminal (SIGTTIN). The command runs in a group of its own, so `run` has to lend it the terminal.
+//!
+//! If `run` is a job of its own, the command gets the terminal before it starts: a program that handles SIGTTIN or SIGTTOU
+//! may make no second attempt. Otherwise it gets the terminal when it first wants to use it, because another process of
+//! the job may need it, as in `leasehold run … | less`, or in a script with two `run`s.
 
-use std::fs::File;
+use std::{fs::File, io};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
@@ -26,6 +28,26 @@ impl Terminal {
         // Read access is enough to change the foreground group.
         let tty = File::open("/dev/tty").ok()?;
         Some(Self { tty, owner, is_lent: false })
+    }
+
+    /// Whether this process leads the foreground group, and has the terminal as its standard input and output.
+    pub(super) fn is_only_for_this_process(&self) -> bool {
+        // The call fails for any file but the terminal of this session.
+        let foregrounds = [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout())];
+        ProcessGroup::led_by(std::process::id()) == Some(self.owner)
+            && foregrounds == [Ok(self.owner.id()); 2]
+    }
+
+    /// Notes that the guard takes the terminal for the command.
+    pub(super) fn leave_to_guard(&mut self) {
+        self.is_lent = true;
+    }
+
+    /// Call it after a stop. SIGSTOP lets the shell take the terminal, and after `bg` the shell must keep it.
+    pub(super) fn leave_to_shell(&mut self) {
+        if self.foreground() == rustix::process::getppid().and_then(ProcessGroup::of) {
+            self.is_lent = false;
+        }
     }
 
     /// Lends the terminal to the group if its owner has it. Returns whether the group has it now.

@@ -7,7 +7,7 @@ use std::{
     fs::File,
     io::{Read as _, Write as _},
     path::Path,
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
     sync::{Arc, Mutex},
 };
 
@@ -34,6 +34,11 @@ struct Terminal {
 impl Terminal {
     /// `None` if this machine has no such shell.
     fn open(agent: &SingleAgent) -> Option<Self> {
+        Self::open_with(agent, command("setsid"))
+    }
+
+    /// The command line must end with `setsid`, so that the keys can signal only a session of this test.
+    fn open_with(agent: &SingleAgent, mut shell: Command) -> Option<Self> {
         // Without `NOCTTY`, this process would get the terminal if it has none, and end with it.
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let keyboard = openpt(flags).unwrap();
@@ -43,7 +48,6 @@ impl Terminal {
         let stream = || Stdio::from(terminal.try_clone().unwrap());
         let bin = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-        let mut shell = command("setsid");
         shell.args(["--ctty", "bash", "--norc", "--noprofile", "--noediting", "-i"]);
         shell.env("PATH", path).env("LEASEHOLD_CONNECT", &agent.address).env("PS1", "").env("TERM", "xterm");
         let Ok(shell) = shell.stdin(stream()).stdout(stream()).stderr(stream()).spawn() else {
@@ -204,6 +208,8 @@ fn the_jobs_of_a_nested_shell_end_with_the_lease() {
     assert!(is_alive(nested) && is_alive(job));
     let guard = parent_of(nested);
     let run = parent_of(guard);
+    // If `run` has failed, the outer shell has answered, and this is the process that has started the tests.
+    assert_eq!(parent_of(run), i32::try_from(terminal.shell.id()).unwrap());
     kill_process(Pid::from_raw(run).unwrap(), Signal::KILL).unwrap();
     wait_for("the end of all", || [nested, job, guard].iter().all(|&pid| !is_alive(pid)).then_some(()));
     terminal.expect_shell_in_foreground();
@@ -425,4 +431,28 @@ fn ctrl_c_reaches_a_command_that_has_become_a_daemon() {
     terminal.expect("has become a daemon");
     terminal.type_keys(CTRL_C);
     terminal.expect_shell_in_foreground();
+}
+
+#[test]
+fn ctrl_c_in_a_container_reaches_its_script_and_no_other_session() {
+    let flags = ["--pid", "--kill-child", "--mount-proc"];
+    if !command("unshare").args(flags).arg("true").output().is_ok_and(|output| output.status.success()) {
+        return report_skipped("`run` at the terminal of a container", "needs root and unshare");
+    }
+    let agent = SingleAgent::start("20s");
+    let mut container = command("unshare");
+    container.args(flags).arg("setsid");
+    let Some(mut terminal) = Terminal::open_with(&agent, container) else { return };
+
+    let steps = "trap 'echo interrupted' INT
+        env --default-signal=INT setsid sleep 600 &
+        leasehold run x -- cat
+        kill $!; wait $!; echo other=$?";
+    terminal.type_keys(&format!("exec {}\n", script(&agent, "entrypoint", steps)));
+    terminal.type_keys("one\n");
+    terminal.expect("one\r\none\r\n");
+    terminal.type_keys(CTRL_C);
+
+    assert!(terminal.expect("other=").contains("interrupted"));
+    assert_eq!(terminal.expect("\r\n"), "143");
 }

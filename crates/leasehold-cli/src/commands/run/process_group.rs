@@ -1,6 +1,6 @@
 //! Process groups, which can be signalled as a whole.
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group, test_kill_process_group};
 
 /// A process group. Its id is not reused while its leader exists, even as a zombie.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +43,11 @@ impl ProcessGroup {
 
     /// Sends a signal to every process of the group. An empty group is not an error.
     pub(super) fn signal(self, signal: Signal) {
-        let _ = kill_process_group(self.0, signal);
+        // In a container, `run` can be in group 1. To `kill`, that number means all processes of all groups.
+        let _ = if Self::own() == Some(self) {
+            kill_current_process_group(signal)
+        } else {
+            kill_process_group(self.0, signal)
+        };
     }
 }

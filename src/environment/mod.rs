@@ -29,6 +29,6 @@ pub mod values {
         duration::parse as parse_duration,
         names::unread_agent_variables,
         quotas::{QuotaList, parse as parse_quotas},
-        variables::{contains_secret, parse_count, parse_switch},
+        variables::{contains_secret, describe_empty_quotes, parse_count, parse_switch},
     };
 }

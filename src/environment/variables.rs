@@ -19,7 +19,22 @@ pub fn parse_switch(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Ok(true),
         "0" | "false" | "no" | "off" => Ok(false),
+        // `docker run --env-file` keeps them.
+        quoted if quoted.starts_with(['"', '\'']) => {
+            Err("the quotes are a part of the value; write true or false without them".to_owned())
+        }
         _ => Err("write true or false".to_owned()),
+    }
+}
+
+/// The cause and the remedy, if this variable looks empty in an env file, but is set.
+#[must_use]
+pub fn describe_empty_quotes(variable: &str) -> Option<String> {
+    match std::env::var(variable).ok()?.trim() {
+        "\"\"" | "''" => {
+            Some(format!("{variable} is not empty, because the quotes are a part of its value; remove them"))
+        }
+        _ => None,
     }
 }
 
@@ -87,7 +102,12 @@ impl Variables {
     /// Refuses `name` if `other` is set, too.
     pub(super) fn exclude(&mut self, name: &str, other: &str) {
         if self.is_set(name) && self.is_set(other) {
-            self.refuse(name, format_args!("{PREFIX}{other} is set, too; unset one of them"));
+            let quotes =
+                [name, other].iter().find_map(|name| describe_empty_quotes(&format!("{PREFIX}{name}")));
+            self.refuse(
+                name,
+                quotes.unwrap_or_else(|| format!("{PREFIX}{other} is set, too; unset one of them")),
+            );
         }
     }
 

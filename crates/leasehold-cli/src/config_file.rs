@@ -140,7 +140,7 @@ fn explain_variable(error: &clap::Error, definition: &clap::Command, args: &[OsS
     let (name, value, why) = rejected_value(error)?;
     // The definition has only the variables that this command line uses.
     let variable = find_flag(definition.find_subcommand(args.get(1)?)?, name)?.get_env()?;
-    Some(CliError::usage(format!("{} can't be {value:?}", variable.display())).because(Diagnostic::new(why)))
+    Some(variables::wrong_value(variable, value, why))
 }
 
 /// Without `--`, clap takes a command for further names, and then misses it. `None` for any other error.

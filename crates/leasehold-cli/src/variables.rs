@@ -3,16 +3,19 @@
 //! clap reads them. But it takes a variable for a flag that was given, so a variable would conflict with a flag that
 //! should take precedence. Such variables are taken out of the definition before it parses.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgAction, parser::ValueSource};
-use leasehold::environment::values::parse_switch;
+use leasehold::{
+    diagnostics::Diagnostic,
+    environment::values::{describe_empty_quotes, parse_switch},
+};
 
 use crate::{config_file::conflict, credentials, error::CliError};
 
 /// The value of a variable. An empty one (`LEASEHOLD_CONNECT= leasehold …`) counts as not set, also with the line end of a
 /// file from Windows.
-pub(crate) fn value(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
+pub(crate) fn value(name: impl AsRef<OsStr>) -> Option<String> {
     let value = std::env::var_os(name)?.to_string_lossy().trim().to_owned();
     (!value.is_empty()).then_some(value)
 }
@@ -53,10 +56,21 @@ fn is_turned_off(flag: &Arg) -> bool {
     is_switch(flag) && flag.get_env().and_then(value).is_some_and(|text| parse_switch(&text) == Ok(false))
 }
 
+fn check_switch(flag: &Arg) -> Result<(), CliError> {
+    if is_switch(flag)
+        && let Some(variable) = flag.get_env()
+        && let Some(text) = value(variable)
+        && let Err(why) = parse_switch(&text)
+    {
+        return Err(wrong_value(variable, &text, why));
+    }
+    Ok(())
+}
+
 /// The definition with only those variables that apply to this command line, and the flags that a variable turns off.
 ///
 /// # Errors
-/// Two variables contradict each other, or one contains a secret.
+/// Two variables contradict each other, one contains a secret, or a switch is neither true nor false.
 pub(crate) fn select(
     definition: clap::Command,
     args: &[OsString],
@@ -77,12 +91,16 @@ pub(crate) fn select(
         .get_arguments()
         .filter(|flag| is_set(flag) && !is_turned_off(flag) && !is_overridden(flag))
         .collect();
+
+    // A switch that can't be read may be meant as false, and would then contradict nothing.
+    used.iter().copied().try_for_each(check_switch)?;
     for one in &used {
         if let Some(other) = used.iter().find(|other| conflict(command, one, other)) {
             let [one, other] = [one, other].map(|flag| flag.get_env().unwrap_or_default().to_string_lossy());
             return Err(contradiction(&one, &other));
         }
     }
+
     let used: Vec<clap::Id> = used.into_iter().map(|flag| flag.get_id().clone()).collect();
     let turned_off = command.get_arguments().filter(|flag| is_turned_off(flag)).filter_map(Arg::get_long);
     let (turned_off, name) = (turned_off.map(str::to_owned).collect(), command.get_name().to_owned());
@@ -94,7 +112,16 @@ pub(crate) fn select(
     Ok((definition, turned_off))
 }
 
+/// The error for a variable whose value can't be read.
+pub(crate) fn wrong_value(variable: &OsStr, value: &str, why: String) -> CliError {
+    CliError::usage(format!("{} can't be {value:?}", variable.display())).because(Diagnostic::new(why))
+}
+
 /// The error for two settings that exclude each other, if neither takes precedence.
 pub(crate) fn contradiction(one: &str, other: &str) -> CliError {
-    CliError::usage(format!("{one} and {other} can't be used together")).help("remove one of them")
+    let error = CliError::usage(format!("{one} and {other} can't be used together"));
+    match [one, other].into_iter().find_map(describe_empty_quotes) {
+        Some(cause) => error.because(Diagnostic::new(cause)),
+        None => error.help("remove one of them"),
+    }
 }

@@ -87,6 +87,11 @@ fn wrong_variable_is_named() {
     fail("status", &[("LOCAL", "1"), ("CONNECT", &address)], &["LEASEHOLD_CONNECT and LEASEHOLD_LOCAL"]);
     fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["--local", "a ticket"]);
     fail("status", &[("LOCAL", "1"), ("DISCOVER", &address)], &["--local", "LEASEHOLD_DISCOVER"]);
+    // `docker run --env-file` keeps quotes.
+    fail("status", &[("LAN", "\"false\""), ("CONNECT", &address)], &["LEASEHOLD_LAN can't be", "the quotes"]);
+    fail("status", &[("LOCAL", "'0'"), ("CONNECT", &address)], &["LEASEHOLD_LOCAL can't be", "the quotes"]);
+    fail("status", &[("LOCAL", "never"), ("CONNECT", &address)], &["LEASEHOLD_LOCAL can't be \"never\""]);
+    fail("agent", &[("DISCOVER", &address), ("JOIN", "\"\"")], &["LEASEHOLD_JOIN is not empty"]);
     // The cluster of this machine is never a fallback.
     fail(
         "status",

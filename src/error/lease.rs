@@ -9,7 +9,7 @@ use crate::{
         Cause,
         words::{cause_in, was_stopped_before},
     },
-    state_machine::{HolderInfo, RunInfo},
+    state_machine::{HolderInfo, NameReport, RunInfo},
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
@@ -145,7 +145,7 @@ impl Diagnose for AcquireError {
             Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
             Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
             Self::TimedOut { name, within } => text!["{name:?} was not granted within {within:?}"]
-                .help("wait longer, or check who holds it: a permit also needs the total of its holders"),
+                .help("wait longer, or check who holds it and who waits: permits with different totals exclude each other"),
             Self::Unavailable { name, detail } => {
                 text!["could not request {name:?}"].because(Diagnostic::new(detail))
             }
@@ -165,16 +165,23 @@ impl Diagnose for AcquireError {
 
 fn describe_held(name: &Name, holder: &HolderInfo) -> Diagnostic {
     let held = text!["{name:?} is {holder}"];
-    match holder.mode {
-        // The error lacks the mode of the request. But only another mode is refused a free permit that nobody waits for.
-        Mode::Permits { of }
-            if holder.holders < u64::from(of) && holder.waiters == 0 && holder.waiter_ahead.is_none() =>
-        {
-            held.detail("its free permits are only for requests with the same total")
-                .help("give all permits the same total, or wait until all holders have ended")
-        }
-        _ => held.help("try again later, or wait for it"),
+    if !has_free_permits(holder) {
+        return held.help("try again later, or wait for it");
     }
+
+    // The error lacks the mode of the request. But only another mode is refused a free permit that nobody waits for.
+    if holder.waiters == 0 {
+        return held
+            .detail("its free permits are only for requests with the same total")
+            .help("give all permits the same total, or wait until all holders have ended");
+    }
+    held.detail("its free permits are held back by an earlier waiter, such as one with another total")
+        .help("try again later, or wait for it")
+}
+
+fn has_free_permits(holder: &HolderInfo) -> bool {
+    matches!(holder.mode, Mode::Permits { of } if holder.holders < u64::from(of))
+        && holder.waiter_ahead.is_none()
 }
 
 /// The cause and the remedy, if a request for a permit has another total than this holder.
@@ -186,6 +193,33 @@ pub fn other_total(requested: Mode, holder: &HolderInfo) -> Option<Diagnostic> {
                 .because(text!["the holders have a total of {theirs}, and this request of {ours}"])
                 .help("give all of them the same number of permits"),
         ),
+        _ => None,
+    }
+}
+
+/// As [`other_total`], and also if the first waiter has another total, and so holds the free permits back.
+///
+/// The report of a long queue is large, so it is awaited only if it can show that.
+pub async fn find_other_total(
+    requested: Mode,
+    holder: &HolderInfo,
+    report: impl Future<Output = Result<NameReport, ReadError>>,
+) -> Option<Diagnostic> {
+    if requested != holder.mode || holder.waiters == 0 || !has_free_permits(holder) {
+        return other_total(requested, holder);
+    }
+
+    let report = report.await.ok()?;
+    let first = report.waiters.first()?;
+    match (requested, first.mode) {
+        (Mode::Permits { of: ours }, Mode::Permits { of: theirs }) if ours != theirs => {
+            let waiter = Diagnostic::quote_if_needed(&first.agent);
+            Some(
+                text!["permits with different totals exclude each other"]
+                    .because(text!["the earlier waiter {waiter} has a total of {theirs}, and this request of {ours}"])
+                    .help("finish or undo the change of the total, because that waiter needs all holders to end"),
+            )
+        }
         _ => None,
     }
 }

@@ -278,6 +278,24 @@ fn permits_with_another_total() {
 }
 
 #[test]
+fn permit_behind_a_waiter_with_another_total() {
+    let cluster = Cluster::start_one(LONG_TTL);
+    let holder = cluster.run("x", "holder", &["--permits", "3"]);
+    holder.wait_started();
+    let _new = cluster.run("x", "new", &["--permits", "5"]);
+    cluster.wait_for_waiters("x", 1);
+    let cause = "has a total of 5, and this request of 3";
+
+    for limit in ["--no-wait", "--wait=2s"] {
+        let old = cluster.output(&["run", "x", "--permits", "3", limit, "--", "true"]);
+        old.assert(75, &[cause, "help: finish or undo the change"]);
+    }
+
+    let old = cluster.run("x", "old", &["--permits", "3"]);
+    wait_for(cause, || old.process.stderr().find(cause));
+}
+
+#[test]
 fn shell_line_as_the_command() {
     let cluster = Cluster::start_one(LONG_TTL);
 

@@ -4,7 +4,7 @@ use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
     AcquireError, Client, Lease, LeaseRequest, Mode, RunInfo,
-    diagnostics::{Diagnose as _, Diagnostic, other_total},
+    diagnostics::{Diagnose as _, Diagnostic, find_other_total},
 };
 use tokio::sync::Notify;
 
@@ -110,7 +110,7 @@ pub(super) async fn acquire(
         Either::Second(deadlock) => return Err(NotAcquired::Failed(deadlock)),
     };
 
-    let mut cause = find_other_total(client, &error, mode(args), limit).await;
+    let mut cause = limit.run(other_total(client, &error, mode(args))).await.flatten();
     let error = explain(error, requested);
     if cause.is_none() && args.no_wait && error.exit_code() == NOT_ACQUIRED {
         cause = nesting.cause(client, requested, mode(args)).await;
@@ -125,21 +125,16 @@ pub(super) async fn acquire(
     }))
 }
 
-/// The cause of the error, if the holders have another total of permits.
-async fn find_other_total(
-    client: &Client,
-    error: &AcquireError,
-    mode: Mode,
-    limit: TimeLimit,
-) -> Option<Diagnostic> {
-    match (error, mode) {
-        (AcquireError::Held { holder, .. }, _) => other_total(mode, holder),
+/// The cause of the error, if the holders or the first waiter have another total of permits.
+async fn other_total(client: &Client, error: &AcquireError, mode: Mode) -> Option<Diagnostic> {
+    let (name, holder) = match (error, mode) {
+        (AcquireError::Held { name, holder }, _) => (name, (**holder).clone()),
         (AcquireError::TimedOut { name, .. }, Mode::Permits { .. }) => {
-            let Some(Ok(Some(holder))) = limit.run(client.holder(name.as_str())).await else { return None };
-            other_total(mode, &holder)
+            (name, client.holder(name.as_str()).await.ok()??)
         }
-        _ => None,
-    }
+        _ => return None,
+    };
+    find_other_total(mode, &holder, client.inspect(name.as_str())).await
 }
 
 /// Sends the request, and reports its wait.

@@ -2,9 +2,13 @@
 //!
 //! A set has a position in the queue of each of its names. The report is about one name that is in the way.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{
+    convert::Infallible,
+    future::{pending, ready},
+    time::Duration,
+};
 
-use leasehold::{Client, HolderInfo, Mode, Name, ReadError};
+use leasehold::{Client, HolderInfo, Mode, Name, ReadError, diagnostics::find_other_total};
 
 use super::{
     reporter::{QueueReport, Reporter},
@@ -95,6 +99,10 @@ async fn query_queue(client: &Client, name: &Name) -> Result<Option<QueueReport>
         return Ok(None);
     };
     let (position, waiters, mode) = (own.position, report.waiter_count, own.mode);
-    let holder = report.holders.into_iter().next();
-    Ok(Some(QueueReport { name: name.clone(), position, waiters, mode, holder }))
+    let holder = report.holders.first().cloned();
+    let other_total = match &holder {
+        Some(holder) => find_other_total(mode, holder, ready(Ok(report))).await,
+        None => None,
+    };
+    Ok(Some(QueueReport { name: name.clone(), position, waiters, mode, holder, other_total }))
 }

@@ -10,7 +10,7 @@ use std::{
 
 use leasehold::{
     Client, HolderInfo, Lease, Mode, Name, RunInfo,
-    diagnostics::{Diagnose, Diagnostic, other_total},
+    diagnostics::{Diagnose, Diagnostic},
     http,
 };
 use serde_json::{Value, json};
@@ -34,7 +34,6 @@ pub(super) struct Reporter {
 }
 
 /// The state of the queue, as `run` reports it while it waits.
-#[derive(PartialEq, Eq)]
 pub(super) struct QueueReport {
     /// The name whose queue this is.
     pub(super) name: Name,
@@ -44,12 +43,8 @@ pub(super) struct QueueReport {
     pub(super) mode: Mode,
     /// The current holder, or the first of several.
     pub(super) holder: Option<HolderInfo>,
-}
-
-impl QueueReport {
-    fn mismatch(&self) -> Option<Diagnostic> {
-        other_total(self.mode, self.holder.as_ref()?)
-    }
+    /// The cause of the wait, if that is another total of permits.
+    pub(super) other_total: Option<Diagnostic>,
 }
 
 impl Reporter {
@@ -169,8 +164,8 @@ impl Reporter {
         let QueueReport { name, position, waiters, holder, .. } = report;
 
         // Without a time limit, no error would ever name this cause.
-        if let Some(cause) = report.mismatch()
-            && reported.and_then(QueueReport::mismatch).is_none()
+        if let Some(cause) = report.other_total.clone()
+            && reported.is_none_or(|old| old.other_total.is_none())
         {
             self.clear_queue_line();
             self.report_error("note", cause);

@@ -61,7 +61,9 @@ Finding the holders: a client's name must contain its host name, as the default
 name does. An agent may also have any name that no other agent has. Otherwise
 the command warns, and hits holders only by chance. A lease whose name contains
 its replica, such as a lease for presence, draws faults only while there is no
-other lease.
+other lease. The other names take turns, and a group such as jobs/* shares one
+turn. Each hit shows the lease that it was aimed at. The run ignores
+GROUP/shards/workers, the library's own lease for a worker's presence.
 
 The report goes to standard output, and progress to standard error. The report
 ends with the command that repeats the schedule. Its table has a row for each

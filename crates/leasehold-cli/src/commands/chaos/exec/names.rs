@@ -56,6 +56,9 @@ pub(super) struct Names {
     held: BTreeMap<u64, BTreeSet<String>>,
     /// The tokens of those that a fault has hit.
     hit: BTreeSet<u64>,
+    /// The number of faults that were aimed at each name, and at each group of names.
+    aims: BTreeMap<String, u64>,
+    group_aims: BTreeMap<String, u64>,
 }
 
 impl Names {
@@ -94,6 +97,18 @@ impl Names {
             self.counts(&name).hits += 1;
             self.hit.insert(token);
         }
+    }
+
+    pub(super) fn add_aim(&mut self, token: u64) {
+        let Some(name) = self.of_lease(token).next().cloned() else { return };
+        *self.group_aims.entry(group_of(&name).to_owned()).or_default() += 1;
+        *self.aims.entry(name).or_default() += 1;
+    }
+
+    /// The next fault is for the lease with the lowest rank. Groups take turns, so that many shards don't hide one scheduler.
+    pub(super) fn rank(&self, token: u64) -> impl Ord + use<> {
+        let name = self.of_lease(token).next().map_or("", String::as_str);
+        (!self.can_move(token), self.group_aims.get(group_of(name)).copied(), self.aims.get(name).copied())
     }
 
     /// Whether the cluster still has this lease, although a fault has hit its holder.
@@ -220,6 +235,37 @@ mod tests {
         record.inject(Kind::Stop, 1);
         record.add_end(5, End::Other("released".to_owned()));
         assert_eq!(record.names.without_takeover(), ["scheduler"]);
+    }
+
+    #[test]
+    fn presence_of_a_worker_is_neither_a_target_nor_a_hit() {
+        let mut record = Record::new(2);
+        grant(&mut record, 1, "orders/shards/workers", "replica-1");
+        grant(&mut record, 2, "orders/shards/workers", "replica-2");
+        assert!(record.targets().holders.is_empty());
+
+        grant(&mut record, 3, "orders/shards/0", "replica-2");
+        assert_eq!(record.targets().holders, [1]);
+        assert_eq!(record.writers(&BTreeSet::new()), [1].into());
+        record.inject(Kind::Pause, 0);
+        assert_eq!(record.hits(), 0);
+    }
+
+    #[test]
+    fn groups_and_their_names_take_turns_and_label_the_hits() {
+        let mut record = Record::new(3);
+        for index in 0..3 {
+            grant(&mut record, index + 1, &format!("g/shards/{index}"), &format!("replica-{}", index + 1));
+        }
+        grant(&mut record, 4, "scheduler", "replica-3");
+
+        let names = ["g/shards/0", "scheduler", "g/shards/1", "scheduler", "g/shards/2", "scheduler"];
+        for (round, name) in (0..).zip(names) {
+            let host = record.at(10 * round).targets().holders[0];
+            record.inject(Kind::Pause, host);
+            assert_eq!(record.faults.last().unwrap().held, Some(format!("{name:?}")));
+            assert!(!record.targets().holders.contains(&host), "a second fault is for another holder");
+        }
     }
 
     #[test]

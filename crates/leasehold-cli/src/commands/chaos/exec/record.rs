@@ -26,6 +26,8 @@ use crate::{
 const LINES_MAX: usize = 20_000;
 /// A lease that isn't renewed expires within its ttl and this time, if the leader stays.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+/// The end of the name on which the library holds a lease for each worker of a shard group.
+const WORKER_PRESENCE: &str = "/shards/workers";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowKind {
@@ -48,7 +50,7 @@ pub(super) struct Row {
 pub(super) struct InjectedFault {
     pub(super) fault: Fault,
     pub(super) from: Duration,
-    /// A lease of a program that it has hit.
+    /// The lease that it was aimed at, or else one that it has hit.
     pub(super) held: Option<String>,
     /// Whether a request has reached the service at its end, when the next holder had begun to use the service.
     pub(super) has_late_request: bool,
@@ -126,7 +128,26 @@ impl Record {
 
     pub(super) fn add_fault(&mut self, fault: Fault) -> Row {
         let is_hit = |tenure: &&Tenure| tenure.host.is_some_and(|host| fault.hits(host, Role::Program));
-        let held = self.movable().chain(self.tenures.open()).find(is_hit).map(|tenure| tenure.name.clone());
+
+        // The order is that in which the host was chosen. The peers of a partition are hit only by chance.
+        let ignored = match fault.kind {
+            Kind::LateRequest { .. } => self.names.spread(self.tenures.open(), self.now),
+            _ => BTreeSet::new(),
+        };
+        let aim = self.tenures.open().filter(is_hit).min_by_key(|tenure| {
+            let is_ignored = self.names.of_lease(tenure.token).all(|name| ignored.contains(name));
+            (
+                !self.names.can_move(tenure.token),
+                tenure.host != Some(fault.host),
+                is_ignored,
+                self.names.rank(tenure.token),
+            )
+        });
+        let held = aim.map(|tenure| tenure.name.clone());
+        if let Some(tenure) = aim {
+            self.names.add_aim(tenure.token);
+        }
+
         self.tenures.open().filter(is_hit).for_each(|tenure| self.names.add_hit(tenure.token));
         let fault = InjectedFault { fault, from: self.now, held, has_late_request: false };
         let row = fault.row();
@@ -169,6 +190,11 @@ impl Record {
         ttl: Duration,
         index: u64,
     ) {
+        // No work of the program depends on it, so it must count neither as a target nor as progress.
+        if set.is_none() && name.ends_with(WORKER_PRESENCE) {
+            return;
+        }
+
         self.tenures.grant(Tenure {
             token,
             name: format!("{name:?}{}", set_suffix(set)),
@@ -212,12 +238,19 @@ impl Record {
         }
     }
 
-    /// Prefers the holders of leases that another replica may take over.
+    /// The holders are those of the leases whose turn it is, among the replicas without a severe fault.
     pub(super) fn targets(&self) -> Targets {
-        let mut holders: BTreeSet<usize> = self.movable().filter_map(|tenure| tenure.host).collect();
-        if holders.is_empty() {
-            holders.extend(self.tenures.open().filter_map(|tenure| tenure.host));
+        let active: Vec<_> = self.faults.iter().filter(|injected| injected.until() > self.now).collect();
+        let mut by_rank: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
+        for tenure in self.tenures.open() {
+            if let Some(host) = tenure.host
+                && !active.iter().any(|injected| injected.fault.hits(host, Role::Program))
+            {
+                by_rank.entry(self.names.rank(tenure.token)).or_default().insert(host);
+            }
         }
+
+        let holders = by_rank.into_values().next().unwrap_or_default();
         Targets {
             holders: holders.into_iter().collect(),
             leader: self.leaders.last().map(|leader| leader.host),

@@ -128,8 +128,8 @@ def test_work_of_the_caller_is_neither_committed_nor_rolled_back(bank):
         user.execute(WRITE)
         with pytest.raises(Rejected, match="inside a transaction"):
             SqlFence.open(user.connection, NAME, NEW_TOKEN)
-        with pytest.raises(Rejected, match="call `admit`"):
-            new.transaction(user.connection)
+        with pytest.raises(Rejected, match="call `admit`"), new.transaction(user.connection):
+            pytest.fail("the block has run")
         with pytest.raises(StaleToken):
             old.admit(user.connection)
         new.admit(user.connection)
@@ -147,8 +147,8 @@ def test_autocommit_needs_a_transaction(bank):
     # With autocommit, a transaction of SQLAlchemy is none for the database.
     if hasattr(user, "engine"):
         user.connection.rollback()
-        with pytest.raises(Rejected, match="protect nothing"):
-            fence.transaction(user.connection)
+        with pytest.raises(Rejected, match="protect nothing"), fence.transaction(user.connection):
+            pytest.fail("the block has run")
         return
 
     fence = SqlFence.open(user.connection, NAME, NEW_TOKEN)
@@ -185,19 +185,40 @@ def test_earlier_snapshot_admits_no_stale_token(bank):
 def test_commit_inside_a_block_is_noticed(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-    with pytest.raises((StaleToken, UnknownEffect)) as raised, fence.transaction(user.connection):
+    with pytest.raises(UnknownEffect), fence.transaction(user.connection):
+        user.execute(WRITE)
         user.execute("COMMIT")
         SqlFence.open(bank.other, NAME, NEW_TOKEN)
-        user.execute(WRITE)
-    assert bank.balance() == (0 if raised.type is StaleToken else 1)
+    assert bank.balance() == 1
+
+
+@on([(SQLite,)])
+def test_block_runs_once_and_is_no_decorator(bank):
+    block = SqlFence.open(bank.other, NAME, OLD_TOKEN).transaction(bank.other)
+    with block:
+        bank.run(WRITE)
+    with pytest.raises(Rejected, match="already used"), block:
+        bank.run(WRITE)
+    assert bank.balance() == 1 and not callable(block)
+
+
+@each_database
+def test_connection_can_be_behind_a_proxy(bank):
+    class Proxy:
+        def __getattr__(self, name):
+            return getattr(bank.other, name)
+
+    with SqlFence.open(Proxy(), NAME, OLD_TOKEN).transaction(Proxy()):
+        bank.run(WRITE)
+    assert (bank.balance(), bank.tokens()) == (1, [OLD_TOKEN])
 
 
 @each_database
 def test_deleted_row_is_no_lost_lease(bank):
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
     bank.run("DELETE FROM fence")
-    with pytest.raises(Rejected, match="has no row"):
-        fence.transaction(bank.other)
+    with pytest.raises(Rejected, match="has no row"), fence.transaction(bank.other):
+        pytest.fail("the block has run")
 
 
 @each_database
@@ -236,8 +257,8 @@ def test_upgrade_forgets_no_token(bank):
     with pytest.raises(DATABASE_ERRORS):
         bank.run(OLD_SET_UP[1])
     assert not admits_old_writer(7) and admits_old_writer(11)
-    with pytest.raises(StaleToken):
-        fence.transaction(bank.other)
+    with pytest.raises(StaleToken), fence.transaction(bank.other):
+        pytest.fail("the block has run")
 
     bank.run(bank.database.END_UPGRADE)
     SqlFence.open(bank.other, "second", 1)

@@ -228,8 +228,10 @@ def _refuse_asyncio(connection: Any) -> None:
 
 
 def _dialect_of(connection: Any) -> Dialect:
-    # Unlike `type`, `__class__` looks through the proxies of tracing libraries.
-    for base in connection.__class__.__mro__:
+    # Pools and tracing libraries have proxies, which pass on `__class__` or some methods of the driver's connection.
+    methods = [getattr(connection, name, None) for name in ("cursor", "rollback", "close")]
+    owners = [connection, *(getattr(method, "__self__", None) for method in methods)]
+    for base in (base for owner in owners for base in owner.__class__.__mro__):
         dialect = _DRIVERS.get(base.__module__.partition(".")[0])
         if dialect is not None and hasattr(connection, "commit"):
             return dialect

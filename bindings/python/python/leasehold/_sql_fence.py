@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from . import _sql_statements as sql
@@ -37,8 +37,8 @@ class SqlFence:
 
     A connection is one of sqlite3, psycopg, psycopg2, pg8000, PyMySQL, mysqlclient, or the connector of MySQL or
     MariaDB. It can also be a `Session` or `Connection` of SQLAlchemy 2, or `django.db.connection`. The fence keeps
-    none, so threads and the connections of a pool can share it. It covers only writes on the connection that it is
-    given, and so only the default bind of a session.
+    none, so threads and the connections of a pool can share it, and it can be pickled. It covers only writes on the
+    connection that it is given, and so only the default bind of a session.
 
     Errors of the database reach you as the driver or framework raises them. A serialization failure or a deadlock is no
     lost lease: repeat the transaction. If the connection breaks during a commit, the transaction may be applied.
@@ -92,19 +92,16 @@ class SqlFence:
             "try again, or find that session with `pg_blocking_pids` and end it"
         )
 
-    def transaction(self, connection: Any) -> AbstractContextManager[object]:
+    def transaction(self, connection: Any) -> AbstractContextManager[None]:
         """Begins a transaction for a `with` block, and admits it or raises `StaleToken`.
 
         The end of the block commits, and an exception rolls back. Don't end the transaction inside the block, as
-        `executescript` of sqlite3 and DDL on MariaDB and MySQL do. With autocommit, the rest of the block would have no
-        fence, and its end raises `UnknownEffect`.
+        `executescript` of sqlite3 and DDL on MariaDB and MySQL do. If the rest of the block may have written late,
+        its end raises `UnknownEffect`.
 
         Raises `Rejected` if a transaction is already open; `admit` is for that case.
         """
-        # The generator's own context manager is also a decorator, which would end before a coroutine has begun.
-        block = ExitStack()
-        block.enter_context(self._transaction(adapt(connection)))
-        return block
+        return _Block(self._transaction(adapt(connection)))
 
     def admit(self, connection: Any) -> None:
         """Admits a transaction that you begin and end yourself. It neither commits nor rolls back.
@@ -161,9 +158,10 @@ class SqlFence:
             yield
 
             # If the block has committed or rolled back, the driver has begun another transaction, without the lock.
+            # Only then can the token be stale here, and `StaleToken` would deny what the block has committed.
             try:
                 self._admit(database)
-            except Rejected as error:
+            except (Rejected, StaleToken) as error:
                 raise UnknownEffect(
                     f"the block has ended its transaction, so it may have written without the fence {self._name!r}; "
                     "use one block for each transaction"
@@ -194,6 +192,23 @@ class SqlFence:
             f"token {self._token} is stale, because a larger token has opened the fence {self._name!r}; "
             "roll back, and acquire the lease again"
         )
+
+
+class _Block:
+    """One transaction. Unlike a generator's context manager, it is no decorator, whose coroutine would run unfenced."""
+
+    def __init__(self, transaction: AbstractContextManager[None]) -> None:
+        self._transaction = transaction
+        self._is_used = False
+
+    def __enter__(self) -> None:
+        if self._is_used:
+            raise Rejected("this fenced transaction was already used; call `fence.transaction` for each `with` block")
+        self._is_used = True
+        self._transaction.__enter__()
+
+    def __exit__(self, *exception: Any) -> None:
+        self._transaction.__exit__(*exception)
 
 
 def _check_arguments(name: str, token: int) -> None:

@@ -28,7 +28,8 @@ use crate::{
 #[non_exhaustive]
 #[error("{}", self.diagnostic())]
 pub enum FenceError {
-    /// A larger token was admitted before. So the writer's lease has ended, and another writer has held one since.
+    /// A larger token was admitted before. So the writer's lease has ended, and another writer has held one since. Or the
+    /// fence is wrongly used for two lease names.
     Stale {
         /// The token that was refused.
         token: Token,
@@ -64,7 +65,7 @@ impl Diagnose for FenceError {
         match self {
             Self::Stale { token, largest } => {
                 text!["token {token} is stale, because {largest} was admitted before"]
-                    .help("stop writing, and acquire the lease again")
+                    .help("stop writing, and acquire the lease again; if two lease names share this fence, give each its own")
             }
             Self::Damaged { path, detail } => {
                 text!["the fence's file ", user(path.display()), " is damaged ({detail})"].help(
@@ -106,6 +107,8 @@ fn lacks_permission(error: &io::Error) -> bool {
 fn io_remedy(error: &io::Error) -> &'static str {
     if lacks_permission(error) {
         "give each user of the fence access to its files, and write access to their folder, which must not have the sticky bit as /tmp has"
+    } else if error.kind() == io::ErrorKind::NotFound {
+        "create the fence's folder, or correct the path; if the fence existed before, mount or restore its folder, because a new fence admits every token"
     } else {
         "remove the cause and try again"
     }
@@ -113,12 +116,12 @@ fn io_remedy(error: &io::Error) -> &'static str {
 
 /// Admits a fencing token unless a larger one was admitted before. It belongs to the protected resource.
 ///
-/// Call it with the token of each write, in the order in which the writes reach the resource. If other processes can
-/// write in between, write inside of [`admit_then`](Self::admit_then).
+/// Each lease name needs its own fence. Write inside of [`admit_then`](Self::admit_then). A new holder also reads there, or
+/// calls [`admit`](Self::admit) before its first read. Otherwise a late write can arrive after the read.
 ///
 /// All calls block: on a mutex, and with a file also on a lock that other processes use. The first call with a new
 /// token also needs two fsyncs if the fence is in a file. So async code should call a fence on a thread that may
-/// block.
+/// block. A signal doesn't end a wait.
 ///
 /// Dropping a fence in a file keeps the largest token. A fence in memory forgets it.
 ///
@@ -126,15 +129,39 @@ fn io_remedy(error: &io::Error) -> &'static str {
 /// use leasehold::{Fence, Token, errors::FenceError};
 ///
 /// let fence = Fence::in_memory();
-/// fence.admit(Token::new(7))?;
-/// fence.admit(Token::new(7))?; // The same holder writes again.
-/// fence.admit(Token::new(9))?; // The next holder.
-/// assert!(matches!(fence.admit(Token::new(7)), Err(FenceError::Stale { .. })));
+/// let mut count = 0;
+/// fence.admit_then(Token::new(7), || count += 1)?;
+///
+/// fence.admit(Token::new(9))?; // The next holder, before it reads.
+/// let seen = count;
+/// assert!(matches!(fence.admit_then(Token::new(7), || count += 1), Err(FenceError::Stale { .. })));
+/// fence.admit_then(Token::new(9), || count = seen + 1)?;
+/// assert_eq!(count, 2);
 /// # Ok::<(), FenceError>(())
 /// ```
 #[derive(Debug)]
 pub struct Fence {
     store: Store,
+    on_signal: OnSignal,
+}
+
+/// What a call does when a signal handler interrupts its wait for the lock of a file.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum OnSignal {
+    KeepWaiting,
+    Fail,
+}
+
+impl OnSignal {
+    fn run<T>(self, mut call: impl FnMut() -> Result<T, FenceError>) -> Result<T, FenceError> {
+        loop {
+            match call() {
+                Err(FenceError::Io { source, .. })
+                    if source.kind() == io::ErrorKind::Interrupted && self == Self::KeepWaiting => {}
+                result => return result,
+            }
+        }
+    }
 }
 
 /// Where the largest admitted token is stored.
@@ -148,7 +175,7 @@ impl Fence {
     /// A new fence in memory, for a resource that doesn't outlive this process.
     #[must_use]
     pub fn in_memory() -> Self {
-        Self { store: Store::Memory(Mutex::new(None)) }
+        Self { store: Store::Memory(Mutex::new(None)), on_signal: OnSignal::KeepWaiting }
     }
 
     /// A fence in this file, which is as durable as its file system. If the file doesn't exist, it is created; its
@@ -167,10 +194,25 @@ impl Fence {
     /// [`FenceError::Damaged`] if the file is not a valid file of a fence. [`FenceError::Io`] if it can't be read or
     /// created.
     pub fn in_file(path: impl AsRef<Path>) -> Result<Self, FenceError> {
-        Ok(Self { store: Store::File(Mutex::new(FenceFile::open(path.as_ref())?)) })
+        Self::open(path.as_ref(), OnSignal::KeepWaiting)
+    }
+
+    /// For the Python package, whose signal handlers run only between calls. A signal ends each wait for the file with
+    /// [`io::ErrorKind::Interrupted`].
+    #[doc(hidden)]
+    pub fn in_file_interruptible(path: impl AsRef<Path>) -> Result<Self, FenceError> {
+        Self::open(path.as_ref(), OnSignal::Fail)
+    }
+
+    fn open(path: &Path, on_signal: OnSignal) -> Result<Self, FenceError> {
+        let file = on_signal.run(|| FenceFile::open(path))?;
+        Ok(Self { store: Store::File(Mutex::new(file)), on_signal })
     }
 
     /// Admits the token unless a larger one was admitted before. Stores the token first.
+    ///
+    /// Call it before a new holder's first read. It doesn't protect a write that follows it, because the next holder can come
+    /// in between: use [`admit_then`](Self::admit_then).
     ///
     /// # Errors
     /// [`FenceError::Stale`] for a smaller token. With a file, also the other variants.
@@ -180,6 +222,10 @@ impl Fence {
 
     /// Admits the token and runs `write` before another token can be admitted. So no write of a newer holder can come
     /// between the check and this write, not even from another process that uses the same file.
+    ///
+    /// **The write must be complete when `write` returns.** A future that it returns, as `|| async { … }` does, runs
+    /// *outside* the fence, and so does a task that it spawns or a buffer that it doesn't flush. In async code, call this
+    /// method in `spawn_blocking`, and write with blocking calls or `Handle::block_on`.
     ///
     /// `write` must not call the same fence, because it would wait for itself. If `write` panics, the token stays
     /// admitted.
@@ -196,7 +242,7 @@ impl Fence {
             }
             Store::File(file) => {
                 let file = lock(file);
-                let _locks = file.admit(token)?;
+                let _locks = self.on_signal.run(|| file.admit(token))?;
                 Ok(write())
             }
         }
@@ -209,7 +255,7 @@ impl Fence {
     pub fn largest(&self) -> Result<Option<Token>, FenceError> {
         match &self.store {
             Store::Memory(largest) => Ok(*lock(largest)),
-            Store::File(file) => lock(file).largest(),
+            Store::File(file) => self.on_signal.run(|| lock(file).largest()),
         }
     }
 }

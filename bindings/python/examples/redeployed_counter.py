@@ -36,6 +36,15 @@ def append(file: Path, line: str) -> None:
         opened.write(line)
 
 
+def count(file: Path, fence: leasehold.Fence, lease: leasehold.Lease, name: str) -> None:
+    # Before the first read. Otherwise the last holder could still write after it, and a count would be there twice.
+    fence.admit(lease.token)
+    for _ in range(20):
+        lease.check()
+        line = f"{last_count(file) + 1} {lease.token} {name} {time.time():.3f}\n"
+        fence.admit_then(lease.token, partial(append, file, line))
+
+
 def work(number: int, addresses: list[str], folder: Path, is_ready: Event) -> None:
     """Counts whenever this process has the lock."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaves the `with` blocks, which releases the lock.
@@ -47,10 +56,7 @@ def work(number: int, addresses: list[str], folder: Path, is_ready: Event) -> No
         while True:
             try:
                 with agent.lock("counter") as lease:
-                    for _ in range(20):
-                        lease.check()
-                        line = f"{last_count(file) + 1} {lease.token} {name} {time.time():.3f}\n"
-                        fence.admit_then(lease.token, partial(append, file, line))
+                    count(file, fence, lease, name)
             except (leasehold.LeaseLost, leasehold.StaleToken, leasehold.Unavailable) as error:
                 print(f"{name}: {error}", flush=True)
 

@@ -4,7 +4,8 @@
 //! call has a twin, `start_*`, that blocks a thread of the runtime instead.
 
 use std::{
-    path::PathBuf,
+    io,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, mpsc},
 };
 
@@ -46,8 +47,9 @@ impl Admission {
 }
 
 impl Fence {
-    fn open(path: Option<PathBuf>) -> Result<Self, FenceError> {
-        let fence = path.map_or_else(|| Ok(leasehold::Fence::in_memory()), leasehold::Fence::in_file)?;
+    fn open(path: Option<&Path>) -> Result<Self, FenceError> {
+        let fence =
+            path.map_or_else(|| Ok(leasehold::Fence::in_memory()), leasehold::Fence::in_file_interruptible)?;
         Ok(Self { shared: ProcessBound::new(Shared { fence: Arc::new(fence), turn: Arc::default() }) })
     }
 
@@ -58,10 +60,10 @@ impl Fence {
     fn call<T: Send>(
         &self,
         py: Python<'_>,
-        call: impl FnOnce(&leasehold::Fence) -> Result<T, FenceError> + Send,
+        call: impl Fn(&leasehold::Fence) -> Result<T, FenceError> + Sync,
     ) -> PyResult<T> {
         let fence = &self.shared()?.fence;
-        py.detach(|| call(fence)).map_err(|error| to_python(py, error.into()))
+        with_signal_handlers(py, || call(fence))
     }
 }
 
@@ -69,7 +71,7 @@ impl Fence {
 impl Fence {
     #[new]
     fn new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Self> {
-        py.detach(|| Self::open(path)).map_err(|error| to_python(py, error.into()))
+        with_signal_handlers(py, || Self::open(path.as_deref()))
     }
 
     fn admit(&self, py: Python<'_>, token: u64) -> PyResult<()> {
@@ -86,7 +88,10 @@ impl Fence {
 
     #[staticmethod]
     fn start_new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Call> {
-        Call::start(py, on_thread(|answer| drop(answer.send(Self::open(path)))))
+        Call::start(
+            py,
+            on_thread(move |answer| drop(answer.send(despite_signals(|| Self::open(path.as_deref()))))),
+        )
     }
 
     fn start_admit(&self, py: Python<'_>, token: u64) -> PyResult<Call> {
@@ -96,13 +101,14 @@ impl Fence {
             on_thread(move |answer| {
                 let _turn = turn;
                 let mut answer = Some(answer);
-                let admitted = fence.admit_then(Token::new(token), || {
+                let mut hold = || {
                     let (end, ended) = mpsc::channel();
                     let admission = Admission { end: ProcessBound::new(Mutex::new(Some(end))) };
                     // If the call was cancelled, the admission is dropped here.
                     drop(answer.take().map(|answer| answer.send(Ok(admission))));
                     let _sender_is_dropped = ended.recv();
-                });
+                };
+                let admitted = despite_signals(|| fence.admit_then(Token::new(token), &mut hold));
                 if let (Err(error), Some(answer)) = (admitted, answer) {
                     drop(answer.send(Err(error)));
                 }
@@ -117,11 +123,39 @@ impl Fence {
             let turn = turn.lock_owned().await;
             on_thread(move |answer| {
                 let _turn = turn;
-                drop(answer.send(fence.largest().map(|largest| largest.map(Token::get))));
+                drop(answer.send(despite_signals(|| fence.largest()).map(|largest| largest.map(Token::get))));
             })
             .await
         })
     }
+}
+
+/// Blocks as Python's own calls do: a signal ends the wait only if its handler raises an exception. The handler runs while this
+/// thread has none of the fence's locks, so it may use the fence.
+fn with_signal_handlers<T: Send>(
+    py: Python<'_>,
+    call: impl Fn() -> Result<T, FenceError> + Sync,
+) -> PyResult<T> {
+    loop {
+        match py.detach(&call) {
+            Err(error) if is_interruption(&error) => py.check_signals()?,
+            result => return result.map_err(|error| to_python(py, error.into())),
+        }
+    }
+}
+
+/// For a thread of the runtime. A signal can reach it, but Python runs the handler in its main thread.
+fn despite_signals<T>(mut call: impl FnMut() -> Result<T, FenceError>) -> Result<T, FenceError> {
+    loop {
+        match call() {
+            Err(error) if is_interruption(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+fn is_interruption(error: &FenceError) -> bool {
+    matches!(error, FenceError::Io { source, .. } if source.kind() == io::ErrorKind::Interrupted)
 }
 
 /// Runs the function on a thread that may block, and returns its answer. The function can go on after it has answered.

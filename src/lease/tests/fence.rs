@@ -154,6 +154,23 @@ fn fence_fails_when_its_file_can_not_be_opened_or_written() {
     fence.admit(token(6)).unwrap();
 }
 
+#[test]
+fn only_an_interrupted_call_is_repeated() {
+    use io::ErrorKind::{Interrupted, StorageFull};
+
+    for (on_signal, expected) in [(OnSignal::KeepWaiting, StorageFull), (OnSignal::Fail, Interrupted)] {
+        let mut kinds = [Interrupted, Interrupted, StorageFull].into_iter();
+        let result = on_signal.run::<()>(|| {
+            Err(FenceError::Io {
+                path: PathBuf::new(),
+                operation: "open",
+                source: kinds.next().unwrap().into(),
+            })
+        });
+        assert!(matches!(result, Err(FenceError::Io { source, .. }) if source.kind() == expected));
+    }
+}
+
 #[cfg(unix)]
 fn syncs(fence: &Fence) -> u32 {
     match &fence.store {

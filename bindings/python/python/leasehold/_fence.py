@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from concurrent.futures import Future
+from contextlib import AsyncContextDecorator, ContextDecorator
 from typing import TypeVar
 
 from . import _native
@@ -21,6 +25,30 @@ def _can_block() -> bool:
     return waiting_hub() is None and not sys.is_finalizing()
 
 
+def _runs_later(write: object) -> TypeError:
+    return TypeError(
+        f"{write!r} gives a coroutine, a generator or a future, which would write outside the fence; give "
+        "`admit_then` a plain function that finishes its write, and in asyncio call "
+        "`await asyncio.to_thread(fence.admit_then, token, function)`"
+    )
+
+
+def _call_to_end(write: Callable[[], _T]) -> _T:
+    """Calls `write`, and refuses a result whose work is still to come. Only the result gives a lambda away."""
+    result = write()
+    if isinstance(result, Future | asyncio.Future):
+        if not result.done():
+            result.cancel()
+            raise _runs_later(write)
+    elif isinstance(result, Coroutine | Generator):
+        result.close()
+        raise _runs_later(write)
+    # `@contextmanager` hides its generator in a `ContextDecorator`.
+    elif inspect.isawaitable(result) or isinstance(result, AsyncGenerator | ContextDecorator | AsyncContextDecorator):
+        raise _runs_later(write)
+    return result
+
+
 class Fence:
     """Admits a fencing token unless a larger one was admitted before. It belongs to the resource that you protect.
 
@@ -28,7 +56,9 @@ class Fence:
     with the resource. A second file with the suffix `.lock` is used for locking. Several users can share a fence in a
     folder that all of them may write, unless it has the sticky bit, as `/tmp` has.
 
-    Only for exclusive leases: shared leases and permits are held at the same time.
+    Each lease name needs its own fence. Only for exclusive leases: shared leases and permits are held at the same time.
+
+    A call waits while another process writes. A signal ends that wait only if its handler raises, as at Ctrl-C.
     """
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
@@ -39,7 +69,10 @@ class Fence:
                 close_after_fork(os.path.realpath(path) + suffix)
 
     def admit(self, token: int) -> None:
-        """Admits the token of a write, or raises `StaleToken`. Call it directly before the write."""
+        """Admits the token, or raises `StaleToken`. Call it before a new holder's first read.
+
+        It doesn't protect a write that follows it, because the next holder can come in between: use `admit_then`.
+        """
         if _can_block():
             self._native.admit(token)
         else:
@@ -48,13 +81,20 @@ class Fence:
     def admit_then(self, token: int, write: Callable[[], _T]) -> _T:
         """Admits the token and calls `write` before another token can be admitted, even in another process.
 
+        The write must be complete when `write` returns, so flush or close your file in it. A coroutine, a generator or
+        a pending future raises `TypeError`. In asyncio, use `await asyncio.to_thread(fence.admit_then, token, write)`.
+
         `write` must not use the same fence, because it would wait for itself.
         """
+        kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+        if any(is_kind(write) for is_kind in kinds):
+            raise _runs_later(write)
+
         if _can_block():
-            return self._native.admit_then(token, write)
+            return self._native.admit_then(token, lambda: _call_to_end(write))
         admission = wait(self._native.start_admit(token))
         try:
-            return write()
+            return _call_to_end(write)
         finally:
             admission.end()
 

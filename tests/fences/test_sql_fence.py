@@ -17,7 +17,7 @@ from databases import DATABASES, IS_FULL, MariaDB, MySQL, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, StaleToken, Unavailable, UnknownEffect, _sql_statements
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
 from sql_stores import NAME, OLD_SET_UP, OLD_UPDATE_FENCE, UPDATE_FENCE, RollBack
-from sql_users import WAYS, Session
+from sql_users import WAYS, Session, SqlAlchemy
 
 WRITE = "UPDATE account SET balance = balance + 1"
 DATABASE_ERRORS = (sqlite3.Error, psycopg.Error, pymysql.Error)
@@ -432,7 +432,7 @@ def test_first_snippet_of_the_manual_runs(bank):
 
 
 if IS_FULL:
-    from sqlalchemy import orm
+    from sqlalchemy import exc, orm
 
     each_session = on([way for way in WAYS if way[1] is Session])
 
@@ -450,6 +450,16 @@ if IS_FULL:
         SqlFence.open(bank.other, NAME, NEW_TOKEN)
         with pytest.raises(StaleToken):
             exec(manual.block("with session"), names)
+        assert bank.balance() == 1
+
+    @on([way for way in WAYS if issubclass(way[1], SqlAlchemy)])
+    def test_commit_of_sqlalchemy_ends_a_block(bank):
+        user = bank.user()
+        with SqlFence.open(user.connection, NAME, OLD_TOKEN).transaction(user.connection):
+            user.execute(WRITE)
+            user.connection.commit()
+            with pytest.raises(exc.InvalidRequestError):
+                user.execute(WRITE)
         assert bank.balance() == 1
 
     @each_session

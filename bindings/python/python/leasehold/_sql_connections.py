@@ -105,6 +105,10 @@ class Connection:
         begins_itself = self.dialect is POSTGRESQL and not self._driver().autocommit
         return self._transaction(is_explicit=not (begins_itself or self._is_always_in_transaction()))
 
+    def refuses_statements(self) -> bool:
+        """Inside `transaction`: whether the caller has ended it, and the rest of the block can't write."""
+        return False
+
     @contextmanager
     def _transaction(self, *, is_explicit: bool) -> Iterator[None]:
         # With autocommit, some drivers ignore their methods `commit` and `rollback`.
@@ -195,6 +199,9 @@ class _SqlAlchemy(Connection):
     def transaction(self) -> AbstractContextManager[object]:
         block: AbstractContextManager[object] = self._given.begin()
         return block
+
+    def refuses_statements(self) -> bool:
+        return not self._given.in_transaction()
 
     def _connection(self) -> Any:
         return self._given

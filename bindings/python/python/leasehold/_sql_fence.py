@@ -64,7 +64,8 @@ class SqlFence:
         `Unavailable`. With `None`, and on other databases, it waits as long as the connection's settings allow.
 
         Raises `StaleToken` if a larger token is stored, and `Rejected` inside a transaction, which it would have to
-        commit. So test it with Django's `TransactionTestCase`, not with `TestCase`.
+        commit. So test it with Django's `TransactionTestCase`, not with `TestCase`. With pg8000, SQLAlchemy's
+        `pool_pre_ping` leaves a transaction open on a `Connection`; give a `Session` there.
         """
         _check_arguments(name, token)
         patience = timeout_seconds(evict_after)
@@ -156,6 +157,8 @@ class SqlFence:
         with database.transaction():
             self._admit(database)
             yield
+            if database.refuses_statements():
+                return
 
             # If the block has committed or rolled back, the driver has begun another transaction, without the lock.
             # Only then can the token be stale here, and `StaleToken` would deny what the block has committed.

@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 
 use crate::{
     errors::{Failure, cancelled, inherited},
-    process::{Events, Process, ProcessBound, lock, pause_at_exit},
+    process::{Events, Process, ProcessBound, lock, pause_at_exit, with_thread_locals},
 };
 
 /// How often a waiting thread handles signals, such as Ctrl-C.
@@ -137,9 +137,12 @@ impl Call {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
         E: Into<Failure> + Send + 'static,
     {
-        let _runtime = Process::current(py)?.runtime.enter();
+        let runtime = &Process::current(py)?.runtime;
         let mut future = Box::pin(future);
-        let first_poll = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let first_poll = with_thread_locals(|| {
+            let _runtime = runtime.enter();
+            future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        })?;
         Self::start_to_finish(py, async move {
             match first_poll {
                 Poll::Ready(result) => result,

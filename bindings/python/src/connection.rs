@@ -17,6 +17,7 @@ use crate::{
     errors::rejected,
     http::HttpPorts,
     lease::{InUse, Lease},
+    permit_waits::PermitWaits,
     process::{Process, lock, pause_at_exit},
 };
 
@@ -85,6 +86,7 @@ struct Shared {
     inner: AgentOrClient,
     is_closing: AtomicBool,
     http_ports: HttpPorts,
+    permit_waits: PermitWaits,
 }
 
 impl Drop for Shared {
@@ -107,6 +109,7 @@ impl Connection {
             inner,
             is_closing: AtomicBool::new(false),
             http_ports: HttpPorts::default(),
+            permit_waits: PermitWaits::default(),
         }))
     }
 
@@ -120,6 +123,10 @@ impl Connection {
 
     pub(crate) fn http_ports(&self) -> &HttpPorts {
         &self.0.http_ports
+    }
+
+    pub(crate) fn permit_waits(&self) -> &PermitWaits {
+        &self.0.permit_waits
     }
 
     /// Whether Python has begun to close it: see `leasehold/_lease_users.py`.

@@ -3,7 +3,7 @@
 use leasehold::{
     AcquireError, ClusterHandle, Error, FenceError, HolderInfo, LossReason, MemberError, Mode, Name,
     RenewError, Token, TransferError,
-    diagnostics::{Diagnose, Diagnostic, SettingNames, other_total},
+    diagnostics::{Diagnose, Diagnostic, SettingNames, find_other_total},
     errors::InitError,
 };
 use pyo3::prelude::*;
@@ -94,23 +94,26 @@ impl Failure {
         Self::Python(not_acquired(text, holder))
     }
 
-    /// Names the cause, if a permit was not granted because its holders have another total.
+    /// Names the cause, if a permit was not granted because its holders or the first waiter have another total.
     pub(crate) async fn with_other_total(self, cluster: &ClusterHandle, mode: Mode, too_late: Sleep) -> Self {
         let (Self::Library(error, _), Mode::Permits { .. }) = (&self, mode) else { return self };
-        let (failure, holder) = match &**error {
+        let (name, failure, holder) = match &**error {
             Error::Acquire(AcquireError::Held { name, holder }) => {
-                (Diagnostic::of(format!("{name:?} is {holder}")), (**holder).clone())
+                (name, Diagnostic::of(format!("{name:?} is {holder}")), (**holder).clone())
             }
             Error::Acquire(error @ AcquireError::TimedOut { name, .. }) => {
                 #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
                 let found = tokio::time::timeout_at(too_late.deadline(), cluster.holder(name.as_str())).await;
                 let Ok(Ok(Some(holder))) = found else { return self };
-                (error.diagnostic().without_remedy(), holder)
+                (name, error.diagnostic().without_remedy(), holder)
             }
             _ => return self,
         };
 
-        match other_total(mode, &holder) {
+        let lookup = find_other_total(mode, &holder, cluster.inspect(name.as_str()));
+        #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
+        let found = tokio::time::timeout_at(too_late.deadline(), lookup).await;
+        match found.ok().flatten() {
             Some(cause) => Self::not_acquired(failure.detail(cause), holder),
             None => self,
         }

@@ -112,13 +112,16 @@ impl Handle {
         }
         Call::start(py, async move {
             let too_late = end_of_lookup(timeout);
-            let lease = match own_leases {
-                Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
-                None if wait => request.acquire().await.map_err(Failure::from),
-                None => request.try_acquire().await.map_err(Failure::from),
-            };
+            let acquire = pin!(async {
+                match own_leases {
+                    Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
+                    None if wait => request.acquire().await.map_err(Failure::from),
+                    None => request.try_acquire().await.map_err(Failure::from),
+                }
+            });
+            let lease = connection.permit_waits().watch(&connection, names.first(), mode, acquire).await;
             match lease {
-                Ok(lease) => Ok(Lease::new(lease, connection)),
+                Ok(lease) => Ok(Lease::new(lease, connection.clone())),
                 Err(failure) => Err(failure.with_other_total(&connection, mode, too_late).await),
             }
         })

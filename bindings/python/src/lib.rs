@@ -13,7 +13,7 @@
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
 //! | `names.rs`, `shards.rs` | the names and subtrees of a lock; the worker of a shard group |
 //! | `releasing_method.rs` | the methods of `with` blocks, which no signal can interrupt before the release |
-//! | `own_leases.rs` | noticing that a caller waits for its own lease |
+//! | `own_leases.rs`, `permit_waits.rs` | noticing that a caller waits for its own lease, or because of another total of permits |
 //! | `reports.rs`, `errors.rs`, `log.rs` | conversions to Python |
 
 // Only tests may panic. All other code returns an error that says what to do.
@@ -30,6 +30,7 @@ mod log;
 mod names;
 mod own_leases;
 mod peers;
+mod permit_waits;
 mod process;
 mod recorder;
 mod releasing_method;
@@ -55,7 +56,7 @@ mod _native {
         fence::{Admission, Fence},
         handle::Handle,
         lease::Lease,
-        log::{flush_messages, next_messages},
+        log::{flush_messages, next_messages, print_warnings},
         peers::Peers,
         process::{after_fork, begin_exit, end_exit, next_events},
         releasing_method::ReleasingMethod,

@@ -7,8 +7,10 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     fmt::{self, Write as _},
+    io::{self, Write as _},
     mem,
     sync::{Condvar, Mutex, PoisonError},
+    thread,
     time::Duration,
 };
 
@@ -45,6 +47,8 @@ struct Queue {
     dropped: u64,
     /// Python has fetched messages, and has not asked for more yet.
     is_in_handler: bool,
+    /// Python has begun to fetch the messages, which ends [`print_warnings`].
+    is_fetched: bool,
 }
 
 impl Messages {
@@ -64,6 +68,7 @@ impl Messages {
 pub(crate) fn next_messages(py: Python<'_>) -> PyResult<(u64, Vec<Message>)> {
     let Messages { queue, changed } = Process::current(py)?.messages;
     Ok(py.detach(|| {
+        lock(queue).is_fetched = true;
         lock(queue).is_in_handler = false;
         changed.notify_all();
         let waited = changed.wait_while(lock(queue), |queue| queue.messages.is_empty());
@@ -71,6 +76,28 @@ pub(crate) fn next_messages(py: Python<'_>) -> PyResult<(u64, Vec<Message>)> {
         queue.is_in_handler = true;
         (mem::take(&mut queue.dropped), mem::take(&mut queue.messages).into())
     }))
+}
+
+/// Writes warnings and errors to standard error, until Python fetches the messages. For a process that can't have threads of Python.
+#[pyfunction]
+pub(crate) fn print_warnings(py: Python<'_>) -> PyResult<()> {
+    let Messages { queue, changed } = Process::current(py)?.messages;
+    let next = move || {
+        let waited = changed.wait_while(lock(queue), |queue| queue.messages.is_empty() && !queue.is_fetched);
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        if queue.is_fetched { None } else { queue.messages.pop_front() }
+    };
+
+    thread::Builder::new().name("leasehold-log".to_owned()).spawn(move || {
+        while let Some((level, text)) = next() {
+            if level != "INFO" {
+                // There is no other place to report a failure.
+                let _ = io::stderr().write_all(format!("{level}:leasehold:{text}\n").as_bytes());
+            }
+            changed.notify_all();
+        }
+    })?;
+    Ok(())
 }
 
 /// Waits until Python has handled all messages, at most for [`FLUSH_TIMEOUT`].

@@ -12,6 +12,11 @@ pub(crate) struct Names {
 }
 
 impl Names {
+    /// The name of a permit, which has only one.
+    pub(crate) fn first(&self) -> &str {
+        self.names.first().map_or("", String::as_str)
+    }
+
     pub(crate) fn request(&self, cluster: &ClusterHandle) -> LeaseRequest {
         let request = match &self.names[..] {
             [name] => cluster.lease(name),

@@ -25,7 +25,7 @@ use std::{
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use pyo3::{exceptions::PyOSError, prelude::*};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::{
     connection::OpenConnections,
@@ -88,6 +88,19 @@ pub(crate) fn pause_at_exit(py: Python<'_>) {
     }
 }
 
+/// Calls a function that enters a runtime, on another thread if this one can't do that any more.
+///
+/// uWSGI runs Python's exit hooks inside of C's `exit`, which has destroyed the thread's local variables by then.
+pub(crate) fn with_thread_locals<T: Send>(function: impl FnOnce() -> T + Send) -> PyResult<T> {
+    if !Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+        return Ok(function());
+    }
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, function)?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
 /// The runtime of one process.
 pub(crate) struct Process {
     id: ProcessId,
@@ -109,13 +122,15 @@ impl Process {
             _ => {
                 let events: &'static Events = Box::leak(Box::default());
                 let messages: &'static Messages = Box::leak(Box::default());
-                let runtime = Builder::new_multi_thread()
-                    .worker_threads(WORKER_THREADS)
-                    .thread_name("leasehold")
-                    .on_thread_start(move || log_to(messages))
-                    .enable_all()
-                    .build()
-                    .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
+                let runtime = with_thread_locals(|| {
+                    Builder::new_multi_thread()
+                        .worker_threads(WORKER_THREADS)
+                        .thread_name("leasehold")
+                        .on_thread_start(move || log_to(messages))
+                        .enable_all()
+                        .build()
+                })?
+                .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
                 let metrics = recorder::start(&runtime)
                     .map_err(|error| PyOSError::new_err(format!("can't record metrics: {error}")))?;
                 let connections = OpenConnections::default();

@@ -18,8 +18,8 @@ pub(crate) struct SecretSource {
 }
 
 impl SecretSource {
-    pub(crate) fn read(self) -> PyResult<Secret> {
-        self.path.map_or_else(|| self.text.parse(), Secret::from_file).map_err(rejected)
+    pub(crate) fn read(self, py: Python<'_>) -> PyResult<Secret> {
+        py.detach(|| self.path.map_or_else(|| self.text.parse(), Secret::from_file)).map_err(rejected)
     }
 }
 
@@ -34,8 +34,8 @@ pub(crate) struct TicketSource {
 }
 
 impl TicketSource {
-    pub(crate) fn read(self) -> PyResult<Ticket> {
-        self.path.map_or_else(|| self.text.parse(), Ticket::from_file).map_err(rejected)
+    pub(crate) fn read(self, py: Python<'_>) -> PyResult<Ticket> {
+        py.detach(|| self.path.map_or_else(|| self.text.parse(), Ticket::from_file)).map_err(rejected)
     }
 }
 
@@ -46,12 +46,14 @@ pub(crate) fn generate_secret() -> String {
 
 /// Checks the secret, and returns its text.
 #[pyfunction]
-pub(crate) fn read_secret(secret: SecretSource) -> PyResult<String> {
-    Ok(secret.read()?.reveal())
+pub(crate) fn read_secret(py: Python<'_>, secret: SecretSource) -> PyResult<String> {
+    Ok(secret.read(py)?.reveal())
 }
 
 #[pyfunction]
+#[allow(clippy::too_many_arguments, reason = "they are those of `Secret.ticket`")]
 pub(crate) fn issue_ticket(
+    py: Python<'_>,
     secret: SecretSource,
     name: &str,
     role: &str,
@@ -61,7 +63,7 @@ pub(crate) fn issue_ticket(
     lan: bool,
 ) -> PyResult<String> {
     let role: Role = role.parse().map_err(rejected)?;
-    let ticket = secret.read()?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?;
+    let ticket = secret.read(py)?.ticket(name, role, addresses, duration(valid_for)?).map_err(rejected)?;
     let ticket = if lan { ticket.with_lan() } else { ticket };
     Ok(cluster_name.into_iter().try_fold(ticket, Ticket::with_cluster_name).map_err(rejected)?.reveal())
 }
@@ -71,8 +73,8 @@ type TicketFields = (String, &'static str, Vec<String>, Option<String>, i64, boo
 
 /// Checks the ticket.
 #[pyfunction]
-pub(crate) fn read_ticket(ticket: TicketSource) -> PyResult<TicketFields> {
-    let ticket = ticket.read()?;
+pub(crate) fn read_ticket(py: Python<'_>, ticket: TicketSource) -> PyResult<TicketFields> {
+    let ticket = ticket.read(py)?;
     let (name, role) = (ticket.name().to_string(), ticket.role().as_str());
     Ok((
         name,

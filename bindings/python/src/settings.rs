@@ -87,10 +87,10 @@ impl ClientSettings {
         let builder = if self.from_env {
             ClientBuilder::from_env().map_err(rejected_variable)?
         } else if let Some(ticket) = self.ticket {
-            Client::from_ticket(ticket.read()?)
+            Client::from_ticket(ticket.read(py)?)
         } else {
             // An agent accepts only the name in the certificate. `connect` reports a certificate that can't be read.
-            let certificate = tls.as_ref().and_then(|tls| tls.certificate().ok());
+            let certificate = tls.as_ref().and_then(|tls| py.detach(|| tls.certificate().ok()));
             let certified_name = certificate.and_then(|it| it.identity).map(|(_, name)| name.to_string());
             Client::builder(certified_name.unwrap_or(self.default_name))
         };
@@ -107,7 +107,7 @@ impl ClientSettings {
             .with(Some(self.agents).filter(|agents| !agents.is_empty()), ClientBuilder::agents)
             .with(self.connect_within.map(duration).transpose()?, ClientBuilder::connect_within)
             .with(tls, ClientBuilder::tls)
-            .with(self.secret.map(SecretSource::read).transpose()?, ClientBuilder::secret)
+            .with(self.secret.map(|secret| secret.read(py)).transpose()?, ClientBuilder::secret)
             .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext()))
     }
 }
@@ -246,7 +246,7 @@ impl AgentSettings {
             .with(self.danger_fixed_membership.then_some(()), |builder, ()| builder.danger_fixed_membership())
             .with(self.start_within.map(duration).transpose()?, AgentBuilder::start_within)
             .with(self.tls.map(Tls::from), AgentBuilder::tls)
-            .with(self.secret.map(SecretSource::read).transpose()?, AgentBuilder::secret)
+            .with(self.secret.map(|secret| secret.read(py)).transpose()?, AgentBuilder::secret)
             .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext())
             .allow(Role::Member, self.allow_members)
             .allow(Role::Client, self.allow_clients)

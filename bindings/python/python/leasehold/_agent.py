@@ -23,6 +23,7 @@ from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_un
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Rejected
 from ._events import result, wait
+from ._file_calls import in_thread
 from ._greenlets import refuse_eventlet
 from ._lease_users import begin_close
 from ._peers import Peers, native_lists
@@ -89,7 +90,8 @@ class Agent(Cluster):
     """An agent in this process: a member of the cluster, which needs no server.
 
     The constructor opens the port and the data directory. Then the agent starts in the background, together with the
-    others. `with`, `async with` and `ready` wait until it can acquire leases.
+    others. `with`, `async with` and `ready` wait until it can acquire leases. An event loop waits for the constructor,
+    but not for `afrom_env`.
 
     Identical replicas need only `discover`, `expect` and the secret. A server with several worker processes uses
     `per_host` instead. Only `from_env` reads environment variables.
@@ -201,6 +203,13 @@ class Agent(Cluster):
         for warning in _native.unread_agent_variables():
             logging.getLogger("leasehold").warning("%s", warning)
         return cls._of(_start_agent(True, settings))
+
+    @classmethod
+    async def afrom_env(cls, **settings: Any) -> Self:
+        """`from_env` for asyncio: the event loop goes on while the agent opens its port and its data directory."""
+        # Tools for errors record the local variables of each frame.
+        settings["secret"] = given_secret(settings.get("secret"), None)
+        return await in_thread(lambda: cls.from_env(**settings))
 
     @classmethod
     def _of(cls, handle: _native.Handle) -> Self:

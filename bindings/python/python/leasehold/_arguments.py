@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Any, overload
 
 from ._errors import Rejected
+from ._file_calls import outside_loop
 
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
@@ -67,6 +68,13 @@ def variable_is_on(name: str) -> bool:
     return os.environ.get(name, "").strip().lower() in ("1", "true", "yes", "on")
 
 
+def refuse_unclear_switch(name: str) -> None:
+    """Raises `Rejected` unless this environment variable is empty or means false, with or without quotes."""
+    value = refuse_secret(os.environ.get(name, "").strip(), name)
+    if value.strip("\"'").lower() not in ("", "0", "false", "no", "off"):
+        raise Rejected(f"{name} can't be {value!r}; write true or false, without quotes")
+
+
 def name_list(names: str | Iterable[str]) -> list[str]:
     """Commas separate the names in a string. Spaces around a name don't belong to it."""
     if isinstance(names, str):
@@ -80,7 +88,7 @@ def expanded_path(path: str | os.PathLike[str]) -> str:
     """The path, with the home directory instead of a leading `~`."""
     written = refuse_secret(os.fsdecode(path), "a path")
     expanded = os.path.expanduser(written)
-    if expanded != written and os.path.lexists(written):
+    if expanded != written and outside_loop(os.path.lexists)(written):
         # An empty data directory or fence in the home directory would forget votes and tokens.
         logging.getLogger("leasehold").warning(
             "%r exists in the working directory, so it is used instead of %r; write its whole path, "

@@ -12,12 +12,14 @@ from ._arguments import (
     LONGEST_TIMEOUT,
     Duration,
     address_list,
+    refuse_unclear_switch,
     timeout_seconds,
     variable_is_on,
 )
 from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._errors import Rejected
 from ._events import result, wait
+from ._file_calls import in_thread
 from ._greenlets import refuse_eventlet
 from ._peers import Peers, native_lists
 from ._program import installed_program
@@ -47,7 +49,7 @@ class Client(Cluster):
         cls, agents: str | Iterable[str] = (), *, name: str | None = None, connect_within: Duration | None = None
     ) -> Self:
         """`from_env` for asyncio."""
-        return cls(await result(_connect_from_env(agents, name, connect_within)))
+        return cls(await result(await in_thread(lambda: _connect_from_env(agents, name, connect_within))))
 
 
 def _default_name() -> str:
@@ -98,6 +100,8 @@ def _connect_from_env(
     has_other = settings["agents"] or any(others) or variable_is_on("LEASEHOLD_LAN")
     # The library refuses both at once.
     if variable_is_on("LEASEHOLD_LOCAL") and not has_other:
+        # If the LAN was meant, locks of this machine would exclude no other host.
+        refuse_unclear_switch("LEASEHOLD_LAN")
         return _connect_local(name, settings["connect_within"])
     return _native.connect(settings)
 
@@ -155,11 +159,11 @@ async def aconnect(
     lan: bool = False,
 ) -> Client:
     """`connect` for asyncio."""
-    secret, ticket = given_secret(secret, secret_file), given_ticket(ticket, ticket_file)
+    secret, ticket = await in_thread(lambda: (given_secret(secret, secret_file), given_ticket(ticket, ticket_file)))
     settings = _client_settings(
         agents, name, connect_within, tls, danger_plaintext, secret, ticket, cluster_name, peers, lan
     )
-    return Client(await result(_native.connect(settings)))
+    return Client(await result(await in_thread(lambda: _native.connect(settings))))
 
 
 def _program(purpose: str) -> str:
@@ -190,7 +194,7 @@ def local(*, name: str | None = None) -> Client:
 
 async def alocal(*, name: str | None = None) -> Client:
     """`local` for asyncio."""
-    return Client(await result(_connect_local(name)))
+    return Client(await result(await in_thread(lambda: _connect_local(name))))
 
 
 def _connect_per_host(name: str | None) -> _native.Call[_native.Handle]:
@@ -203,7 +207,7 @@ def _connect_per_host(name: str | None) -> _native.Call[_native.Handle]:
 def per_host(*, name: str | None = None) -> Client:
     """Connects to this host's agent of a fleet, and starts it if it doesn't run.
 
-    For the worker processes of gunicorn, uvicorn and Celery: call it in each of them. The agent is a process of its
+    For the worker processes of gunicorn, uWSGI, uvicorn and Celery: call it in each. The agent is a process of its
     own, so they can come and go. Its settings are the variables of `leasehold agent`, such as `LEASEHOLD_DISCOVER`,
     `LEASEHOLD_EXPECT` and `LEASEHOLD_SECRET`. There is one agent for each user, network namespace and
     `LEASEHOLD_DISCOVER`. So on one machine, several hosts need a container or a user each, or start the other agents
@@ -231,7 +235,7 @@ def per_host(*, name: str | None = None) -> Client:
 
 async def aper_host(*, name: str | None = None) -> Client:
     """`per_host` for asyncio."""
-    return Client(await result(_connect_per_host(name)))
+    return Client(await result(await in_thread(lambda: _connect_per_host(name))))
 
 
 _INIT_WITHIN = 5.0
@@ -279,8 +283,9 @@ async def ainit(
     lan: bool = False,
 ) -> str:
     """`init` for asyncio."""
-    secret = given_secret(secret, secret_file)
+    secret = await in_thread(lambda: given_secret(secret, secret_file))
     settings = _client_settings(
         agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
     )
-    return await result(_native.init_cluster(_with_time_for_hints(settings, connect_within)))
+    settings = _with_time_for_hints(settings, connect_within)
+    return await result(await in_thread(lambda: _native.init_cluster(settings)))

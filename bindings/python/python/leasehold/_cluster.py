@@ -25,6 +25,7 @@ from ._events import start as start_events
 from ._lease_users import begin_close
 from ._lock import Lock
 from ._names import Names, checked_name_type, examine_name
+from ._pickling import explain_refusals
 from ._processes import close_at_exit
 from ._reports import Holder, Leader, Member, NameReport, Waiter
 from ._shards import ShardWorker, checked_count
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from ._lock import _BlockingLock
+
+explain_refusals()
 
 
 class _LeaseOptions(TypedDict, total=False):

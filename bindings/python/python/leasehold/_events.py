@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import sys
 import time
 import traceback
@@ -19,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from . import _greenlets, _held_leases, _log, _native
+from . import _forks, _greenlets, _held_leases, _log, _native
 from ._errors import Unavailable
 
 _T = TypeVar("_T")
@@ -42,10 +41,26 @@ _keys = itertools.count()
 _callbacks: dict[int, Callable[[], object]] = {}
 _loop_waits: dict[int, _LoopWait] = {}
 _is_started = False
+_is_postponed = False
 
 
 def start() -> None:
-    """Starts this thread and the one for log messages, unless they run."""
+    """Starts this thread and the one for log messages, unless they run, or this is the master of uWSGI.
+
+    uWSGI doesn't repair the GIL after a fork. A new worker would hang for ever, if a thread of the master had the GIL
+    or waited for it.
+    """
+    global _is_postponed
+    _forks.notice()
+    if not _forks.is_uwsgi_master():
+        _is_postponed = False
+        _start_threads()
+    elif not _is_postponed:
+        _is_postponed = True
+        _native.print_warnings()
+
+
+def _start_threads() -> None:
     global _is_started
     if not _is_started and not sys.is_finalizing():
         _greenlets.start_real_thread(_handle_events, "leasehold-events")
@@ -83,18 +98,18 @@ def _abandon_closed_loops() -> None:
 
 
 def _reset_after_fork() -> None:
-    global _is_started
+    global _is_started, _is_postponed
     _callbacks.clear()
     _loop_waits.clear()
     _is_started = False
+    _is_postponed = False
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+_forks.reset_in_child(_reset_after_fork)
 
 
 def _subscribe(call: _native.Call[_T], key: int, callback: Callable[[], object]) -> None:
-    start()
+    _start_threads()
     _callbacks[key] = callback
     call.notify(key)
 
@@ -103,6 +118,10 @@ def wait(call: _native.Call[_T], timeout: float | None = None) -> _T:
     """Waits for the result of a native call, in a thread or a greenlet. An interruption cancels the call."""
     key = None
     try:
+        _forks.notice()
+        if _is_postponed:
+            start()
+
         if sys.is_finalizing() and (timeout is None or timeout > _FINALIZING_SECONDS):
             return _wait_while_finalizing(call)
         hub = _greenlets.waiting_hub()
@@ -136,6 +155,7 @@ def on_end(
     Returns a function that the caller must call in the end. It cancels the call, unless its result was taken. If the
     loop is closed before that, another thread cancels the call, and calls `on_closed_loop`.
     """
+    _forks.notice()
     loop = asyncio.get_running_loop()
     key = next(_keys)
 

@@ -5,12 +5,12 @@ This package never imports gevent first: it only looks whether the program uses 
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Callable
 from typing import Any
 
+from . import _forks
 from ._errors import Rejected
 
 _main_hub: Any = None
@@ -22,8 +22,7 @@ def _reset_after_fork() -> None:
     _main_hub = None
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+_forks.reset_in_child(_reset_after_fork)
 
 
 def refuse_eventlet() -> None:

@@ -7,9 +7,11 @@ import logging
 import os
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 
-from . import _log, _native
+from . import _forks, _log, _native
+from ._file_calls import outside_loop
 from ._lease_users import begin_close
 
 _CLOSE_SECONDS = 15.0
@@ -18,7 +20,9 @@ earlier."""
 
 _closes_at_exit = False
 _files: set[str] = set()
-"""The names that /proc has for the files and sockets that a forked child must close."""
+"""The files of fences, which a forked child must close."""
+_sockets: set[str] = set()
+"""The names that /proc has for the sockets that a forked child must close."""
 _folders: set[str] = set()
 """The folders whose files a forked child must close, with a trailing slash."""
 
@@ -26,6 +30,7 @@ _folders: set[str] = set()
 def close_at_exit() -> None:
     """Closes all agents and clients when the process ends, which releases their leases and hands their votes over."""
     global _closes_at_exit
+    _forks.notice()
     if not _closes_at_exit:
         _closes_at_exit = True
         atexit.register(_end)
@@ -45,6 +50,7 @@ def _end() -> None:
 
 def _close_all() -> None:
     # A forked child inherits the functions of `atexit`.
+    _forks.notice()
     if _closes_at_exit:
         try:
             _native.close_all(begin_close(None)).wait(_CLOSE_SECONDS)
@@ -57,8 +63,10 @@ def _close_all() -> None:
         _log.flush()
 
 
+@outside_loop
 def close_after_fork(path: str | os.PathLike[str]) -> None:
     """Closes this file, or the files in this folder, in forked children. Otherwise a child would keep their locks."""
+    _forks.notice()
     real = os.path.realpath(path)
     if os.path.isdir(real):
         _folders.add(os.path.join(real, ""))
@@ -66,8 +74,10 @@ def close_after_fork(path: str | os.PathLike[str]) -> None:
         _files.add(real)
 
 
+@outside_loop
 def close_listener_after_fork(port: int) -> None:
     """Closes the socket that listens on this port in forked children. Otherwise a child would keep the port."""
+    _forks.notice()
     for descriptor, name in _open_files():
         if name.startswith("socket:"):
             with suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as found:
@@ -75,7 +85,7 @@ def close_listener_after_fork(port: int) -> None:
                     found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
                     and found.getsockname()[1] == port
                 ):
-                    _files.add(name)
+                    _sockets.add(name)
 
 
 def _open_files() -> list[tuple[int, str]]:
@@ -89,19 +99,30 @@ def _open_files() -> list[tuple[int, str]]:
     return files
 
 
-def _after_fork_in_child() -> None:
+def _close_inherited(is_inherited: Callable[[str], bool]) -> None:
+    with open(os.devnull, "rb") as nothing:
+        for descriptor, name in _open_files():
+            if is_inherited(name.removesuffix(" (deleted)")):
+                # The number stays taken: a child that was forked inside `admit_then` closes it once more.
+                os.dup2(nothing.fileno(), descriptor, inheritable=False)
+
+
+def _reset_after_fork() -> None:
     global _closes_at_exit
-    _native.after_fork()
     _closes_at_exit = False
-    if _files or _folders:
-        with open(os.devnull, "rb") as nothing:
-            for descriptor, name in _open_files():
-                if name.removesuffix(" (deleted)") in _files or name.startswith(tuple(_folders)):
-                    # The number stays taken: a child that was forked inside `admit_then` closes it once more.
-                    os.dup2(nothing.fileno(), descriptor, inheritable=False)
-        _files.clear()
+    if _sockets or _folders:
+        _close_inherited(lambda name: name in _sockets or name.startswith(tuple(_folders)))
+        _sockets.clear()
         _folders.clear()
 
 
+def _close_fences() -> None:
+    if _files:
+        _close_inherited(lambda name: name in _files)
+        _files.clear()
+
+
+_forks.reset_in_child(_reset_after_fork)
+# A fence's files are open only during a call. Later than at the fork, they would be those of the child's own fence.
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork_in_child)
+    os.register_at_fork(after_in_child=_close_fences)

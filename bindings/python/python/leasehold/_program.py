@@ -7,8 +7,11 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from ._file_calls import outside_loop
+
 
 @cache
+@outside_loop
 def installed_program() -> str | None:
     """The path of the program that was installed with this package. `PATH` often lacks its folder, as under cron."""
     from importlib import metadata  # Takes as long as the import of this package.

@@ -10,6 +10,7 @@ from typing import Literal
 from . import _native
 from ._arguments import Duration, address_list, expanded_path, seconds
 from ._errors import Rejected
+from ._file_calls import outside_loop
 
 _TICKET_BYTES_MAX = 64 * 1024
 
@@ -107,6 +108,7 @@ class Ticket:
         self.expires = datetime.fromtimestamp(expires, timezone.utc)
 
     @classmethod
+    @outside_loop
     def from_file(cls, path: str | os.PathLike[str]) -> Ticket:
         """The ticket in this file. A client reads it again every 10 s, so it can be renewed without a restart."""
         path = expanded_path(path)

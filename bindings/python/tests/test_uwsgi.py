@@ -1,0 +1,51 @@
+"""uWSGI forks without Python's hooks, and runs the exit hooks inside of C's `exit`."""
+
+import os
+import shutil
+import signal
+import subprocess
+import urllib.request
+from contextlib import suppress
+from pathlib import Path
+
+import leasehold
+import pytest
+from conftest import PATIENCE, free_addresses, wait_until
+
+pytestmark = pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
+
+
+@pytest.mark.parametrize("flags", ["", "--enable-threads", "--threads 2", "--enable-threads --lazy-apps"])
+def test_workers_lock_log_and_stop(agents, client, name, tmp_path, flags):
+    (address,) = free_addresses(1)
+    log = tmp_path / "log"
+    log.touch()
+    # Each worker ends after one request, so the master also forks long after it has connected.
+    command = f"uwsgi_python3 --master --max-requests 1 --min-worker-lifetime 0 --need-app {flags}".split()
+    command += ["--http-socket", address, "--logto", log, "--pythonpath", Path(leasehold.__file__).parents[1]]
+    command += ["--wsgi-file", Path(__file__).parent / "applications/uwsgi_application.py"]
+    # A worker can lose a signal before it accepts requests.
+    command += ["--hook-accepting", "print:accepts requests"]
+    environment = {"PATH": os.defpath, "ADDRESSES": agents.addresses[0], "NAME": name}
+
+    with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True) as server:
+        try:
+            wait_until(lambda: "spawned uWSGI worker" in log.read_text())
+            for count in (1, 2):
+                with urllib.request.urlopen(f"http://{address}", timeout=PATIENCE) as answer:
+                    worker = int(answer.read())
+                wait_until(lambda count=count: log.read_text().count("\naccepts requests") > count)
+                assert f"logged by {worker}: " in log.read_text()
+                assert not client.leases(f"{name}/{worker}/")
+
+            # The last worker has had no request.
+            server.send_signal(signal.SIGINT)
+            server.wait(PATIENCE)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)
+            text = log.read_text()
+            print(text)
+
+    assert '/import", which it already holds' in text
+    assert "panic" not in text

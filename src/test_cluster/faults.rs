@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
+use super::faulty_journal::FaultyJournal;
 use crate::{
     runtime::{
         self, BoxFuture,
@@ -158,12 +159,21 @@ pub(super) struct Process {
     arrivals: Vec<tokio::sync::Mutex<()>>,
     /// The agent's latest TCP transport.
     tcp: Mutex<Option<Weak<dyn Transport>>>,
+    /// The agent's latest journal.
+    pub(super) journal: Mutex<Weak<FaultyJournal>>,
 }
 
 impl Process {
     pub(super) fn new(faults: Arc<Faults>, index: usize) -> Arc<Self> {
         let arrivals = faults.addresses.iter().map(|_| tokio::sync::Mutex::new(())).collect();
-        Arc::new(Self { faults, index, killed: CancellationToken::new(), arrivals, tcp: Mutex::new(None) })
+        Arc::new(Self {
+            faults,
+            index,
+            killed: CancellationToken::new(),
+            arrivals,
+            tcp: Mutex::new(None),
+            journal: Mutex::default(),
+        })
     }
 
     pub(super) fn wrap(self: &Arc<Self>, tcp: Arc<dyn Transport>) -> Arc<dyn Transport> {

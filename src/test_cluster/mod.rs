@@ -415,7 +415,18 @@ fn explain(error: impl Into<TestClusterError>) -> TestClusterError {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        lock(&self.agents).iter().for_each(Started::kill);
+        let agents = lock(&self.agents);
+        agents.iter().for_each(|started| started.process.kill());
+
+        // An agent would take its deleted directory for a failed disk. The directory can't wait for the end of the agents, because
+        // the process may end first, and they may need this thread.
+        for started in agents.iter() {
+            let journal = lock(&started.process.journal).upgrade();
+            if let Some(journal) = journal {
+                journal.detach();
+            }
+        }
+        agents.iter().for_each(Started::kill);
         self.resources.delete_data();
     }
 }

@@ -264,6 +264,42 @@ async fn client_keeps_its_lease_while_its_changes_wait_for_stalled_disks() {
     cluster.shutdown().await;
 }
 
+/// Runs in a process of its own, which has its own log and temporary directory.
+#[test]
+fn dropped_cluster_logs_no_error_and_leaves_no_files() {
+    const CHILD: &str = "DROPS_TEST_CLUSTERS";
+    if std::env::var_os(CHILD).is_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child
+            .args(["dropped_cluster_logs_no_error", "--nocapture"])
+            .env(CHILD, "1")
+            .env("TMPDIR", dir.path());
+        let log = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        assert!(
+            log.contains("1 passed") && !log.contains("ERROR") && !log.contains("leasehold::storage"),
+            "{log}"
+        );
+        return assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    }
+
+    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).init();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for is_busy in [false, true] {
+            let cluster = TestCluster::start(3).await.unwrap();
+            let agents = [0, 1, 2].map(|index| cluster.agent(index).unwrap());
+            let mut acquires = futures_util::stream::FuturesUnordered::new();
+            if is_busy {
+                acquires.extend((0..200).map(|number| agents[0].lease(&format!("job/{number}")).acquire()));
+            }
+            let _first = futures_util::StreamExt::next(&mut acquires).await;
+
+            drop(cluster);
+            futures_util::future::join_all(agents.iter().map(|agent| agent.shutdown())).await;
+        }
+    });
+}
+
 /// The program of the processes below: starts clusters until one fails. It does nothing without their environment.
 #[tokio::test]
 async fn process_with_many_clusters() {

@@ -65,6 +65,30 @@ async fn faulty(sim: Sim, time: Duration) {
     }
 }
 
+/// A holder that works in short steps, with the timers of the simulation or in a task of tokio.
+#[expect(clippy::disallowed_methods, reason = "it compares tokio's timers with the simulation's")]
+async fn holder<const USES_TOKIO: bool>(sim: Sim, time: Duration) {
+    async fn work<F: Future>(agent: leasehold::Agent, sleep: impl Fn(Duration) -> F) {
+        let lease = agent.acquire("job").await.expect("there is no fault");
+        while lease.check().is_ok() {
+            sleep(S / 20).await;
+        }
+    }
+
+    for index in 0..sim.agents() {
+        let agent = sim.ready(index).await;
+        let client_sim = sim.clone();
+        drop(sim.spawn_on(index, async move {
+            if USES_TOKIO {
+                tokio::spawn(work(agent, tokio::time::sleep));
+            } else {
+                work(agent, |span| client_sim.sleep(span)).await;
+            }
+        }));
+    }
+    sim.sleep(time).await;
+}
+
 /// Clients that use every operation, with random faults.
 async fn swarm(sim: Sim, _: Duration) {
     workload::leases(sim).await;
@@ -103,6 +127,8 @@ fn main() {
     let default = |agents| move || Sim::builder().agents(agents);
     let bad_links = || Sim::builder().agents(5).link_conditions(LinkConditions::bad());
     row("3 agents, idle", time, default(3), idle);
+    row("3 agents, 3 clients with Sim::sleep", time, default(3), holder::<false>);
+    row("3 agents, 3 tasks of tokio", time, default(3), holder::<true>);
     row("5 agents, idle", time, default(5), idle);
     row("5 agents, 20 clients", time, default(5), busy);
     row("5 agents, 20 clients, bad links", time, bad_links, busy);

@@ -3,6 +3,10 @@
 //! A fault at a random time hits a window of 5 ms in a job of one second once in 200 tries. So an aimed fault counts awaits instead
 //! of time. It chooses a *site*, which is a check in the code of a client, and one of the awaits between that check and the next.
 //! Consecutive seeds choose consecutive awaits, so a few seeds cover a short loop.
+//!
+//! A pause that ends while the successor begins must find the same place in two processes: see `steps.rs`.
+
+mod steps;
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,15 +14,17 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 
+use self::steps::Steps;
 use super::{
+    environment::NemesisOp,
     executor::{Rng, RngStream},
     faults::{Fault, ScheduledFault, Target},
     sim::Sim,
     swarm,
 };
-use crate::runtime::{self, program_event::LeaseKey};
+use crate::runtime::{self, Either, program_event::LeaseIdentity};
 
 /// After this many awaits without a check, the count begins again.
 const AWAITS_MAX: u64 = 16;
@@ -28,6 +34,18 @@ const SITE_WAIT: Duration = Duration::from_secs(2);
 const MISSES_MAX: u64 = 3;
 /// A fault ends this long before the fault time, so that the holder can still make its late write.
 const WRITE_TIME: Duration = Duration::from_secs(1);
+/// Time passes only when no task is ready, so a process has finished its step after this time.
+const STEP_TIME: Duration = Duration::from_nanos(1);
+/// The successor is paused for this long, so that the old holder has time for several awaits.
+const SUCCESSOR_PAUSE: Duration = Duration::from_millis(100);
+/// The next fault then waits this long, so that the successor makes its first write.
+const SUCCESSOR_TIME: Duration = Duration::from_millis(500);
+/// What a change of the holder takes beyond the ttl, if the leader changes too.
+const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
+
+pub(super) fn is_aimed(fault: &Fault) -> bool {
+    matches!(fault, Fault::PauseAfterCheck | Fault::PauseUntilSuccessor | Fault::CrashAfterCheck)
+}
 
 /// The faults of [`FaultPlan::aimed_at_holders`](super::FaultPlan::aimed_at_holders). They are dense, because their lengths depend on
 /// the program's ttl: a fault is left out if another aimed one is active.
@@ -44,62 +62,149 @@ pub(super) fn random_faults(seed: u64, agents: usize, span: Duration) -> Vec<Sch
             1 => (Fault::CrashAfterCheck, rng.between(500, 5_000)),
             _ => (Fault::PauseAfterCheck, rng.between(3_000, 6_000)),
         };
-        faults.push(ScheduledFault::new(at, Duration::from_millis(duration_ms).min(span - at), fault));
+        let sequence = match fault {
+            Fault::PauseAfterCheck => vec![Fault::PauseUntilSuccessor, Fault::PauseUntilSuccessor, fault],
+            _ => vec![fault],
+        };
+        for (place, fault) in (0..).zip(sequence) {
+            let start = at + Duration::from_millis(place);
+            faults.push(ScheduledFault::new(
+                start,
+                Duration::from_millis(duration_ms).min(span - start),
+                fault,
+            ));
+        }
         at += Duration::from_millis(rng.between(1_000, 3_000));
     }
     faults
 }
 
-/// Waits until a holder is at the await for the fault with this number. Returns the plain fault to inject now; the holder's process
-/// is paused already. `end` is the end of the fault time.
-pub(super) async fn wait_for_holder(
+/// Waits until a holder is at the await for the fault with this number, and passes plain faults to `inject`. `end` is the end of
+/// the fault time.
+pub(super) async fn run(
     sim: &Sim,
     number: usize,
     scheduled: ScheduledFault,
     end: Duration,
-) -> Option<ScheduledFault> {
+    inject: impl AsyncFn(ScheduledFault),
+) {
     let aim = sim.aim();
     let left = || end.saturating_sub(sim.now() + WRITE_TIME);
+    let turn = aim.turn.lock().await;
     if aim.busy_until.get() >= Some(sim.now()) || left().is_zero() {
-        return None;
+        return;
     }
     aim.busy_until.set(Some(end));
-    let mut hit = aim.arm(sim.seed().wrapping_add(number as u64), sim.now());
-    let in_time = runtime::timeout(left(), &mut hit).await;
-    aim.armed.take();
-    let (agent, ttl) = in_time.ok().and_then(Result::ok).or_else(|| hit.try_recv().ok())?;
-    let (fault, duration) = if scheduled.fault == Fault::PauseAfterCheck {
-        let lock_delay =
-            sim.recorder().write(|history| history.changes().map(|(_, _, changed)| changed.lock_delay).max());
-        let until_next_grant = ttl + ttl / 50 + lock_delay.unwrap_or_default();
-        (Fault::Pause(Target::Agent(agent)), until_next_grant.saturating_add(scheduled.duration))
-    } else {
-        (Fault::Crash(Target::Agent(agent)), scheduled.duration)
+
+    let mut rng = Rng::of(sim.seed(), RngStream::AimedFault(number));
+    let for_at_most = |duration: Duration, fault| {
+        let duration = duration.min(left());
+        aim.busy_until.set(Some(sim.now() + duration));
+        ScheduledFault::new(scheduled.start, duration, fault)
     };
-    let duration = duration.min(left());
-    aim.busy_until.set(Some(sim.now() + duration));
-    Some(ScheduledFault { duration, fault, ..scheduled })
+    let long_pause = |agent, ttl| {
+        let duration = time_until_grant(sim, ttl).saturating_add(scheduled.duration);
+        for_at_most(duration, Fault::Pause(Target::Agent(agent)))
+    };
+
+    if scheduled.fault != Fault::PauseUntilSuccessor {
+        drop(turn);
+        let hit = aim.arm(sim.seed().wrapping_add(number as u64), &mut rng, sim.now());
+        let Some((agent, ttl)) = receive_within(left(), hit).await else { return };
+        let plain = match scheduled.fault {
+            Fault::CrashAfterCheck => for_at_most(scheduled.duration, Fault::Crash(Target::Agent(agent))),
+            _ => long_pause(agent, ttl),
+        };
+        return inject(plain).await;
+    }
+
+    let hit = aim.steps.borrow_mut().expect_holder(&mut rng, sim.now());
+    let Some(holder) = receive_within(left(), hit).await else { return };
+    sim.sleep(STEP_TIME).await;
+    let pause = inject(long_pause(holder.agent, holder.ttl));
+
+    // Some bugs show only after the successor has written, so short runs need long pauses, too.
+    let is_last = left() < 2 * (time_until_grant(sim, holder.ttl) + HANDOVER_TIME);
+    if is_last && rng.below(2) == 0 {
+        return pause.await;
+    }
+    let hit = aim.steps.borrow_mut().expect_successor(&holder, &mut rng);
+    let Either::First(Ok(successor)) = runtime::select2(hit, pause).await else { return };
+    sim.sleep(STEP_TIME).await;
+
+    end_pause(sim, number, holder.agent);
+    let duration = SUCCESSOR_PAUSE.min(holder.ttl / 10);
+    inject(ScheduledFault::new(scheduled.start, duration, Fault::Pause(Target::Agent(successor.agent))))
+        .await;
+    sim.sleep(SUCCESSOR_TIME).await;
+    aim.busy_until.set(None);
 }
 
-/// The last successful check of a client.
+/// A hit in the last moment counts, because its process may be paused already.
+async fn receive_within<T>(time: Duration, mut hit: oneshot::Receiver<T>) -> Option<T> {
+    let in_time = runtime::timeout(time, &mut hit).await;
+    in_time.ok().and_then(Result::ok).or_else(|| hit.try_recv().ok())
+}
+
+/// How long the name of a paused holder stays taken.
+fn time_until_grant(sim: &Sim, ttl: Duration) -> Duration {
+    let lock_delay =
+        sim.recorder().write(|history| history.changes().map(|(_, _, changed)| changed.lock_delay).max());
+    ttl + ttl / 50 + lock_delay.unwrap_or_default()
+}
+
+/// Ends the pause with this number before its time.
+fn end_pause(sim: &Sim, number: usize, agent: usize) {
+    sim.recorder().write(|history| {
+        if let Some(record) = history.faults.iter_mut().find(|record| record.number == number) {
+            record.until = sim.now();
+        }
+    });
+    sim.nemesis(NemesisOp::Resume(agent));
+    sim.trace_note(format!("fault ends: #{number}"));
+}
+
+/// Tells the leases of a run apart.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaseKey(usize);
+
+impl LeaseKey {
+    pub(super) fn of(lease: &LeaseIdentity) -> Self {
+        Self(lease.as_ptr().addr())
+    }
+}
+
+/// The last successful check of a client, or of a lease in a process with tasks of tokio.
 #[derive(Clone, Copy)]
 pub(super) struct LastCheck {
     pub(super) lease: LeaseKey,
-    /// The call that has started the client, and the check.
-    site: [&'static Location<'static>; 2],
+    /// The call that has started the client. `None` for tasks of tokio.
+    client: Option<&'static Location<'static>>,
+    call: &'static Location<'static>,
     ttl: Duration,
+    at: Duration,
     /// The number of awaits since then.
     awaits: u64,
 }
 
 impl LastCheck {
-    pub(super) fn new(lease: LeaseKey, site: [&'static Location<'static>; 2], ttl: Duration) -> Self {
-        Self { lease, site, ttl, awaits: 0 }
+    pub(super) fn new(
+        lease: LeaseKey,
+        call: &'static Location<'static>,
+        ttl: Duration,
+        at: Duration,
+    ) -> Self {
+        Self { lease, client: None, call, ttl, at, awaits: 0 }
+    }
+
+    pub(super) fn of_client(self, start: &'static Location<'static>) -> Self {
+        Self { client: Some(start), ..self }
     }
 }
 
 struct Site {
-    calls: [&'static Location<'static>; 2],
+    client: Option<&'static Location<'static>>,
+    call: &'static Location<'static>,
     /// The most awaits that have followed its check.
     awaits: u64,
     /// How often it has run since the fault began to wait.
@@ -109,6 +214,8 @@ struct Site {
 /// A fault that waits for its await.
 struct ArmedFault {
     choice: u64,
+    /// In tasks of tokio, it chooses among this many first awaits. The later ones are mostly those of unrelated tasks.
+    task_awaits: u64,
     since: Duration,
     /// Gets the agent of the holder, and the ttl.
     hit: oneshot::Sender<(usize, Duration)>,
@@ -119,36 +226,50 @@ struct ArmedFault {
 pub(super) struct Aim {
     sites: RefCell<Vec<Site>>,
     armed: RefCell<Option<ArmedFault>>,
+    pub(super) steps: RefCell<Steps>,
     /// Two faults at once could leave no majority that passes the lease on.
     busy_until: Cell<Option<Duration>>,
+    /// Locked by a [`Fault::PauseUntilSuccessor`], so that it delays other faults, and doesn't replace them.
+    turn: Mutex<()>,
 }
 
 impl Aim {
-    fn arm(&self, choice: u64, since: Duration) -> oneshot::Receiver<(usize, Duration)> {
+    fn arm(&self, choice: u64, rng: &mut Rng, since: Duration) -> oneshot::Receiver<(usize, Duration)> {
         let (hit, receiver) = oneshot::channel();
         self.sites.borrow_mut().iter_mut().for_each(|site| site.runs = 0);
-        self.armed.replace(Some(ArmedFault { choice, since, hit }));
+        let task_awaits = [2, 4, AWAITS_MAX][rng.below(3) as usize];
+        self.armed.replace(Some(ArmedFault { choice, task_awaits, since, hit }));
         receiver
     }
 
-    /// A client of this agent has reached an await. Returns whether a fault hits it there.
+    /// A client or task of this agent has reached an await. Returns whether a fault hits it there.
     pub(super) fn handle_await(&self, agent: usize, check: &mut LastCheck, now: Duration) -> bool {
-        let position = check.awaits % AWAITS_MAX;
         check.awaits += 1;
+
+        // Unrelated tasks would soon let the count begin again, and the fault would hit at a random time.
+        let is_task = check.client.is_none();
+        if is_task && check.awaits > AWAITS_MAX && now < check.at + SITE_WAIT {
+            return false;
+        }
+
+        let position = (check.awaits - 1) % AWAITS_MAX;
         let mut sites = self.sites.borrow_mut();
-        let index = sites.iter().position(|site| site.calls == check.site).unwrap_or_else(|| {
-            sites.push(Site { calls: check.site, awaits: 0, runs: 0 });
+        let known = sites.iter().position(|site| site.client == check.client && site.call == check.call);
+        let index = known.unwrap_or_else(|| {
+            sites.push(Site { client: check.client, call: check.call, awaits: 0, runs: 0 });
             sites.len() - 1
         });
         let count = sites.len() as u64;
         let site = &mut sites[index];
         site.awaits = site.awaits.max(position + 1);
+
         let is_hit = |fault: &mut ArmedFault| {
             if fault.choice % count != index as u64 && now < fault.since + SITE_WAIT {
                 return false;
             }
             site.runs += u64::from(position == 0);
-            position == (fault.choice / count % site.awaits).saturating_sub(site.runs / MISSES_MAX)
+            let awaits = if is_task { site.awaits.min(fault.task_awaits) } else { site.awaits };
+            position == (fault.choice / count % awaits).saturating_sub(site.runs / MISSES_MAX)
         };
         self.armed
             .borrow_mut()
@@ -163,8 +284,7 @@ mod tests {
 
     #[test]
     fn first_write_is_hit_only_in_seeds_without_a_swarm() {
-        let is_aimed =
-            |it: &ScheduledFault| matches!(it.fault, Fault::PauseAfterCheck | Fault::CrashAfterCheck);
+        let is_aimed = |scheduled: &ScheduledFault| is_aimed(&scheduled.fault);
         let mut hits = 0;
         for seed in 0..100 {
             let faults = random_faults(seed, 3, Duration::from_secs(20));

@@ -227,10 +227,11 @@ impl std::str::FromStr for Seeds {
 
 /// Runs each seed, and stops at the first that fails. For tests. With `LEASEHOLD_SEEDS=17` or
 /// `LEASEHOLD_SEEDS=0..10000` in the environment, it runs these seeds instead. With `LEASEHOLD_FAULTS=3,17` or
-/// `LEASEHOLD_FAULTS=none`, it injects only the faults with these numbers.
+/// `LEASEHOLD_FAULTS=none`, it injects only the faults with these numbers, and runs each seed once.
 ///
 /// To explain a [`Failure`], it calls `run` with that seed many more times: to replay it, with fewer faults, and with an
-/// earlier [end](Sim::healed). So `run` must build all of its state anew. The timeline is written to the folder
+/// earlier [end](Sim::healed). So `run` must build all of its state anew. It reports its progress on standard error.
+/// The timeline is written to the folder
 /// `leasehold-timelines` beside the running program.
 ///
 /// # Errors

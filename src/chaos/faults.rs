@@ -160,6 +160,13 @@ pub enum Fault {
     PauseAfterCheck,
     /// The same, but the process is killed, and restarted after the fault's duration. No [destructor](FaultPlan#destructors) runs.
     CrashAfterCheck,
+    /// As [`PauseAfterCheck`](Self::PauseAfterCheck), but the holder wakes up while its successor begins: at the grant, at one of the
+    /// successor's first awaits, or when the successor reaches the await at which the holder was paused. The successor is then paused
+    /// for up to 100 ms. So the late write can arrive between the successor's first read and its first write.
+    ///
+    /// Other faults after a check wait for its end. If the fault time has no room for another pause, it is a plain
+    /// `PauseAfterCheck` in half of the seeds.
+    PauseUntilSuccessor,
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -205,6 +212,7 @@ impl Fault {
             | Self::CrashInChangeOfVoters
             | Self::PauseAfterCheck
             | Self::CrashAfterCheck
+            | Self::PauseUntilSuccessor
             | Self::Failpoints(_) => None,
         }
     }
@@ -217,6 +225,7 @@ impl Fault {
             Self::CrashInChangeOfVoters => "crash in a change of voters",
             Self::CrashAfterCheck => "crash after a check",
             Self::PauseAfterCheck => "pause after a check",
+            Self::PauseUntilSuccessor => "pause until the successor begins",
             Self::PowerLoss(_) => "power loss",
             Self::PowerLossOfAll => "power loss of all",
             Self::ShutDown(_) => "shutdown",
@@ -327,10 +336,10 @@ impl fmt::Display for ScheduledFault {
 ///
 /// # Destructors
 ///
-/// A crash or power loss drops the clients in the agent's process, so **their destructors run,** unlike after `kill -9`. They can't
+/// A crash or power loss drops the clients and the tasks of tokio in the agent's process, so **their destructors run,** unlike after `kill -9`. They can't
 /// reach the cluster any more, but they can change your own state.
 ///
-/// With [`aimed_at_holders`](Self::aimed_at_holders), and in a schedule with [`Fault::CrashAfterCheck`], a client that ends with its
+/// With [`aimed_at_holders`](Self::aimed_at_holders), and in a schedule with [`Fault::CrashAfterCheck`], a client or task that ends with its
 /// process runs no destructor. It is leaked with all that it refers to, and keeps its locks and its ends of channels. So don't hold a
 /// lock that several agents share across an await. The client's memory stays in use, so split many thousands of seeds among
 /// several processes.
@@ -368,8 +377,12 @@ impl FaultPlan {
     /// [`Lease::guard`](crate::Lease::guard). Its crashes run no [destructors](Self#destructors). Every third seed also has the
     /// faults of a [swarm](Self::swarm) for processes, links, clocks and disks.
     ///
-    /// It aims at the clients of [`Sim::spawn_on`](super::Sim::spawn_on) and [`Sim::respawn_on`](super::Sim::respawn_on). Choose a
-    /// [fault time](super::SimBuilder::fault_time) of at least the ttl and 10 s more, so that a pause outlasts the lease.
+    /// A paused holder wakes up [between the first steps of its successor](Fault::PauseUntilSuccessor), or seconds later.
+    ///
+    /// It aims at the clients of [`Sim::spawn_on`](super::Sim::spawn_on) and [`Sim::respawn_on`](super::Sim::respawn_on), and at their
+    /// tasks of tokio. It can't tell the tasks of one process apart, so a window beside busy tasks needs more seeds. Choose a
+    /// [fault time](super::SimBuilder::fault_time) of at least the ttl and 10 s more, so that a pause outlasts the lease. With three
+    /// ttls and 10 s more, a seed has room for both kinds of pauses.
     #[must_use]
     pub fn aimed_at_holders() -> Self {
         Self { source: Source::AimedAtHolders, only: None }

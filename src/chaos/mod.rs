@@ -23,11 +23,11 @@
 //!
 //! | path | contents |
 //! | --- | --- |
-//! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers |
+//! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers; the workload's runtimes of tokio |
 //! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
 //! | `builder.rs`, `sim.rs`, `sim/` | the settings of a run, the interface for its script, its report |
 //! | `faults.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
-//! | `aim.rs` | the plan for users' programs, which aims at the awaits after a check |
+//! | `aim.rs`, `aim/` | the plan for users' programs, which aims at the awaits after a check |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
 //! | `workload.rs`, `workload/`, `convergence.rs` | clients that use every feature; the cluster must recover after the faults |
 //! | `history.rs`, `recorder.rs`, `check/` | the history of a run, its recorder, and a checker for each rule |
@@ -81,7 +81,7 @@ pub use self::{
     lasting::LastingFaults,
     proxy::{FaultProxy, ProxyRule},
     shrink::shrink,
-    sim::{ClientTask, ClientTaskEnded, Report, Sim, SimError, SimErrorKind},
+    sim::{ClientTask, ClientTaskEnded, Report, Sim, SimError, SimErrorKind, note},
     timeline::timeline,
     trace::{DropCause, MessageKind, TRACE_EVENTS_MAX, Trace, TraceEvent},
 };

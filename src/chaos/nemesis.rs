@@ -43,9 +43,15 @@ pub(super) async fn run(
         sim.spawn(async move {
             task_sim.sleep(scheduled.start).await;
             // A fault that is left out has a task, too. So the run is exactly the same until then.
-            if is_included && let Some(scheduled) = wait_for_occasion(&task_sim, number, scheduled, end).await
-            {
-                inject(&task_sim, number, &scheduled, &stopped_by, &churn).await;
+            if !is_included {
+                return;
+            }
+            let inject =
+                async |plain: ScheduledFault| inject(&task_sim, number, &plain, &stopped_by, &churn).await;
+            if aim::is_aimed(&scheduled.fault) {
+                aim::run(&task_sim, number, scheduled, end, inject).await;
+            } else if let Some(plain) = wait_for_occasion(&task_sim, scheduled).await {
+                inject(plain).await;
             }
         });
     }
@@ -59,15 +65,7 @@ pub(super) async fn run(
 }
 
 /// The fault to inject now. One that needs an occasion waits for it, and is `None` if there is none in its time.
-async fn wait_for_occasion(
-    sim: &Sim,
-    number: usize,
-    scheduled: ScheduledFault,
-    faults_end: Duration,
-) -> Option<ScheduledFault> {
-    if matches!(scheduled.fault, Fault::PauseAfterCheck | Fault::CrashAfterCheck) {
-        return aim::wait_for_holder(sim, number, scheduled, faults_end).await;
-    }
+async fn wait_for_occasion(sim: &Sim, scheduled: ScheduledFault) -> Option<ScheduledFault> {
     if scheduled.fault != Fault::CrashInChangeOfVoters {
         return Some(scheduled);
     }
@@ -407,8 +405,12 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         Fault::Disk(_, fault) => sim.nemesis(NemesisOp::Disk { agent, fault: *fault }),
         Fault::Failpoints(rule) => sim.nemesis(NemesisOp::ArmFailpoints(*rule)),
         Fault::Join(_, learner_only) => sim.nemesis(NemesisOp::Join { agent, learner_only: *learner_only }),
-        // See `leave` and `wait_for_occasion`.
-        Fault::Leave(_) | Fault::CrashInChangeOfVoters | Fault::PauseAfterCheck | Fault::CrashAfterCheck => {}
+        // See `leave`, `wait_for_occasion` and `aim.rs`.
+        Fault::Leave(_)
+        | Fault::CrashInChangeOfVoters
+        | Fault::PauseAfterCheck
+        | Fault::CrashAfterCheck
+        | Fault::PauseUntilSuccessor => {}
         Fault::LoseDisk(_, joins) => sim.nemesis(NemesisOp::Wipe { agent, joins: *joins }),
         Fault::SwapAddresses(_) => {
             let [one, other] = swapped(sim, agent);

@@ -1,6 +1,6 @@
 //! Where the panics of a run happen.
 //!
-//! Only the panic hook learns the location of a panic, and sees a panic that the workload catches. So the first run adds a hook
+//! Only the panic hook learns the location of a panic, and sees a panic that tokio or the workload catches. So the first run adds a hook
 //! to the process. It calls the earlier hook, except while a failure is repeated to explain it.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use super::unsimulated::Cause;
+use super::{executor::on_executor_thread, unsimulated::Cause};
 use crate::runtime::simulation;
 
 thread_local! {
@@ -32,7 +32,7 @@ pub(super) fn observe() {
                 if simulation::current().is_some() {
                     record(info);
                 }
-                if !IS_QUIET.get() {
+                if !on_executor_thread(|| IS_QUIET.get()) {
                     earlier(info);
                 }
             }));
@@ -44,15 +44,25 @@ pub(super) fn observe() {
 
 fn record(info: &PanicHookInfo<'_>) {
     let Some(location) = info.location() else { return };
-    let message = simulation::panic_message(info.payload());
+    let message = simulation::panic_message(info.payload()).to_owned();
     let place = format!("{}:{}", location.file(), location.line());
-    if let Some(cause) = Cause::of_panic(message) {
-        // The async functions of tokio don't know their caller.
-        let is_in_tokio = location.file().split(['/', '\\']).any(|folder| folder.starts_with("tokio-1."));
-        let refusal = (cause, (!is_in_tokio).then(|| place.clone()));
-        let _ = REFUSAL.try_with(|first| first.replace(first.take().or(Some(refusal))));
-    }
-    let _ = LAST.try_with(|last| last.replace(Some((message.to_owned(), place))));
+    // The async functions of tokio don't know their caller.
+    let is_in_tokio = location.file().split(['/', '\\']).any(|folder| folder.starts_with("tokio-1."));
+
+    on_executor_thread(move || {
+        if let Some(cause) = Cause::of_panic(&message) {
+            let refusal = (cause, (!is_in_tokio).then(|| place.clone()));
+            let _ = REFUSAL.try_with(|first| first.replace(first.take().or(Some(refusal))));
+        }
+        let _ = LAST.try_with(|last| last.replace(Some((message, place))));
+    });
+}
+
+/// Calls a function. Also returns the message of the last panic that was caught inside of it.
+pub(super) fn watch<T>(call: impl FnOnce() -> T) -> (T, Option<String>) {
+    LAST.set(None);
+    let result = call();
+    (result, LAST.with_borrow(|last| last.as_ref().map(|(message, _)| message.clone())))
 }
 
 /// The file and line of the panic that has just been caught. `None` if the program has replaced the hook.

@@ -19,6 +19,7 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
+pub use self::program::note;
 pub(super) use self::run::{Abort, Outcome};
 use super::{
     builder::SimBuilder,
@@ -42,9 +43,9 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 
 /// A simulated cluster, as the script of a run uses it. Clones are the same cluster.
 ///
-/// A script can await agents, leases, [`sleep`](Self::sleep), [`spawn_on`](Self::spawn_on), and everything without
-/// timers, such as the channels of `tokio::sync`. Timers, tasks and sockets of tokio, and other threads,
-/// [fail the run](#what-fails-a-run). [The guide](crate::guide::testing_your_program#a-simulation) has a complete test.
+/// The script and its [clients](Self::spawn_on) can await agents, leases, and the timers, tasks and channels of [tokio](#tokio).
+/// Sockets and other threads [fail the run](#what-fails-a-run).
+/// [The guide](crate::guide::testing_your_program#a-simulation) has a complete test.
 ///
 /// ```
 /// use leasehold::chaos::{NemesisOp, Sim};
@@ -70,6 +71,20 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// stand in for a database. [`SystemClock`](crate::SystemClock) shows the true simulated time. So the faults of an
 /// agent's clock for leases affect only the guards of `RaftLease`.
 ///
+/// # Tokio
+///
+/// The script and each agent's process have a runtime of their own. So `tokio::time`, `tokio::spawn`, `JoinSet` and cancellation
+/// tokens work in simulated time, also inside of other crates.
+///
+/// - A task or timer belongs to the process that has made it, so make it inside of the client's `async` block. It follows that
+///   machine's clock, and is paused and [killed](super::FaultPlan#destructors) with the agent. No fault hits the tasks of the
+///   script, so such a task can stand in for a database.
+/// - A timer fires up to 2 ms late, and the first timer of a process up to 5 ms.
+/// - After a pause, the seed decides whether due timers or the loss of a lease come first.
+/// - A panic in a task fails the run with its line, even if the program catches it.
+/// - A `Sim` isn't `Send`, so a task makes its notes with [`note`](super::note()).
+/// - Under `#[tokio::test]`, a second thread polls the tasks. The run is the same as under `#[test]`, but slower.
+///
 /// # What fails a run
 ///
 /// Anything that waits for real time fails the run, under `#[test]` and under `#[tokio::test]`. The report has the cause
@@ -77,22 +92,26 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 ///
 /// | fails the run | use instead |
 /// | --- | --- |
-/// | tokio's `sleep`, `interval` and `timeout` | [`sleep`](Self::sleep); for a timeout, in a `select!` with `biased;` |
-/// | `tokio::spawn`, `spawn_local`, `JoinSet` | [`spawn_on`](Self::spawn_on) |
-/// | `spawn_blocking`, `tokio::fs` | a direct call, and [`sleep`](Self::sleep) for its duration |
-/// | tokio's sockets and child processes, also in providers such as Redis | a value in memory, or `leasehold chaos exec` |
-/// | tokio's `yield_now`, where it would wait for the test's runtime | [`sleep`](Self::sleep) |
+/// | `spawn_blocking`, `tokio::fs`; in a task, `block_in_place` and `block_on` | a direct call, and a sleep for its duration |
+/// | `spawn_local` outside of the client's own `LocalSet`; the `Handle` of the test's runtime | `tokio::spawn`, [`spawn_on`](Self::spawn_on) |
+/// | a loop that yields and never waits, so that no time passes | a sleep in the loop |
+/// | tokio's sockets, signals and child processes, also in providers such as Redis | a value in memory, or `leasehold chaos exec` |
+/// | `yield_now` outside of a spawned task, where it would wait for the test's runtime | a sleep, or a `#[test]` without a runtime |
 /// | a wake from another thread | [`spawn_on`](Self::spawn_on) |
 /// | on Linux, a wait until the end, while an unnamed thread that the workload has started still runs | [`spawn_on`](Self::spawn_on) |
-/// | a client whose waits for channels and locks never end, while the test's runtime has tasks | [`spawn_on`](Self::spawn_on) for those tasks, or a `#[test]` without a runtime |
+/// | a client whose waits for tokio's channels, locks and timers never end, while the test's runtime has tasks | [`spawn_on`](Self::spawn_on) for those tasks, or a `#[test]` without a runtime |
 ///
 /// # What the simulation can't detect
 ///
-/// - `Instant::now`, `SystemTime::now`, `std::thread::sleep` and blocking I/O use real time, and take no simulated time.
-///   Use [`now`](Self::now), [`wall_unix_ms`](Self::wall_unix_ms) and [`sleep`](Self::sleep).
-/// - A timer, socket or thread from before the run is detected only if it wakes a task during the run.
+/// - `std::time::Instant::now`, `SystemTime::now`, `std::thread::sleep` and blocking I/O use real time, and take no simulated time.
+///   Use `tokio::time`, [`now`](Self::now), [`wall_unix_ms`](Self::wall_unix_ms) and [`sleep`](Self::sleep).
+/// - A timer, socket or thread from before the run is detected only if it wakes a client during the run. A thread that wakes a task
+///   of tokio may be missed.
+/// - A loop that never yields hangs the run. In a client, an await that is ready doesn't yield.
+/// - `tokio::time::advance` and `resume` separate tokio's clock from the machine's.
+/// - If your program replaces the panic hook after the first run, only the `JoinHandle` of a task shows its panic.
 /// - A wait for a task of the test's runtime may be missed if the wait has a timeout, or if the client has already
-///   received a message.
+///   received a message or spawned a task.
 ///
 /// Let your check assert progress: that finds a client that still waits.
 ///
@@ -102,16 +121,23 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 ///
 /// | makes runs differ | use instead |
 /// | --- | --- |
-/// | `select!`, which polls its branches in random order | `biased;` as its first line |
+/// | `select!`, which polls its branches in random order | `biased;` as its first line, or `--cfg tokio_unstable` |
 /// | the order of a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
-/// | tokio's `watch`, which wakes its receivers in random order | `Notify`, or a channel for each receiver |
+/// | tokio's `watch`, which wakes its receivers in random order | `Notify`, a channel for each receiver, or `--cfg tokio_unstable` |
+/// | tokio's `Instant` of another process or of the script | durations, [`now`](Self::now), [`SystemClock`](crate::SystemClock) |
+/// | the ids of tokio's tasks, and the order in which a crash runs the destructors of several tasks | a plan [without destructors](super::FaultPlan#destructors) |
 /// | random numbers and ids | [`random_below`](Self::random_below), [`random_duration`](Self::random_duration) |
 /// | files and statics that outlive a run | new files and values inside the workload |
+///
+/// With `RUSTFLAGS="--cfg tokio_unstable"`, tokio draws its random numbers from the seed. Under `#[tokio::test]`, that holds only in
+/// spawned tasks.
 ///
 /// The failure is real all the same. Its report then describes the first run, with all of its faults.
 #[derive(Clone)]
 pub struct Sim {
     shared: Rc<Shared>,
+    /// Whether the clients that this clone starts get a runtime of tokio.
+    has_tokio_clients: bool,
 }
 
 struct Shared {
@@ -165,7 +191,7 @@ crate::error::readable_debug!(SimError);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SimErrorKind {
-    /// Tasks of the agents or of [`Sim::spawn_on`] panicked.
+    /// Tasks of the agents, of [`Sim::spawn_on`] or of tokio panicked.
     #[error("a task panicked: {}", .0.join("; "))]
     Panicked(
         /// The machine and the message of each panic.
@@ -183,7 +209,7 @@ pub enum SimErrorKind {
         /// The errors of the agents.
         String,
     ),
-    /// The workload used something that the simulation can't run, such as a timer of tokio or another thread.
+    /// The workload used something that the simulation can't run, such as a socket or another thread.
     #[error("not simulated: {0}")]
     NotSimulated(
         /// The cause and the remedy.
@@ -395,13 +421,14 @@ impl Sim {
 
     /// Runs a client in the process of an agent. The client is paused when the agent is, uses the agent's clock, and is
     /// dropped when the process ends, or [leaked](super::FaultPlan#destructors). If there is no process, it is dropped at once.
+    /// It can [use tokio](Self#tokio).
     #[track_caller]
     pub fn spawn_on<F>(&self, agent: usize, client: F) -> ClientTask<F::Output>
     where
         F: Future + 'static,
     {
         let origin = Origin { agent, location: Location::caller() };
-        self.spawn_client(agent, self.follow(origin, client))
+        self.spawn_client(agent, self.follow(origin, || client))
     }
 
     fn spawn_client<F: Future + 'static>(&self, agent: usize, client: F) -> ClientTask<F::Output> {
@@ -416,7 +443,8 @@ impl Sim {
     }
 
     /// Runs a client in the process of an agent, and runs it again whenever it or the process has ended, until [all
-    /// faults are undone](Self::healed). Then it is dropped.
+    /// faults are undone](Self::healed). Then it is dropped. Its [tasks of tokio](Self#tokio) end only with the process, unless
+    /// it keeps them in a `JoinSet`.
     #[track_caller]
     pub fn respawn_on<F, Fut>(&self, agent: usize, client: F)
     where
@@ -427,8 +455,8 @@ impl Sim {
         self.spawn(async move {
             let respawn = async {
                 loop {
-                    let client = client(sim.ready(agent).await);
-                    let client = sim.follow(origin, client);
+                    let handle = sim.ready(agent).await;
+                    let client = sim.follow(origin, || client(handle));
                     let client_sim = sim.clone();
                     let until_healed = async move { runtime::select2(client_sim.healed(), client).await };
                     let _ = sim.spawn_client(agent, until_healed).await;
@@ -485,8 +513,12 @@ impl Sim {
     /// [failure](super::Failure) show the notes around the violation. A note is also in the trace, and in its hash.
     #[track_caller]
     pub fn note(&self, text: impl Into<String>) {
+        self.record_note(text.into(), Location::caller());
+    }
+
+    fn record_note(&self, text: String, location: &'static Location<'static>) {
         let agent = self.shared.executor.current().machine.checked_sub(machine(0));
-        let note = RecordedNote { at: self.now(), agent, text: text.into(), location: Location::caller() };
+        let note = RecordedNote { at: self.now(), agent, text, location };
         self.trace_note(note.text.clone());
         self.recorder().write(|history| {
             if history.notes.len() == TRACE_EVENTS_MAX {

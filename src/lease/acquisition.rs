@@ -364,6 +364,8 @@ impl Acquisition {
     fn create_lease(&self, grant: Grant, sent: Moment, mut cancel: CancelOnDrop) -> Attempt {
         let requester = &self.context.requester;
         let expiry = HolderExpiry::new(sent, self.ttl, requester.timing().clock_drift_max);
+        #[cfg(feature = "chaos")]
+        runtime::program_event::emit(|| runtime::program_event::ProgramEvent::Granted(grant.name().clone()));
         let state = LeaseState::new(requester.clock().clone(), expiry);
         let Some(lease) = Lease::new(
             self.context.clone(),

@@ -7,7 +7,7 @@
 #[cfg(feature = "chaos")]
 pub use self::hook::Failpoint;
 #[cfg(feature = "chaos")]
-pub(crate) use self::hook::{Hook, Wait, ends_at, hook, reach};
+pub(crate) use self::hook::{Hook, Wait, ends_at, hook, reach, reached};
 
 /// Reaches a failpoint. For async code.
 macro_rules! failpoint {
@@ -147,7 +147,8 @@ mod hook {
         static HOOK: RefCell<Option<Rc<dyn Hook>>> = const { RefCell::new(None) };
     }
 
-    fn reached(failpoint: Failpoint) -> Option<Wait> {
+    /// Asks the hook of this thread.
+    pub(crate) fn reached(failpoint: Failpoint) -> Option<Wait> {
         // There is no hook any more while the thread shuts down.
         HOOK.try_with(|hook| hook.borrow().clone()).ok().flatten()?.reached(failpoint)
     }

@@ -2,22 +2,29 @@
 
 use std::{cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Duration};
 
-use crate::types::{LeaseId, NodeId};
+use crate::types::{LeaseId, Name, NodeId};
 
-/// Tells the leases apart that exist at one time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LeaseKey(pub(crate) usize);
+/// Stands for a lease. No other lease has the same address while this exists.
+pub(crate) type LeaseIdentity = Weak<dyn Send + Sync>;
 
 /// What the running task has done.
 pub(crate) enum ProgramEvent {
     /// It has drawn a lease id, for the agent or client with this node id.
     Requested(LeaseId, NodeId),
+    /// The cluster has granted it this name. The first check of that lease follows.
+    Granted(Name),
     /// The call at this location has found a lease with this ttl valid.
-    Checked(LeaseKey, &'static Location<'static>, Duration),
+    Checked(LeaseIdentity, &'static Location<'static>, Duration),
     /// It has ended a lease, or learnt of its end.
-    Ended(LeaseKey),
+    Ended(LeaseIdentity),
     /// It has locked a file, which the system unlocks at the end of the process.
     Locked(Weak<File>),
+    /// The call at this location has made a note for the report.
+    Noted(String, &'static Location<'static>),
+    /// It is a task of tokio, and has reached an await or its end.
+    TokioTaskPolled,
+    /// Its process has ended.
+    ProcessEnded,
 }
 
 type Listener = Rc<dyn Fn(ProgramEvent)>;

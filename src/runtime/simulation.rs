@@ -11,12 +11,13 @@ use std::{
     panic::AssertUnwindSafe,
     pin::{Pin, pin},
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
 };
 
 use futures_util::FutureExt as _;
 
+use super::lock;
 use crate::types::Moment;
 
 /// A simulated process: its machine, and the number of the process on it. When the process ends, its
@@ -38,10 +39,16 @@ pub(crate) struct TimerId {
 /// A task of a simulation.
 pub(crate) type SimulatedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// The values of [`singleton`].
+pub(crate) type Singletons = Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>;
+
 /// A simulation, as the code inside it sees it.
 pub(crate) trait Simulation {
     /// The process of the running task.
     fn process(&self) -> ProcessId;
+
+    /// Says to which process the task belongs that tokio polls next.
+    fn set_process(&self, process: ProcessId);
 
     /// Spawns a task in a process. If the process has ended, the task is dropped.
     fn spawn(&self, process: ProcessId, task: SimulatedTask);
@@ -58,7 +65,7 @@ pub(crate) trait Simulation {
     fn true_time(&self) -> Moment;
 
     /// The values of [`singleton`].
-    fn singletons(&self) -> &RefCell<Vec<Arc<dyn Any + Send + Sync>>>;
+    fn singletons(&self) -> Singletons;
 
     /// Wakes the task when the clock for timers shows this moment, or a little later.
     fn start_timer(&self, at: Moment, waker: Waker) -> TimerId;
@@ -95,11 +102,11 @@ pub(crate) fn current() -> Option<Rc<dyn Simulation>> {
 /// The value of this type that the simulation has in place of a static one, so that no run affects another. `None` outside of a
 /// simulation.
 pub(crate) fn singleton<T: Any + Send + Sync>(make: impl FnOnce() -> T) -> Option<Arc<T>> {
-    let simulation = current()?;
-    let known = simulation.singletons().borrow().iter().find_map(|value| value.clone().downcast().ok());
+    let singletons = current()?.singletons();
+    let known = lock(&singletons).iter().find_map(|value| value.clone().downcast().ok());
     Some(known.unwrap_or_else(|| {
         let value = Arc::new(make());
-        simulation.singletons().borrow_mut().push(value.clone());
+        lock(&singletons).push(value.clone());
         value
     }))
 }

@@ -1,7 +1,7 @@
 //! The plan for users' programs finds their bugs, and correct programs pass it and a swarm.
 //!
-//! In `.ci/full planted-simulation`, a window of 5 ms must be found within 10 seeds, and the correct programs must pass 300
-//! seeds. The programs in `tests/planted_bugs/` test `leasehold chaos exec` in the same way, and their correct variants must
+//! In `.ci/full planted-simulation`, a window of 5 ms must be found within 10 seeds, a read before the fence by 5 of 20 seeds,
+//! and the correct programs must pass 300 seeds. The programs in `tests/planted_bugs/` test `leasehold chaos exec` in the same way, and their correct variants must
 //! pass the same seeds:
 //!
 //! | step of `.ci/full` | bug | must be found |
@@ -14,20 +14,22 @@ use std::{
     cell::{Cell, RefCell},
     future::pending,
     rc::Rc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use leasehold::{
-    Access, Agent, Fence, StoreLease, WriteLease,
+    Access, Agent, Fence, StoreLease, Token, WriteLease,
     chaos::{Fault, FaultPlan, ScheduledFault, Sim, Target, workload},
 };
+use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
     MS, S,
     seeds::{run_seeds, seeds},
 };
 
-/// The worker of `docs/testing-your-program.md`, with variations.
+/// The worker of `docs/testing-your-program.md` with `Sim::sleep`, and variations of it.
 #[derive(Clone, Copy)]
 struct Worker {
     ttl: Duration,
@@ -114,6 +116,159 @@ fn fenced_workers_pass_both_plans() {
             run_seeds(seeds(2, 300), |seed| Worker { is_fenced: true, ..worker }.run(seed, plan()));
         }
     }
+}
+
+/// Where a service on tokio does its work.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Shape {
+    InClient,
+    InTask,
+    BesideBusyTask,
+    TaskForEachWrite,
+    /// In a task that reads only once, after the grant.
+    WithCachedNumber,
+    /// In a task that never checks, under one guard.
+    UnderGuard,
+}
+
+const SHAPES: [Shape; 6] = [
+    Shape::InClient,
+    Shape::InTask,
+    Shape::BesideBusyTask,
+    Shape::TaskForEachWrite,
+    Shape::WithCachedNumber,
+    Shape::UnderGuard,
+];
+
+/// The calls with which a service sends its token.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Fenced {
+    Nothing,
+    Writes,
+    ReadsAndWrites,
+}
+
+struct Service {
+    shape: Shape,
+    fenced: Fenced,
+    fence: Fence,
+    invoices: Mutex<Vec<(usize, Token)>>,
+}
+
+#[expect(clippy::disallowed_methods, reason = "the service is ordinary tokio code")]
+impl Service {
+    async fn serve(self: Arc<Self>, agent: Agent) {
+        let mut tasks = JoinSet::new();
+        match self.shape {
+            Shape::InClient | Shape::TaskForEachWrite => return self.work(agent).await,
+            Shape::InTask | Shape::WithCachedNumber | Shape::UnderGuard => {}
+            Shape::BesideBusyTask => drop(tasks.spawn(async {
+                loop {
+                    sleep(20 * MS).await;
+                }
+            })),
+        }
+        tasks.spawn(self.work(agent));
+        tasks.join_next().await;
+    }
+
+    async fn work(self: Arc<Self>, agent: Agent) {
+        let Ok(lease) = agent.lease("invoices").ttl(2 * S).acquire().await else { return };
+        let token = lease.token();
+        if self.fenced == Fenced::ReadsAndWrites && self.fence.admit(token).is_err() {
+            return;
+        }
+        if self.shape == Shape::UnderGuard {
+            // The guard can't take back a write that is on its way.
+            let writes = async {
+                while tokio::spawn(self.clone().write(token, None)).await.is_ok() {
+                    sleep(S).await;
+                }
+            };
+            return drop(lease.guard(writes).await);
+        }
+
+        let mut cached = None;
+        if self.shape == Shape::WithCachedNumber {
+            sleep(5 * MS).await;
+            cached = Some(self.invoices.lock().unwrap().len()..);
+        }
+
+        while lease.check().is_ok() {
+            let write = self.clone().write(token, cached.as_mut().and_then(Iterator::next));
+            match self.shape {
+                Shape::TaskForEachWrite => tokio::spawn(write).await.unwrap(),
+                _ => write.await,
+            }
+            sleep(S).await;
+        }
+    }
+
+    async fn write(self: Arc<Self>, token: Token, cached: Option<usize>) {
+        let number = cached.unwrap_or(self.invoices.lock().unwrap().len());
+        sleep(5 * MS).await;
+        if self.fenced == Fenced::Nothing || self.fence.admit(token).is_ok() {
+            self.invoices.lock().unwrap().push((number, token));
+        }
+    }
+}
+
+/// The numbers and the tokens of the invoices.
+fn run_service(seed: u64, shape: Shape, fenced: Fenced) -> (Vec<usize>, Vec<Token>) {
+    let service = Arc::new(Service { shape, fenced, fence: Fence::in_memory(), invoices: Mutex::default() });
+    let sim = Sim::builder().seed(seed).faults(FaultPlan::aimed_at_holders()).fault_time(20 * S);
+    let run = sim.workload(async |sim: Sim| {
+        for index in 0..sim.agents() {
+            let service = service.clone();
+            sim.respawn_on(index, move |agent| service.clone().serve(agent));
+        }
+        sim.healed().await;
+    });
+    run.run().unwrap();
+    service.invoices.lock().unwrap().iter().copied().unzip()
+}
+
+fn are_consecutive(numbers: &[usize]) -> bool {
+    numbers.iter().copied().eq(0..numbers.len())
+}
+
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn window_between_a_read_and_the_fence_is_found_by_five_of_twenty_seeds() {
+    let found = SHAPES.map(|shape| {
+        (0..20).filter(|seed| !are_consecutive(&run_service(*seed, shape, Fenced::Writes).0)).count()
+    });
+    println!("{SHAPES:?}: {found:?}");
+    assert!(found.iter().all(|seeds| *seeds >= 5));
+}
+
+/// Only a pause that outlasts the successor's first write shows this.
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn window_in_tokio_code_lets_a_token_decrease_within_ten_seeds() {
+    for shape in SHAPES {
+        assert!((0..10).any(|seed| !run_service(seed, shape, Fenced::Nothing).1.is_sorted()), "{shape:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn fenced_workers_pass_as_tokio_code() {
+    for shape in SHAPES {
+        run_seeds(seeds(2, 30), |seed| {
+            let (numbers, _) = run_service(seed, shape, Fenced::ReadsAndWrites);
+            if !numbers.is_empty() && are_consecutive(&numbers) {
+                Ok(())
+            } else {
+                Err(format!("{shape:?}: {numbers:?}"))
+            }
+        });
+    }
+}
+
+#[test]
+fn holder_wakes_up_between_the_first_read_and_the_first_write_of_its_successor() {
+    assert!((0..20).any(|seed| !are_consecutive(&run_service(seed, Shape::InTask, Fenced::Writes).0)));
 }
 
 #[test]

@@ -140,23 +140,35 @@ fn the_report_says_that_a_replay_differs() {
 /// Runs a command in a shell, and returns the report of the test in it.
 fn report_of(command: &str) -> String {
     let output = Command::new("sh").args(["-c", &format!("{command} --nocapture")]).env(CHILD, "1").output();
-    String::from_utf8(output.unwrap().stdout).unwrap()
+    let output = output.unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
 #[test]
 #[cfg(unix)]
 fn the_command_in_the_report_replays_the_shrunk_run() {
-    let failure = run_seeds(4..5, |seed| cluster(seed).workload(|sim| writer(sim, true)).run()).unwrap_err();
+    let mut runs = 0;
+    let result = run_seeds(4..5, |seed| {
+        runs += 1;
+        cluster(seed).workload(|sim| writer(sim, true)).run()
+    });
+    let failure = result.unwrap_err();
     if env::var_os(CHILD).is_some() {
-        return println!("{failure}\nhash {}", failure.trace.hash);
+        return println!("{failure}\nhash {}, {runs} runs", failure.trace.hash);
     }
     let text = failure.to_string();
     let command = text.rsplit_once("replay it alone: ").unwrap().1;
     let replayed = report_of(command);
     assert!(
-        replayed.contains(&format!("hash {}", failure.shrunk.unwrap().trace.hash)),
+        replayed.contains(&format!("hash {}, 1 runs", failure.shrunk.unwrap().trace.hash)),
         "{command}: {replayed}"
     );
+    let explained = report_of(&command.replacen("LEASEHOLD_FAULTS=1", "", 1));
+    for progress in
+        ["leasehold: seed 4 fails: a task panicked: the lease is lost", "to find the faults that it needs"]
+    {
+        assert!(explained.contains(progress) && !replayed.contains(progress), "{progress}: {explained}");
+    }
     for (valid, invalid) in [
         ("SEEDS=4", "SEEDS=x"),
         ("SEEDS=4", "SEEDS=4..4"),

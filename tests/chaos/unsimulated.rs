@@ -1,4 +1,4 @@
-//! A workload that uses real timers, tasks, sockets or threads fails with the cause and the remedy, in and outside of a runtime.
+//! A workload that uses another runtime, sockets or threads fails with the cause and the remedy, in and outside of a runtime.
 
 #![expect(clippy::disallowed_methods, reason = "these workloads use what a simulation can't run")]
 
@@ -9,7 +9,10 @@ use std::{
     thread,
 };
 
-use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, LocalBoxFuture},
+};
 use leasehold::{
     Agent,
     chaos::{Failure, NemesisOp, Report, Sim, SimErrorKind, run_seeds},
@@ -51,31 +54,19 @@ fn assert_fails(result: Result<Report<()>, Box<Failure>>, parts: &[&str]) {
     );
 }
 
-/// The client fails without a runtime, and with these texts in both kinds of runtimes.
+/// The client fails with these texts, without a runtime and in both kinds of runtimes.
 #[track_caller]
 fn assert_fails_everywhere<F: Future<Output = ()> + 'static>(client: fn() -> F, parts: &[&str]) {
     let origin = "the client on agent 0 (started at tests/chaos/unsimulated.rs:";
-    assert_fails(run(move |_, _| client()), &[origin, "of tokio", "`Sim::s"]);
+    assert_fails(run(move |_, _| client()), &[&[origin], parts].concat());
     for runtime in [current_thread(), multi_thread()] {
         assert_fails(runtime.block_on(async { run(move |_, _| client()) }), &[&[origin], parts].concat());
     }
 }
 
 #[test]
-fn timers_of_tokio_fail_the_run_with_their_line() {
-    let parts = ["a timer of tokio", "`Sim::sleep`", ", at tests/chaos/unsimulated.rs:"];
-    assert_fails_everywhere(|| async { tokio::time::sleep(S).await }, &parts);
-    assert_fails_everywhere(|| async { tokio::time::timeout(S, async {}).await.unwrap() }, &parts);
-    assert_fails_everywhere(|| async { drop(tokio::time::interval(S)) }, &parts[..2]);
-    let caught = || AssertUnwindSafe(async { tokio::time::sleep(S).await }).catch_unwind().map(drop);
-    assert_fails_everywhere(caught, &parts);
-}
-
-#[test]
-fn tasks_of_tokio_fail_the_run() {
-    let parts = ["spawns a task of tokio", "`Sim::spawn_on`"];
-    assert_fails_everywhere(|| async { drop(tokio::spawn(async {})) }, &parts);
-    assert_fails_everywhere(|| async { tokio::spawn(async {}).abort() }, &parts);
+fn tasks_outside_of_the_simulation_fail_the_run() {
+    let parts = ["spawns a task of tokio", "`tokio::spawn`"];
     let local = || async { drop(tokio::task::spawn_local(async {})) };
     assert_fails_everywhere(local, &parts);
     assert_fails(LocalSet::new().block_on(&current_thread(), async { run(move |_, _| local()) }), &parts);
@@ -92,6 +83,30 @@ fn blocking_tasks_files_and_sockets_fail_the_run() {
     assert_fails_everywhere(|| tokio::fs::metadata(".").map(drop), &["`tokio::fs`"]);
     let listen = || tokio::net::TcpListener::bind("127.0.0.1:0").map(drop);
     assert_fails_everywhere(listen, &["a socket", "`leasehold chaos exec`"]);
+    assert_fails_everywhere(
+        || AssertUnwindSafe(tokio::signal::ctrl_c()).catch_unwind().map(drop),
+        &["signal"],
+    );
+}
+
+#[test]
+fn the_same_fails_the_run_in_a_task_of_tokio() {
+    let assert_task_fails = |task: fn() -> BoxFuture<'static, ()>, part| {
+        let run = || run(move |_, _| tokio::spawn(task()).map(drop));
+        assert_fails(run(), &[part]);
+        assert_fails(current_thread().block_on(async { run() }), &[part]);
+    };
+    assert_task_fails(|| tokio::fs::metadata(".").map(drop).boxed(), "`spawn_blocking`");
+    assert_task_fails(|| tokio::net::TcpListener::bind("127.0.0.1:0").map(drop).boxed(), "a socket");
+    assert_task_fails(|| async { tokio::task::block_in_place(|| ()) }.boxed(), "`block_in_place`");
+    assert_task_fails(|| async { Handle::current().block_on(async {}) }.boxed(), "`block_on`");
+}
+
+#[test]
+fn a_client_may_wait_for_its_own_task_beside_a_task_around_the_simulation() {
+    let runtime = current_thread();
+    runtime.spawn(pending::<()>());
+    runtime.block_on(async { run(|_, _| tokio::spawn(pending::<()>()).map(drop)) }).unwrap();
 }
 
 #[test]
@@ -175,8 +190,8 @@ fn a_client_that_waits_for_a_task_around_the_simulation_fails_the_run() {
 }
 
 #[test]
-fn a_script_that_awaits_a_task_of_tokio_ends_with_an_error() {
-    let script = |_| async { tokio::spawn(async {}).await.unwrap() };
+fn a_script_that_awaits_a_blocking_task_ends_with_an_error() {
+    let script = |_| async { tokio::task::spawn_blocking(|| ()).await.unwrap() };
     let run = || Sim::builder().agents(1).run(script).unwrap_err().kind;
     for kind in [run(), current_thread().block_on(async { run() })] {
         assert!(matches!(kind, SimErrorKind::NotSimulated(_)), "{kind}");
@@ -188,7 +203,7 @@ fn such_a_run_is_not_repeated() {
     let mut runs = 0;
     let result = run_seeds(0..3, |_| {
         runs += 1;
-        run(|_, _| async { tokio::time::sleep(S).await })
+        run(|_, _| tokio::fs::metadata(".").map(drop))
     });
     assert!(result.is_err() && runs == 1, "{runs}");
 }

@@ -34,6 +34,7 @@ const RULES: &[Rule] = &[
             ("src/runtime/", "provides them"),
             ("src/raft/runtime_adapter.rs", "implements openraft's trait for random numbers"),
             ("src/chaos/executor/mod.rs", "disables tokio's budget of polls"),
+            ("src/chaos/executor/stepped_runtime.rs", "sets the clock of a workload's runtime"),
             ("crates/", "the command line handles signals and child processes"),
         ],
     },
@@ -63,6 +64,10 @@ const RULES: &[Rule] = &[
             ("src/storage/disk_journal.rs", "the writer thread"),
             ("src/storage/seal.rs", "a write that a stop may leave behind"),
             ("src/runtime/host.rs", "the runtime of agents and clients, beside that of the program"),
+            (
+                "src/chaos/executor/tokio_thread.rs",
+                "polls tokio's tasks for a simulation inside of a runtime",
+            ),
             ("src/runtime/kept_lock.rs", "keeps file locks until a lease has expired"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
             (

@@ -117,6 +117,11 @@ impl Clocks {
         self.now.fetch_max(now, Ordering::Relaxed);
     }
 
+    /// Undoes an advance in which nothing has happened.
+    pub(super) fn go_back_to(&self, now: u64) {
+        self.now.store(now, Ordering::Relaxed);
+    }
+
     /// Adds a machine whose clocks show the true time.
     pub(super) fn add(&self) {
         let now = self.now();

@@ -6,7 +6,8 @@
 //! `src/runtime/` and `tokio::sync`, which works without a runtime. And many of its details would disturb a replay: the
 //! budget of polls, the batches of events, the slot for the last woken task, the timers of one millisecond, the global
 //! queue. This executor has one thread, one list of ready tasks and one random number generator, so the seed alone
-//! decides. It can also end a process between two polls of its tasks, and it is faster.
+//! decides. It can also end a process between two polls of its tasks, and it is faster. Only the timers and tasks that a
+//! workload starts with tokio run on tokio (`tokio_runtimes.rs`).
 //!
 //! # How it works
 //!
@@ -24,13 +25,16 @@
 
 mod clocks;
 mod rng;
+mod services;
+mod stepped_runtime;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod tokio_runtimes;
+mod tokio_thread;
 
 use std::{
-    any::Any,
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::VecDeque,
     future::Future,
     pin::{Pin, pin},
@@ -43,18 +47,21 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio::task::coop::unconstrained;
 
-use self::tasks::{LocalFuture, Machine, TaskId, TaskTable, TaskWaker, WokenTasks};
 pub(crate) use self::{
     clocks::{Clocks, MachineClock, START},
     rng::{Probability, Rng, RngStream},
     tasks::{MachineState, TaskPanic},
+    tokio_thread::{TokioThread, on_executor_thread},
 };
-use super::panics;
+use self::{
+    tasks::{LocalFuture, Machine, TaskId, TaskTable, TaskWaker, WokenTasks},
+    tokio_runtimes::{TOKIO_POLLS_MAX, TokioRuntimes},
+};
 #[cfg(feature = "test-support")]
 use crate::codec::{FORMAT_VERSION, artificial_version};
-use crate::{
-    runtime::simulation::{self, EnterGuard, ProcessId, Simulation, TimerId},
-    types::Moment,
+use crate::runtime::{
+    program_event::{self, ProgramEvent},
+    simulation::{self, EnterGuard, ProcessId, Singletons},
 };
 
 /// Tasks that belong to no machine: the script of a run, and messages on their way.
@@ -85,8 +92,16 @@ pub(crate) enum RunError {
     #[error("every task waits, and no timer is set")]
     Deadlock,
     /// Tasks wake each other without end.
-    #[error("{POLLS_IN_A_MOMENT_MAX} polls, and no time has passed")]
+    #[error(
+        "{POLLS_IN_A_MOMENT_MAX} polls, and no time has passed; if a client yields in a loop, add a sleep to the loop"
+    )]
     Livelock,
+    /// The same for tasks of tokio.
+    #[error(
+        "tasks of tokio were polled {TOKIO_POLLS_MAX} times, and no time has passed; simulated time passes only while all tasks \
+         wait, so add a sleep to the loop that never waits"
+    )]
+    BusyTask,
     /// The executor is already running.
     #[error("it was started from within itself")]
     Nested,
@@ -129,7 +144,10 @@ struct Core {
     after_poll: RefCell<Option<Box<dyn FnOnce()>>>,
     /// See [`Executor::when_idle`].
     when_idle: RefCell<Option<Box<dyn Fn() -> Idle>>>,
-    singletons: RefCell<Vec<Arc<dyn Any + Send + Sync>>>,
+    singletons: Singletons,
+    tokio: TokioRuntimes,
+    /// See [`Executor::skips_destructors`].
+    skips_destructors: Cell<bool>,
 }
 
 /// Clones are the same executor.
@@ -158,7 +176,9 @@ impl Executor {
             }),
             after_poll: RefCell::default(),
             when_idle: RefCell::default(),
-            singletons: RefCell::default(),
+            singletons: Singletons::default(),
+            tokio: TokioRuntimes::default(),
+            skips_destructors: Cell::new(false),
         }));
         executor.add_machine();
         executor
@@ -252,6 +272,11 @@ impl Executor {
     /// Ends the process of a machine: drops its tasks at once, even if one of them calls this.
     pub(crate) fn kill(&self, machine: usize) {
         self.0.kill(machine);
+    }
+
+    /// Whether clients and tasks of tokio are leaked when they end with their process.
+    pub(crate) fn skips_destructors(&self) -> &Cell<bool> {
+        &self.0.skips_destructors
     }
 
     /// Starts a process without tasks on a machine that is off.
@@ -359,7 +384,9 @@ impl Core {
         };
         self.clocks.suspend(number, false);
         // After the borrow ended, because destructors call the executor.
-        drop(ended);
+        self.with_tokio(number, || drop(ended));
+        self.end_tokio(number);
+        program_event::emit(|| ProgramEvent::ProcessEnded);
         self.state.borrow_mut().current = current;
     }
 
@@ -386,21 +413,25 @@ impl Core {
         loop {
             match self.next() {
                 Some(TaskId::ROOT) => {
+                    self.give_tokio_a_turn(HARNESS.machine);
                     root_waker.reset();
                     self.hash_poll(0);
                     #[cfg(feature = "test-support")]
                     let _program = self.enter_program();
-                    if root.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+                    let poll = || root.as_mut().poll(&mut Context::from_waker(&waker));
+                    if self.poll_with_tokio(HARNESS.machine, poll).is_ready() {
                         return Ok(());
                     }
                 }
                 Some(id) => self.poll(id),
+                None if self.step_ready_runtime() => {}
                 None => match self.when_idle.borrow().as_ref().map_or(Idle::Advance, |decide| decide()) {
                     Idle::Advance if !self.advance() => return Err(RunError::Deadlock),
                     Idle::Advance | Idle::Poll => {}
                     Idle::Stop => return Err(RunError::Stopped),
                 },
             }
+            self.tokio.check_progress()?;
             let now = self.clocks.now();
             moment = if moment.0 == now { (now, moment.1 + 1) } else { (now, 0) };
             if moment.1 > POLLS_IN_A_MOMENT_MAX {
@@ -432,6 +463,9 @@ impl Core {
     }
 
     fn poll(&self, id: TaskId) {
+        let Some(process) = self.state.borrow_mut().tasks.find(id).map(|task| task.process) else { return };
+        self.give_tokio_a_turn(process.machine);
+
         let (mut future, waker, before) = {
             let mut state = self.state.borrow_mut();
             let ExecutorState { tasks, machines, current, .. } = &mut *state;
@@ -449,7 +483,8 @@ impl Core {
         self.hash_poll(id.number);
         #[cfg(feature = "test-support")]
         let program = self.enter_program();
-        let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+        let polled =
+            self.poll_with_tokio(process.machine, || future.as_mut().poll(&mut Context::from_waker(&waker)));
         #[cfg(feature = "test-support")]
         drop(program);
         let mut state = self.state.borrow_mut();
@@ -463,6 +498,11 @@ impl Core {
         };
         drop(state);
         drop(ended);
+        self.finish_poll(before);
+    }
+
+    /// Goes back to the process from before a poll, and calls the function of [`Executor::after_poll`].
+    fn finish_poll(&self, before: ProcessId) {
         self.state.borrow_mut().current = before;
         let after_poll = self.after_poll.take();
         if let Some(after_poll) = after_poll {
@@ -490,8 +530,12 @@ impl Core {
     /// Moves the time to the next timer, and wakes all tasks that are due. Returns false if no timer is set.
     fn advance(&self) -> bool {
         let next_timers = self.next_timers();
-        let Some(next) = next_timers.iter().flatten().min() else { return false };
-        self.clocks.advance_to(*next);
+        let next = next_timers.iter().flatten().min().copied();
+        if self.advance_to_tokio_timer(next) {
+            return true;
+        }
+        let Some(next) = next else { return false };
+        self.clocks.advance_to(next);
 
         // Of hundreds of machines, usually only one has a timer that is due.
         let true_now = self.clocks.now();
@@ -508,81 +552,6 @@ impl Core {
         }
         woken.into_iter().for_each(Waker::wake);
         true
-    }
-}
-
-impl Simulation for Core {
-    fn process(&self) -> ProcessId {
-        self.state.borrow().current
-    }
-
-    fn spawn(&self, process: ProcessId, task: simulation::SimulatedTask) {
-        Core::spawn(self, process, Box::pin(unconstrained(task)));
-    }
-
-    fn now_of(&self, machine: usize) -> Moment {
-        self.clocks.timers(machine)
-    }
-
-    fn true_time(&self) -> Moment {
-        Moment::from_nanos(self.clocks.now())
-    }
-
-    fn singletons(&self) -> &RefCell<Vec<Arc<dyn Any + Send + Sync>>> {
-        &self.singletons
-    }
-
-    fn start_timer(&self, at: Moment, waker: Waker) -> TimerId {
-        let mut state = self.state.borrow_mut();
-        let machine = state.current.machine;
-        // The harness has exact timers, because they are the delays of messages.
-        let delay_max = match machine == HARNESS.machine {
-            true => 0,
-            false => state.scheduling.timer_delay_max.as_nanos() as u64,
-        };
-        let delay =
-            Duration::from_nanos(if delay_max == 0 { 0 } else { state.schedule.below(delay_max + 1) });
-        state.timers += 1;
-        let timer = TimerId { machine, at: at + delay, number: state.timers };
-        if let Some(machine) = state.machines.get_mut(machine) {
-            machine.timers.insert((timer.at, timer.number), waker);
-        }
-        timer
-    }
-
-    fn cancel_timer(&self, timer: TimerId) {
-        let mut state = self.state.borrow_mut();
-        let waker = state
-            .machines
-            .get_mut(timer.machine)
-            .and_then(|machine| machine.timers.remove(&(timer.at, timer.number)));
-        drop(state);
-        drop(waker);
-    }
-
-    fn random(&self) -> u64 {
-        let mut state = self.state.borrow_mut();
-        let machine = state.current.machine;
-        state.machines.get_mut(machine).map_or(0, |machine| machine.rng.next_u64())
-    }
-
-    fn wall_unix_ms(&self) -> u64 {
-        self.clocks.wall_unix_ms(self.process().machine)
-    }
-
-    fn report_panic(&self, message: &str) {
-        let mut state = self.state.borrow_mut();
-        let (at, machine) = (Duration::from_nanos(self.clocks.now() - START), state.current.machine);
-        state.panics.push(TaskPanic {
-            at,
-            machine,
-            message: message.to_owned(),
-            location: panics::location_of(message),
-        });
-    }
-
-    fn block_on(&self, root: Pin<&mut (dyn Future<Output = ()> + '_)>) -> bool {
-        self.run(root).is_ok()
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) enum RngStream {
     Machines,
     /// The faults that are aimed at holders.
     AimedFaults,
+    /// The choices of the aimed fault with this number.
+    AimedFault(usize),
     /// The faults of a swarm.
     SwarmFaults,
     /// An agent's own random numbers: ids, jitter, election timeouts. One stream for each process on a machine.
@@ -44,6 +46,8 @@ pub(crate) enum RngStream {
     LastingFaults,
     /// The hints of the agents.
     Gossip,
+    /// The seed of tokio's runtime in a process.
+    Tokio(usize, u32),
 }
 
 impl RngStream {
@@ -67,6 +71,8 @@ impl RngStream {
             Self::Dns => (14, 0, 0),
             Self::LastingFaults => (15, 0, 0),
             Self::Gossip => (16, 0, 0),
+            Self::Tokio(machine, incarnation) => (17, machine, incarnation),
+            Self::AimedFault(number) => (33, number, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

@@ -1,6 +1,7 @@
 //! The tasks of an executor, and its machines.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, VecDeque},
     fmt,
     future::Future,
@@ -43,7 +44,12 @@ pub(super) struct WokenTasks {
 
 thread_local! {
     /// Faster than `thread::current`.
-    static THREAD: ThreadId = thread::current().id();
+    static THREAD: Cell<ThreadId> = Cell::new(thread::current().id());
+}
+
+/// From now on, the wakes of this thread count as those of the executor's thread.
+pub(super) fn wake_as(executor_thread: ThreadId) {
+    THREAD.set(executor_thread);
 }
 
 impl WokenTasks {
@@ -58,6 +64,10 @@ impl WokenTasks {
     /// Whether another thread has woken a task.
     pub(super) fn has_outside_wake(&self) -> bool {
         self.has_outside_wake.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     pub(super) fn push(&self, id: TaskId) {
@@ -93,7 +103,7 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if THREAD.with(|thread| *thread != self.woken.thread) {
+        if THREAD.get() != self.woken.thread {
             self.woken.has_outside_wake.store(true, Ordering::Relaxed);
         }
         if !self.is_woken.swap(true, Ordering::Relaxed) {

@@ -84,7 +84,7 @@ pub(super) fn write_events(f: &mut fmt::Formatter<'_>, failure: &Failure) -> fmt
     writeln!(f, "around that time:")?;
     events.iter().try_for_each(|(at, text)| writeln!(f, "  {:8.3} s  {text}", at.as_secs_f64()))?;
     if history.notes.is_empty() {
-        writeln!(f, "  (`Sim::note` adds the steps of the workload here)")?;
+        writeln!(f, "  (`chaos::note` adds the steps of the workload here)")?;
     }
     Ok(())
 }
@@ -136,7 +136,7 @@ fn note_events(history: &History, moment: Duration) -> Vec<(Duration, String)> {
 }
 
 /// The user's text without characters that control a terminal, and not too long.
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     let mut line = String::new();
     for (count, c) in text.chars().enumerate() {
         match c {

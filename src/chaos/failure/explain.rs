@@ -4,11 +4,18 @@
 //! 2. *The moment.* A check sees only the result of the workload. So the workload is told to end earlier, and a bisection finds the
 //!    first time at which the check fails.
 //! 3. *The faults.* `shrink.rs` leaves out the faults that the failure doesn't need. These runs end soon after the moment.
+//!
+//! The command of a report names the faults. Its run is explained already, and is made once, so that its log shows one run.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use super::{
     CHECK, Failure, RUN,
+    context::one_line,
     variation::{self, Variation},
 };
 use crate::chaos::{check::Violation, panics, shrink::shrink_faults, timeline::timeline};
@@ -33,31 +40,28 @@ pub(in crate::chaos) fn explain(
     run: &mut dyn FnMut() -> Option<Box<Failure>>,
 ) {
     let (Some(first), false) = (failure.violations.first().cloned(), failure.details.is_void) else { return };
-    let mut reruns = Reruns { run, usual, number: failure.details.number, first };
-    let is_same = |again: Box<Failure>| {
-        again.trace.hash == failure.trace.hash && again.violations == failure.violations
-    };
-    let is_repeatable = (0..REPLAYS).all(|_| reruns.run(None, None).is_some_and(is_same));
-    failure.is_repeatable = Some(is_repeatable);
-    // A run on another thread has no number, and no variation reaches it.
-    if is_repeatable && reruns.number.is_some() {
-        reruns.locate(failure, None, None);
-        if usual.faults.is_none() && !failure.schedule.is_empty() {
-            reruns.shrink(failure);
-        }
+    if usual.faults.is_none() {
+        Reruns { run, number: failure.details.number, first }.explain(failure);
     }
+
     let shown = failure.shown();
     let (Some(program), Some(command)) = (&shown.details.program, shown.replay_command()) else { return };
     let page = timeline(&shown.history, &shown.violations, &command);
-    match program.write_timeline(shown.seed, shown.trace.hash, &page) {
+    // A replay lacks the moment of a check, and must not replace the page that has it.
+    let hash = shown.trace.hash ^ ((shown.moment().as_micros() as u64) << 32);
+    match program.write_timeline(shown.seed, hash, &page) {
         Ok(path) => failure.timeline = Some(path),
         Err(error) => failure.details.timeline_error = Some(error),
     }
 }
 
+/// Tells the user why the test goes on. The test harness would hold `eprintln!` back until the end.
+fn show_progress(seed: u64, text: &str) {
+    let _ = io::stderr().write_all(format!("leasehold: seed {seed} {text}\n").as_bytes());
+}
+
 struct Reruns<'a> {
     run: &'a mut dyn FnMut() -> Option<Box<Failure>>,
-    usual: &'a Variation,
     /// The number of the run that has failed.
     number: Option<usize>,
     /// The violation that is explained.
@@ -65,12 +69,31 @@ struct Reruns<'a> {
 }
 
 impl Reruns<'_> {
+    fn explain(&mut self, failure: &mut Failure) {
+        show_progress(failure.seed, &format!("fails: {}", one_line(&self.first.text)));
+        show_progress(failure.seed, "runs again, to find the moment of the failure");
+        let is_same = |again: Box<Failure>| {
+            again.trace.hash == failure.trace.hash && again.violations == failure.violations
+        };
+        let is_repeatable = (0..REPLAYS).all(|_| self.run(None, None).is_some_and(is_same));
+        failure.is_repeatable = Some(is_repeatable);
+
+        // A run on another thread has no number, and no variation reaches it.
+        if !is_repeatable || self.number.is_none() {
+            return;
+        }
+        self.locate(failure, None, None);
+        if !failure.schedule.is_empty() {
+            self.shrink(failure);
+        }
+    }
+
     /// Runs the seed with only these faults, until this time. Returns the failure, if it has a violation like the first one.
     fn run(&mut self, faults: Option<&[usize]>, cut: Option<Duration>) -> Option<Box<Failure>> {
-        let faults = faults.map(<[usize]>::to_vec).or_else(|| self.usual.faults.clone());
+        let faults = faults.map(<[usize]>::to_vec);
         let special = self.number.map(|number| (number, Variation { faults, cut }));
         // The user's function may panic when it gets the result of a shorter run.
-        let failure = panics::quietly(|| variation::with(self.usual, special, &mut *self.run))??;
+        let failure = panics::quietly(|| variation::with(&Variation::default(), special, &mut *self.run))??;
         let is_alike = failure.violations.iter().any(|violation| are_alike(violation, &self.first));
         (is_alike && failure.details.number == self.number).then_some(failure)
     }
@@ -105,7 +128,10 @@ impl Reruns<'_> {
     fn shrink(&mut self, failure: &mut Failure) {
         let moment = failure.moment();
         let started = failure.history.faults.iter().filter(|fault| fault.from <= moment);
-        let earlier: Vec<usize> = started.map(|fault| fault.number).collect();
+        // A fault that pauses a holder and its successor has two records.
+        let mut seen = BTreeSet::new();
+        let earlier: Vec<usize> =
+            started.map(|fault| fault.number).filter(|number| seen.insert(*number)).collect();
         // The checkers of the rules need a whole run.
         let can_be_cut = failure.details.located_until.is_some() || self.first.rule == RUN;
         let cut = can_be_cut.then_some(moment + MARGIN);
@@ -114,6 +140,10 @@ impl Reruns<'_> {
             None => (failure.fault_numbers(), None, failure.details.polls),
         };
         let mut runs_left = (SHRINK_POLLS / polls.max(1)).clamp(SHRINK_RUNS.0, SHRINK_RUNS.1);
+        show_progress(
+            failure.seed,
+            &format!("runs up to {runs_left} more times, to find the faults that it needs"),
+        );
         let needed = shrink_faults(faults, |faults| match runs_left.checked_sub(1) {
             Some(left) => {
                 runs_left = left;

@@ -42,7 +42,7 @@ const VIOLATIONS_SHOWN: usize = 5;
 /// - **The replay** says whether the seed made the same run again. If not, [look for the cause](super::Sim#when-a-replay-differs).
 /// - **The timeline** is an HTML page with the faults, the holders and the notes of the whole run. It is beside the test's binary, in
 ///   cargo's target directory.
-/// - **The command** runs only this test, this seed and these faults. After a change of your code, set its two variables for
+/// - **The command** runs only this test, this seed and these faults, once. After a change of your code, set its two variables for
 ///   `cargo test`.
 #[non_exhaustive]
 pub struct Failure {
@@ -126,7 +126,9 @@ impl Failure {
     }
 
     fn replay_command(&self) -> Option<String> {
-        let faults = self.details.has_chosen_faults.then(|| self.fault_numbers());
+        // A command that names the faults makes one run. But they apply to all runs of a test, and an earlier one may need its own.
+        let has_no_faults = self.schedule.is_empty() && self.details.number == Some(0);
+        let faults = (self.details.has_chosen_faults || has_no_faults).then(|| self.fault_numbers());
         Some(self.details.program.as_ref()?.command(self.seed, faults.as_deref()))
     }
 
@@ -168,8 +170,12 @@ impl Failure {
             Some(true) => "A replay of the seed was the same run.",
             Some(false) => {
                 "A replay of the seed DIFFERS, so the command below may not repeat the failure. The workload depends on more \
-                 than the seed: look for `select!` without `biased;`, the order of a `HashMap`, tokio's `watch`, real clocks, \
-                 random numbers, and state that outlives a run."
+                 than the seed. tokio's `select!` and `watch` choose at random: begin each `select!` with `biased;`, or build with \
+                 RUSTFLAGS=\"--cfg tokio_unstable\" and use a `#[test]` without a runtime. Also look for the order of a `HashMap`, \
+                 real clocks, random numbers, and state that outlives a run."
+            }
+            None if self.details.has_chosen_faults => {
+                "The seed has run once. Without LEASEHOLD_FAULTS, `run_seeds` also finds the moment of a failure and its faults."
             }
             None => {
                 "`run_seeds` also replays a failure, finds its moment and its faults, and writes a timeline."

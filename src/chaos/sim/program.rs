@@ -2,6 +2,9 @@
 //!
 //! Safe Rust can't free a future without its destructors, so a crash that runs none leaks the client. Dropping it after the run would
 //! free the memory, but could still repair what the test examines then.
+//!
+//! tokio doesn't tell which task it polls, and a program may check in one task and write in another. So each poll of a task of tokio
+//! counts as an await after the last check of each lease in its process. A poll that checks a lease counts only for that lease.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,26 +14,44 @@ use std::{
     pin::Pin,
     sync::Weak,
     task::{Context, Poll},
+    time::Duration,
 };
+
+use futures_util::future::LocalBoxFuture;
 
 use super::Sim;
 use crate::{
     chaos::{
-        aim::{Aim, LastCheck},
+        aim::{Aim, LastCheck, LeaseKey},
         environment::machine,
         unsimulated::Origin,
     },
-    runtime::{program_event::ProgramEvent, simulation::ProcessId},
+    runtime::{
+        program_event::{self, LeaseIdentity, ProgramEvent},
+        simulation::ProcessId,
+    },
+    types::Name,
 };
+
+/// The same as [`Sim::note`], for code that has no `Sim`, such as a task of tokio. Does nothing outside of a simulation.
+#[track_caller]
+pub fn note(text: impl Into<String>) {
+    let location = Location::caller();
+    program_event::emit(|| ProgramEvent::Noted(text.into(), location));
+}
 
 /// What the clients of a run share.
 #[derive(Default)]
 pub(super) struct ProgramState {
     aim: Aim,
-    /// Whether a client that ends with its process is leaked.
-    pub(super) skips_destructors: Cell<bool>,
     /// The call that has started the client that is being polled, and its last check.
     polled: Cell<Option<(&'static Location<'static>, Option<LastCheck>)>>,
+    /// For tasks of tokio: the last check of each lease.
+    process_checks: RefCell<Vec<(ProcessId, LastCheck)>>,
+    /// The lease that the running task of tokio has checked last in this poll.
+    checked_by_task: Cell<Option<LeaseKey>>,
+    /// The name of the lease whose first check comes next.
+    granted: Cell<Option<Name>>,
     locked_files: RefCell<Vec<(ProcessId, Weak<File>)>>,
 }
 
@@ -39,20 +60,30 @@ impl Sim {
         &self.shared.program.aim
     }
 
-    /// The same client, followed in the present process of its agent.
-    pub(super) fn follow<F: Future>(
+    /// For the simulation's own clients. They don't use tokio, and each runtime makes a run slower.
+    pub(in crate::chaos) fn without_tokio_clients(self) -> Self {
+        Self { has_tokio_clients: false, ..self }
+    }
+
+    /// Makes a client, and follows it in the present process of its agent.
+    pub(super) fn follow<F: Future + 'static>(
         &self,
         origin: Origin,
-        client: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
-        let process = self.shared.executor.process(machine(origin.agent));
-        let future = Some(Box::pin(client));
+        make: impl FnOnce() -> F,
+    ) -> LocalBoxFuture<'static, F::Output> {
+        let executor = &self.shared.executor;
+        let process = executor.process(machine(origin.agent));
+        if self.has_tokio_clients {
+            executor.start_tokio(process.machine);
+        }
+
+        let future = Some(Box::pin(executor.with_tokio(process.machine, make)));
         let client = FollowedClient { sim: self.clone(), origin, process, future, last_check: None };
-        self.shared.detector.observe(origin, client)
+        Box::pin(self.shared.detector.observe(origin, client))
     }
 
     pub(super) fn handle_program_event(&self, event: ProgramEvent) {
-        let ProgramState { polled, locked_files, .. } = &self.shared.program;
+        let ProgramState { polled, process_checks, granted, locked_files, .. } = &self.shared.program;
         match event {
             ProgramEvent::Requested(id, node) => {
                 // The script may call an agent, too. The running task goes first, because a copied disk has the same node id.
@@ -62,18 +93,82 @@ impl Sim {
                     self.recorder().record_request(agent, id);
                 }
             }
-            ProgramEvent::Checked(lease, call, ttl) => {
-                polled.set(
-                    polled.get().map(|(start, _)| (start, Some(LastCheck::new(lease, [start, call], ttl)))),
-                );
-            }
+            ProgramEvent::Granted(name) => granted.set(Some(name)),
+            ProgramEvent::Checked(lease, call, ttl) => self.handle_check(lease, call, ttl),
             ProgramEvent::Ended(lease) => {
+                let lease = LeaseKey::of(&lease);
+                self.aim().steps.borrow_mut().handle_lease_end(lease);
+                process_checks.borrow_mut().retain(|(_, check)| check.lease != lease);
                 polled.set(polled.get().map(|(start, check)| (start, check.filter(|it| it.lease != lease))))
             }
             ProgramEvent::Locked(file) => {
                 let mut files = locked_files.borrow_mut();
                 files.retain(|(_, file)| file.strong_count() > 0);
                 files.push((self.shared.executor.current(), file));
+            }
+            ProgramEvent::Noted(text, location) => self.record_note(text, location),
+            ProgramEvent::TokioTaskPolled => self.handle_tokio_poll(),
+            ProgramEvent::ProcessEnded => self.handle_process_end(),
+        }
+    }
+
+    fn handle_check(&self, lease: LeaseIdentity, call: &'static Location<'static>, ttl: Duration) {
+        let ProgramState { aim, polled, process_checks, checked_by_task, granted, .. } = &self.shared.program;
+        let name = granted.take();
+        let process = self.shared.executor.current();
+        let Some(agent) = process.machine.checked_sub(machine(0)) else { return };
+        let check = LastCheck::new(LeaseKey::of(&lease), call, ttl, self.now());
+        if aim.steps.borrow_mut().handle_any_check(agent, lease, name, &check) {
+            self.shared.executor.pause(process.machine);
+        }
+
+        // The checks of the library's own tasks are no sites.
+        if self.shared.executor.is_in_tokio_task() {
+            checked_by_task.set(Some(check.lease));
+        } else if let Some((start, _)) = polled.get() {
+            polled.set(Some((start, Some(check.of_client(start)))));
+        } else {
+            return;
+        }
+
+        aim.steps.borrow_mut().handle_check(agent, &check);
+        let mut checks = process_checks.borrow_mut();
+        checks.retain(|(_, earlier)| earlier.lease != check.lease);
+        checks.push((process, check));
+    }
+
+    fn handle_tokio_poll(&self) {
+        let ProgramState { aim, process_checks, checked_by_task, .. } = &self.shared.program;
+        let checked = checked_by_task.take();
+        let process = self.shared.executor.current();
+        let Some(agent) = process.machine.checked_sub(machine(0)) else { return };
+
+        if aim.steps.borrow_mut().handle_poll(agent, checked, self.now()) {
+            self.shared.executor.pause(process.machine);
+        }
+        for (owner, check) in process_checks.borrow_mut().iter_mut() {
+            let counts = *owner == process && checked.is_none_or(|lease| lease == check.lease);
+            if counts && aim.handle_await(agent, check, self.now()) {
+                self.shared.executor.pause(process.machine);
+            }
+        }
+    }
+
+    fn handle_process_end(&self) {
+        let ProgramState { process_checks, locked_files, .. } = &self.shared.program;
+        let ended = self.shared.executor.current();
+        process_checks.borrow_mut().retain(|(process, _)| *process != ended);
+        if let Some(agent) = ended.machine.checked_sub(machine(0)) {
+            self.aim().steps.borrow_mut().handle_process_end(agent);
+        }
+
+        // The system unlocks the files that leaked clients and tasks keep open.
+        if !self.shared.executor.skips_destructors().get() {
+            return;
+        }
+        for (_, file) in locked_files.borrow_mut().extract_if(.., |(process, _)| *process == ended) {
+            if let Some(Err(error)) = file.upgrade().map(|file| fs2::FileExt::unlock(&*file)) {
+                tracing::warn!(%error, "the lock file of a crashed client stays locked");
             }
         }
     }
@@ -100,10 +195,11 @@ impl<F: Future> Future for FollowedClient<F> {
         polled.set(Some((origin.location, *last_check)));
         let output = future.as_mut().poll(cx);
         *last_check = polled.take().and_then(|(_, check)| check);
-        if output.is_pending()
-            && let Some(check) = last_check
-            && sim.aim().handle_await(origin.agent, check, sim.now())
-        {
+        let (Poll::Pending, Some(check)) = (&output, last_check) else { return output };
+
+        let is_step_hit =
+            sim.aim().steps.borrow_mut().handle_poll(origin.agent, Some(check.lease), sim.now());
+        if sim.aim().handle_await(origin.agent, check, sim.now()) || is_step_hit {
             // An await that takes no time could be over before the nemesis has its turn.
             sim.shared.executor.pause(process.machine);
         }
@@ -113,18 +209,9 @@ impl<F: Future> Future for FollowedClient<F> {
 
 impl<F> Drop for FollowedClient<F> {
     fn drop(&mut self) {
-        let shared = &self.sim.shared;
-        if !shared.program.skips_destructors.get()
-            || shared.executor.process(self.process.machine) == self.process
-        {
-            return;
-        }
-        std::mem::forget(self.future.take());
-        let mut files = shared.program.locked_files.borrow_mut();
-        for (_, file) in files.extract_if(.., |(process, _)| *process == self.process) {
-            if let Some(Err(error)) = file.upgrade().map(|file| fs2::FileExt::unlock(&*file)) {
-                tracing::warn!(%error, "the lock file of a crashed client stays locked");
-            }
+        let executor = &self.sim.shared.executor;
+        if executor.skips_destructors().get() && executor.process(self.process.machine) != self.process {
+            std::mem::forget(self.future.take());
         }
     }
 }

@@ -9,12 +9,14 @@ use std::{
     time::Duration,
 };
 
+use tokio::runtime::Handle;
+
 use super::{Report, Shared, Sim, SimError, SimErrorKind};
 use crate::{
     chaos::{
         builder::SimBuilder,
         environment::SimCluster,
-        executor::{Executor, Idle, Rng, RngStream, TaskPanic},
+        executor::{Executor, HARNESS, Idle, Rng, RngStream, TaskPanic, TokioThread},
         faults::FaultPlan,
         nemesis, panics,
         recorder::Recorder,
@@ -85,10 +87,7 @@ impl SimBuilder {
         let _bug = injected_bug::inject(bug);
         let executor = Executor::new(seed, scheduling);
         let _executor = executor.enter();
-        let (trap, trap_error) = match TokioTrap::if_in_runtime() {
-            Ok(trap) => (trap.map(Rc::new), None),
-            Err(error) => (None, Some(error)),
-        };
+        let trap = TokioTrap::if_in_runtime().map(Rc::new);
         let _trap = trap.as_deref().map(TokioTrap::enter);
         let tracer = Tracer::new(executor.clocks());
         let voters_max = (!cluster.fixed_membership).then_some(cluster.voters_max);
@@ -105,16 +104,20 @@ impl SimBuilder {
                 workload_rng: RefCell::new(Rng::of(seed, RngStream::Workload)),
                 healed: watch::Sender::new(false),
             }),
+            has_tokio_clients: true,
         };
         let _failpoints = failpoint::hook(sim.failpoints().hook());
         let listener = sim.clone();
         let _listener = program_event::listen(move |event| listener.handle_program_event(event));
         let cut_at = sim.supervise(cut);
         let run = || {
-            if let Some(error) = trap_error {
-                return Err(SimErrorKind::NotSimulated(format!(
-                    "can't hide the tokio runtime from the workload: {error}; run the simulation without a runtime"
-                )));
+            if let Some(trap) = &trap {
+                let thread = TokioThread::start(bug).map_err(|error| {
+                    SimErrorKind::NotSimulated(format!(
+                        "can't start a thread for tokio's tasks: {error}; run the simulation without a runtime"
+                    ))
+                })?;
+                executor.step_tokio_on(thread, trap.own_waker());
             }
             if has_hints {
                 sim.spawn(sim.cluster().clone().spread_gossip());
@@ -132,6 +135,9 @@ impl SimBuilder {
                     sim.nemesis(op);
                 });
             }
+            // The script may use tokio before its first poll, and when it is dropped.
+            let tokio = executor.start_tokio(HARNESS.machine);
+            let _tokio = tokio.as_ref().map(Handle::enter);
             executor.run(script(sim.clone())).map_err(SimErrorKind::from)
         };
         // If the script panics, its futures must still be dropped inside the simulation.
@@ -145,7 +151,7 @@ impl SimBuilder {
             history.link_wait_max = sim.cluster().link_wait_max();
         });
         let history = Box::new(recorder.finish());
-        sim.shared.program.skips_destructors.set(false);
+        executor.skips_destructors().set(false);
         sim.cluster().end_all();
         executor.end();
         Outcome {
@@ -162,9 +168,9 @@ impl Sim {
             history.keeps_drift_bound = plan.keeps_drift_bound();
             history.lasting = plan.is_lasting().then(Default::default);
         });
-        self.shared.program.skips_destructors.set(plan.skips_destructors());
+        self.shared.executor.skips_destructors().set(plan.skips_destructors());
         let schedule = plan.whole().schedule(self.seed(), self.founders(), fault_time);
-        let sim = self.clone();
+        let sim = self.clone().without_tokio_clients();
         self.spawn(async move {
             nemesis::run(&sim, schedule, &plan, fault_time).await;
             sim.recorder().write(|history| history.healed = Some(sim.now()));
@@ -179,11 +185,14 @@ impl Sim {
         self.shared.executor.when_idle(move || {
             if sim.shared.detector.inspect(None) {
                 Idle::Stop
-            } else if cut
-                .is_some_and(|cut| happened.get().is_none() && !sim.shared.executor.has_timer_until(cut))
+            } else if let Some(cut) = cut
+                && happened.get().is_none()
+                && !sim.shared.executor.has_timer_until(cut)
             {
-                happened.set(Some(sim.now()));
-                sim.shared.healed.send_replace(true);
+                if !sim.shared.executor.advance_to_tokio_timer(cut) {
+                    happened.set(Some(sim.now()));
+                    sim.shared.healed.send_replace(true);
+                }
                 Idle::Poll
             } else {
                 Idle::Advance

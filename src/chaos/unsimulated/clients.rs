@@ -2,7 +2,7 @@
 //!
 //! A channel doesn't tell where its other side is. So a run fails if both signs are there: a client has waited until its end for
 //! something other than a timer or a call of this library, and the runtime around the simulation has tasks. A client that the
-//! workload has once woken from such a wait is taken to be idle.
+//! workload has once woken from such a wait is taken to be idle. So are clients that have spawned tasks of tokio, for which they may wait.
 
 use std::{
     future::{Future, poll_fn},
@@ -45,7 +45,7 @@ impl Detector {
     /// That client, if a task of the runtime around the simulation may be the reason.
     pub(super) fn client_of_outer_task(&self) -> Option<Finding> {
         let (since, origin) = self.unserved_client()?;
-        let is_suspect = self.trap.upgrade()?.outer_tasks() > 0;
+        let is_suspect = self.trap.upgrade()?.outer_tasks() > 0 && !self.has_tokio_tasks.get();
         is_suspect.then(|| Finding::new(since, Cause::OuterTask, Some(origin), None))
     }
 
@@ -93,6 +93,9 @@ impl Observer {
         self.is_served |= relay.was_woken.swap(false, Ordering::Relaxed) && waited.is_some();
         let own_waits = simulation::own_waits();
         let polled = simulation::poll_observed(client, waker, &relay.task);
+        if detector.executor.has_tokio_tasks(detector.executor.current().machine) {
+            detector.has_tokio_tasks.set(true);
+        }
         // `self.relay` has two of the references.
         let can_be_woken = polled.is_pending() && Arc::strong_count(relay) > 2;
         if can_be_woken && !self.is_served && simulation::own_waits() == own_waits {

@@ -3,16 +3,14 @@
 //!
 //! | the workload uses | noticed by |
 //! | --- | --- |
-//! | a timer or socket of tokio | its panic (`panics.rs`) |
-//! | a task of tokio, or its `yield_now` | its panic, or `runtime/tokio_trap.rs` |
+//! | a socket of tokio | its panic (`panics.rs`) |
+//! | a blocking task of tokio | the runtime of its process |
+//! | `spawn_local`, or the runtime around the simulation | its panic, or `runtime/tokio_trap.rs` |
 //! | anything that another thread wakes | the executor's wakers |
 //! | a thread that still runs at the end | `thread_mark.rs`, and a client that waits for it; without one, it may be an idle pool |
 //! | a task of the runtime around the simulation | a client that waits for it (`clients.rs`) |
 //!
 //! None of this adds a task, a timer or a random number, so it doesn't change a run.
-//!
-//! Rejected: running tokio's timers and tasks on its paused clock. That clock needs the feature `test-util` in the user's program,
-//! knows nothing of the pauses and crashes of one agent, and can't run inside of another runtime.
 
 mod clients;
 mod thread_mark;
@@ -32,10 +30,8 @@ use crate::runtime::tokio_trap::{TokioTrap, TokioUse};
 /// What the simulation can't run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    Timer,
     Socket,
-    /// Without a runtime, tokio has one message for timers, tasks and sockets.
-    Runtime,
+    BlockOn,
     Task,
     BlockingTask,
     Yield,
@@ -48,10 +44,10 @@ impl Cause {
     /// The cause of a panic with which tokio refuses a call.
     pub(super) fn of_panic(message: &str) -> Option<Self> {
         const MESSAGES: [(&str, Cause); 5] = [
-            ("context was found, but timers are disabled", Cause::Timer),
             ("context was found, but IO is disabled", Cause::Socket),
             ("there is no signal driver running", Cause::Socket),
-            ("must be called from the context of a Tokio", Cause::Runtime),
+            ("Cannot start a runtime from within a runtime", Cause::BlockOn),
+            ("can call blocking only when running on the multi-threaded", Cause::BlockOn),
             ("`spawn_local` called from outside", Cause::Task),
         ];
         MESSAGES.into_iter().find(|(part, _)| message.contains(part)).map(|(_, cause)| cause)
@@ -60,41 +56,40 @@ impl Cause {
     /// What the workload does, and what to do instead.
     fn texts(self) -> (&'static str, &'static str) {
         match self {
-            Self::Timer => (
-                "uses a timer of tokio, which runs in real time",
-                "Use `Sim::sleep`; for a timeout, put it into a `select!` with `biased;`",
-            ),
             Self::Socket => (
                 "uses a socket, signal or child process of tokio, which the simulation can't run",
-                "Replace the other side by a value in memory, and its delay by `Sim::sleep`; or test the real \
+                "Replace the other side by a value in memory, and its delay by a sleep; or test the real \
                  program with `leasehold chaos exec`",
             ),
-            Self::Runtime => (
-                "uses a timer, task or socket of tokio, which the simulation can't run",
-                "Use `Sim::sleep` for a timer, `Sim::spawn_on` for a task, and a value in memory for a socket or file",
+            Self::BlockOn => (
+                "calls tokio's `block_on` or `block_in_place`, which would block the simulation",
+                "Await the future, or call the function directly",
             ),
-            Self::Task => ("spawns a task of tokio, which the simulation can't run", "Use `Sim::spawn_on`"),
+            Self::Task => (
+                "spawns a task of tokio on a runtime or `LocalSet` that isn't simulated",
+                "Use `tokio::spawn` or `Sim::spawn_on`, or a `LocalSet` inside of the client",
+            ),
             Self::BlockingTask => (
                 "uses a blocking task of tokio, as `spawn_blocking`, `tokio::fs` and name lookups do, which runs in \
                  real time",
-                "Call the function directly, and add `Sim::sleep` for the time that it takes",
+                "Call the function directly, and add a sleep for the time that it takes",
             ),
             Self::Yield => (
                 "calls tokio's `yield_now`, which waits for the runtime around the simulation",
-                "Use `Sim::sleep`, or run the simulation in a `#[test]` without a runtime",
+                "Use a sleep, or run the simulation in a `#[test]` without a runtime",
             ),
             Self::Wake => (
                 "was woken by another thread, which runs in real time",
-                "Run the other side of the channel, lock or timer in `Sim::spawn_on`, and wait with `Sim::sleep`",
+                "Run the other side of the channel, lock or timer in a task of the workload",
             ),
             Self::Thread => (
                 "has started a thread that still runs, in real time",
-                "Use `Sim::spawn_on` and `Sim::sleep`; start a pool of threads before the run",
+                "Use `tokio::spawn` or `Sim::spawn_on`; start a pool of threads before the run",
             ),
             Self::OuterTask => (
                 "waits for a channel or lock, and the tokio runtime around the simulation has tasks, which don't run \
                  in simulated time",
-                "Start those tasks with `Sim::spawn_on`. If the workload doesn't need them, run the simulation in a \
+                "Start those tasks inside of the workload. If the workload doesn't need them, run the simulation in a \
                  `#[test]` without a runtime",
             ),
         }
@@ -105,7 +100,6 @@ impl From<TokioUse> for Cause {
     fn from(used: TokioUse) -> Self {
         match used {
             TokioUse::Task => Self::Task,
-            TokioUse::BlockingTask => Self::BlockingTask,
             TokioUse::Yield => Self::Yield,
         }
     }
@@ -147,6 +141,8 @@ pub(super) struct Detector {
     /// The clients that wait for nothing of the simulation, by their numbers, and since when.
     waiting: RefCell<BTreeMap<u64, (Duration, Origin)>>,
     clients: Cell<u64>,
+    /// Whether a client has spawned a task of tokio.
+    has_tokio_tasks: Cell<bool>,
 }
 
 impl Detector {
@@ -159,6 +155,7 @@ impl Detector {
             finding: RefCell::default(),
             waiting: RefCell::default(),
             clients: Cell::new(0),
+            has_tokio_tasks: Cell::new(false),
         })
     }
 
@@ -169,6 +166,8 @@ impl Detector {
             let caught = || Some((self.trap.upgrade()?.caught()?.into(), None));
             if let Some((cause, location)) = panics::take_refusal().or_else(caught) {
                 *finding = Some(Finding::new(self.executor.elapsed(), cause, client, location));
+            } else if self.executor.has_blocking_task() {
+                *finding = Some(Finding::new(self.executor.elapsed(), Cause::BlockingTask, client, None));
             } else if self.executor.was_woken_from_outside() {
                 // The wake may be for any task.
                 *finding = Some(Finding::new(self.executor.elapsed(), Cause::Wake, None, None));

@@ -5,22 +5,25 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use tokio::sync::Notify;
+
 use super::{ENDED, LeaseState};
-use crate::runtime::program_event::{self, LeaseKey, ProgramEvent};
+use crate::runtime::program_event::{self, LeaseIdentity, ProgramEvent};
 
 impl LeaseState {
     #[track_caller]
     pub(super) fn emit_check(&self) {
         let call = Location::caller();
-        program_event::emit(|| ProgramEvent::Checked(self.key(), call, self.ttl()));
+        program_event::emit(|| ProgramEvent::Checked(self.identity(), call, self.ttl()));
     }
 
     pub(super) fn emit_end(&self) {
-        program_event::emit(|| ProgramEvent::Ended(self.key()));
+        program_event::emit(|| ProgramEvent::Ended(self.identity()));
     }
 
-    fn key(&self) -> LeaseKey {
-        LeaseKey(std::ptr::from_ref(self).addr())
+    /// Not the state's own address, because the state moves after its first check.
+    fn identity(&self) -> LeaseIdentity {
+        Arc::<Notify>::downgrade(self.lock().ended.get_or_insert_default())
     }
 
     /// Whether a task waits in [`lost`](Self::lost).

@@ -12,11 +12,11 @@
 
 #![allow(clippy::print_stdout, reason = "it prints its answers")]
 
-use std::{collections::BTreeMap, env, error::Error, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, env, error::Error, fs, io, sync::Arc, time::Duration};
 
 use leasehold::{Token, errors::ObjectError, object_store_0_14::FencedObject};
 use object_store::{
-    BackoffConfig, ClientOptions, ObjectStore, RetryConfig, aws::AmazonS3Builder, path::Path,
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig, aws::AmazonS3Builder, path::Path,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -63,12 +63,18 @@ impl Driver {
             return Ok(store.clone());
         }
 
+        let mut options = ClientOptions::new().with_allow_http(true).with_no_system_certificates(true);
+        if url.starts_with("https:") {
+            let certificate = fs::read(env::var("LEASEHOLD_CERTIFICATE")?)?;
+            options = options.with_root_certificate(Certificate::from_pem(&certificate)?);
+        }
+
         let pause = Duration::from_millis(1);
         let backoff = BackoffConfig { init_backoff: pause, max_backoff: pause, base: 2.0 };
         let max_retries = env::args().nth(1).map_or(Ok(2), |retries| retries.parse())?;
         let builder = AmazonS3Builder::new()
             .with_endpoint(url)
-            .with_client_options(ClientOptions::new().with_allow_http(true).with_no_system_certificates(true))
+            .with_client_options(options)
             .with_bucket_name(bucket)
             .with_access_key_id(env::var("AWS_ACCESS_KEY_ID")?)
             .with_secret_access_key(env::var("AWS_SECRET_ACCESS_KEY")?)

@@ -1,6 +1,8 @@
 """A program with one handle of a fenced object, in Python or in Rust. Both raise the exceptions of Python."""
 
 import os
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +27,15 @@ EXCEPTIONS = {
 
 def connect(url: str, retries: int = 0) -> Any:
     return boto3.client("s3", endpoint_url=url, config=Config(retries={"total_max_attempts": retries + 1}))
+
+
+@cache
+def prepare(url: str) -> Any:
+    s3 = connect(url, retries=10)
+    with suppress(s3.exceptions.BucketAlreadyOwnedByYou, s3.exceptions.BucketAlreadyExists):
+        s3.create_bucket(Bucket=BUCKET)
+    s3.put_object(Bucket=BUCKET, Key="ready", Body=b"ready")
+    return s3
 
 
 class PythonUser:

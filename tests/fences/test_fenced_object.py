@@ -1,36 +1,30 @@
-"""The fenced object of both languages, on real S3 servers. Run it under `.ci/with-stores minio,seaweedfs`."""
+"""The fenced object of both languages, on real S3 servers. Run it under `.ci/with-stores minio,seaweedfs`.
+
+With FENCES_WITH_ALL_FAULTS, it also needs `ceph`.
+"""
 
 import json
 import os
+import pickle
 import re
-import subprocess
-import sys
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, suppress
-from functools import cache
-from typing import Any
 
 import boto3
 import pytest
 from leasehold import Error, FencedObject, Rejected, StaleToken, Unavailable, UnknownEffect, WriteConflict
-from object_users import BUCKET, DRIVER, ROOT, PythonUser, RustUser, User, connect
+from object_users import BUCKET, ROOT, PythonUser, RustUser, User, connect, prepare
 from scripted_s3 import Answer, Request, ScriptedS3, Step
 
 GOLDEN = json.loads((ROOT / "tests/golden/fenced_object/v1.json").read_text())
+HAS_CEPH = "FENCES_WITH_ALL_FAULTS" in os.environ
+SERVERS = ["minio", "seaweedfs", "ceph"] if HAS_CEPH else ["minio", "seaweedfs"]
 
+one_server = pytest.mark.parametrize("server", ["seaweedfs"])
 only_python = pytest.mark.parametrize("language", [PythonUser])
 with_and_without_retries = pytest.mark.parametrize("retries", [0, 1])
-
-
-@cache
-def prepare(url: str) -> Any:
-    s3 = connect(url, retries=10)
-    with suppress(s3.exceptions.BucketAlreadyOwnedByYou, s3.exceptions.BucketAlreadyExists):
-        s3.create_bucket(Bucket=BUCKET)
-    s3.put_object(Bucket=BUCKET, Key="ready", Body=b"ready")
-    return s3
 
 
 class Site:
@@ -61,7 +55,7 @@ class Site:
         return [found["Key"] for found in self.s3.list_objects_v2(Bucket=BUCKET, Prefix=self.key).get("Contents", [])]
 
 
-@pytest.fixture(params=["minio", "seaweedfs"])
+@pytest.fixture(params=SERVERS)
 def server(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -108,11 +102,21 @@ def refuse(status: int, code: str) -> Step:
     return lambda _: Answer(status, f"<Error><Code>{code}</Code><Message>no</Message></Error>".encode())
 
 
-def test_each_write_takes_one_request_and_the_other_language_reads_it(site: Site) -> None:
+def check_takeover(old: User, new: User) -> None:
+    old.open(7)
+    old.write(b"first")
+    assert new.open(9) == b"first"
+    with pytest.raises(StaleToken):
+        old.write(b"late")
+    new.write(b"second")
+    assert old.open(11) == b"second"
+
+
+def test_each_write_takes_one_request_and_the_other_language_reads_it(site: Site, server: str) -> None:
     assert site.other.read() is None
     assert site.user.open(7) is None
     assert site.other.read() is None
-    assert len(site.proxy.requests) <= 7
+    assert len(site.proxy.requests) <= (12 if server == "ceph" else 9)
     assert site.keys() == [site.key]
 
     for content in (b"", b"same", b"same", site.body(), bytes(range(256)) * 300):
@@ -353,10 +357,120 @@ def test_store_that_ignores_a_condition_is_refused(site: Site, condition: str) -
     assert site.keys() == [site.key]
 
 
+@one_server
+@pytest.mark.parametrize("ignored", [None, "If-Match", "If-None-Match"])
+def test_conflict_in_the_probe_is_no_verdict(site: Site, ignored: str | None) -> None:
+    def conflict_before_each_write(request: Request) -> Answer | None:
+        if request.method == "PUT" and sum(sent.method == "PUT" for sent in site.proxy.requests) % 2:
+            return refuse(409, "ConditionalRequestConflict")(request)
+        request.conditions.pop(ignored, None)
+        return request.forward()
+
+    site.proxy.default = conflict_before_each_write
+    if ignored:
+        with pytest.raises(Rejected, match=f"ignores {ignored};"):
+            site.user.open(7)
+    else:
+        assert site.user.open(7) is None
+
+
+@one_server
+def test_conflict_that_names_an_existing_object_is_a_refusal(site: Site) -> None:
+    def answer_as_azure(request: Request) -> Answer | None:
+        answer = request.forward()
+        exists = answer.status == 412 and "If-None-Match" in request.conditions
+        return refuse(409, "BlobAlreadyExists")(request) if exists else answer
+
+    site.proxy.default = answer_as_azure
+    assert site.user.open(7) is None
+
+
+@one_server
+@pytest.mark.parametrize("unquoted", ["judged", "ignored", "refused"])
+def test_etag_without_quotes_is_used_only_if_the_store_judges_it(site: Site, unquoted: str) -> None:
+    def refuse_quotes(request: Request) -> Answer | None:
+        etag = request.conditions.pop("If-Match", None)
+        if etag and ('"' in etag or unquoted == "refused"):
+            return refuse(412, "PreconditionFailed")(request)
+        if etag and unquoted == "judged":
+            request.conditions["If-Match"] = f'"{etag}"'
+        return request.forward()
+
+    site.proxy.default = refuse_quotes
+    if unquoted == "judged":
+        check_takeover(site.user, site.other)
+    else:
+        with pytest.raises(Rejected, match="ignores If-Match" if unquoted == "ignored" else "refuses its own ETag"):
+            site.user.open(7)
+        assert site.keys() == []
+
+
+@one_server
+@pytest.mark.parametrize("compressed_from", [1000, 5000])
+def test_weak_etag_is_blamed_on_compression(site: Site, compressed_from: int) -> None:
+    def weaken(request: Request) -> Answer:
+        answer = request.forward()
+        if len(answer.body) >= compressed_from:
+            answer.headers["ETag"] = f"W/{answer.headers['ETag']}"
+        return answer
+
+    site.proxy.default = weaken
+    # The probe is too short for this proxy, so only the object shows the fault.
+    if compressed_from == 5000:
+        site.user.open(7)
+        site.user.write(bytes(5000))
+        site.proxy.steps.append(drop)
+        site.user.write(bytes(6000))
+    with pytest.raises(Rejected, match="weak ETag.*turn off compression"):
+        site.user.open(9)
+
+
+@one_server
+def test_store_that_changes_the_content_is_refused(site: Site, language: type[User]) -> None:
+    def keep_trailer(request: Request) -> Answer:
+        if request.method == "PUT":
+            request.body += b"\r\n0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n"
+        return request.forward()
+
+    site.proxy.default = keep_trailer
+    remedy = "when_required" if language is PythonUser else "proxy"
+    with pytest.raises(Rejected, match=f"doesn't return what was written.*{remedy}"):
+        site.user.open(7)
+    assert site.keys() == []
+
+
+@one_server
+def test_store_without_conditions_is_refused(site: Site) -> None:
+    site.proxy.default = refuse(501, "NotImplemented")
+    with pytest.raises(Rejected, match="use a store with conditional writes"):
+        site.user.open(7)
+
+
+@pytest.mark.skipif(not HAS_CEPH, reason="`.ci/full fences` runs it")
+@pytest.mark.parametrize("server", ["ceph"])
+class TestCeph:
+    def test_advised_setting_works_over_https(self, site: Site, language: type[User], monkeypatch) -> None:
+        site.url = f"https://{os.environ['LEASEHOLD_CEPH_TLS']}"
+        monkeypatch.setenv("AWS_CA_BUNDLE", os.environ["LEASEHOLD_CERTIFICATE"])
+        with pytest.raises(Rejected, match='request_checksum_calculation="when_required"'):
+            site.add(PythonUser).open(7)
+
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")
+        check_takeover(site.add(language), site.add(type(site.other)))
+
+    def test_versioned_bucket_is_refused(self, site: Site, language: type[User]) -> None:
+        bucket = uuid.uuid4().hex
+        site.s3.create_bucket(Bucket=bucket)
+        site.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        with pytest.raises(Rejected, match="without versioning"):
+            site.add(language, bucket).open(7)
+
+
 def test_probe_survives_a_lost_answer_to_each_write(site: Site) -> None:
     def lose_every_other_answer(request: Request) -> Answer | None:
         answer = request.forward()
-        return None if request.method == "PUT" and len(site.proxy.requests) % 2 else answer
+        writes = sum(sent.method == "PUT" for sent in site.proxy.requests)
+        return None if request.method == "PUT" and writes % 2 else answer
 
     site.proxy.default = lose_every_other_answer
     site.user.open(7)
@@ -365,7 +479,8 @@ def test_probe_survives_a_lost_answer_to_each_write(site: Site) -> None:
 
 @pytest.mark.parametrize("server", ["minio"])
 def test_failed_probe_is_no_verdict(site: Site) -> None:
-    for fault, error in [(drop, Unavailable), (refuse(403, "AccessDenied"), Rejected)]:
+    refusals = [refuse(403, "AccessDenied"), refuse(400, "InvalidBucketName"), refuse(301, "Moved")]
+    for fault, error in [(drop, Unavailable), *((refusal, Rejected) for refusal in refusals)]:
         site.proxy.default = fault
         with pytest.raises(error, match="can't write"):
             site.user.open(7)
@@ -424,22 +539,10 @@ def test_mistakes_leave_the_handle_usable(site: Site) -> None:
             site.user.write(content)
     with pytest.raises(TypeError, match="boto3.client"):
         FencedObject.open(boto3.resource("s3", endpoint_url=site.url), BUCKET, site.key, 9)
+    with pytest.raises(TypeError, match="FencedObject.open"):
+        pickle.dumps(site.user.handle)
 
     site.proxy.steps.append(refuse(403, "AccessDenied"))
     with pytest.raises(Rejected, match="AccessDenied"):
         site.user.write(b"denied")
     site.user.write(b"first")
-
-
-def test_examples_continue_the_same_table() -> None:
-    url = f"http://{os.environ['LEASEHOLD_SEAWEEDFS']}"
-    bucket = uuid.uuid4().hex
-    prepare(url).create_bucket(Bucket=bucket)
-    rust = [DRIVER.with_name("fenced_table")]
-    python = [sys.executable, ROOT / "bindings/python/examples/fenced_table.py"]
-
-    for program, rows in [(rust, 12), (python, 24)]:
-        output = subprocess.check_output([*program, "demo", bucket], env={**os.environ, "AWS_ENDPOINT_URL": url})
-        assert len(re.findall(rb"(?m)^refused: token \d+ is stale", output)) == 2
-        assert len(re.findall(rb"(?m)^\d+ \d$", output)) == rows
-        assert b"too late" not in output

@@ -61,13 +61,15 @@ pub enum ObjectError {
         /// The damage.
         detail: String,
     },
-    /// *No effect*: the store has no conditional writes, or ignores their conditions.
+    /// *No effect*: the store has no conditional writes, judges their conditions wrongly, or changes the content.
     #[non_exhaustive]
     Unsupported {
         /// The object.
         key: String,
         /// What the store does.
         detail: &'static str,
+        /// What to change.
+        remedy: &'static str,
     },
     /// *No effect* on the content: a request has failed, or other writers were always faster.
     #[non_exhaustive]
@@ -110,14 +112,14 @@ impl Diagnose for ObjectError {
             Self::Damaged { key, detail } => text!["the fenced object {key:?} is unreadable"]
                 .because(detail)
                 .help("use the release that wrote it, or stop all writers and restore it"),
-            Self::Unsupported { key, detail } => text!["the store can't fence the object {key:?}"]
-                .because(detail)
-                .help("use a store with conditional writes"),
+            Self::Unsupported { key, detail, remedy } => {
+                text!["the store can't fence the object {key:?}"].because(detail).help(*remedy)
+            }
             Self::Store { key, operation, source, is_retryable } => {
                 let remedy = if *is_retryable {
                     "try again"
                 } else {
-                    "check the bucket, the credentials and their rights"
+                    "check the bucket, its region, the credentials and their rights"
                 };
                 text!["can't {operation} the object {key:?}"].because(source.to_string()).help(remedy)
             }

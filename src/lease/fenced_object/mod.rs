@@ -27,7 +27,9 @@
 //! - *A handle goes on after an unknown outcome.* Its caller would have to guess the content.
 
 mod error;
+mod failure;
 mod layout;
+mod probe;
 mod requests;
 
 use std::{fmt, sync::Arc};
@@ -99,12 +101,13 @@ impl FencedObject {
     /// Stores the token in the object, or creates the object. From then on, no earlier handle can write.
     ///
     /// The call first tests the store's conditions with the key `KEY.leasehold-probe-RANDOM`, which it then deletes. That
-    /// makes seven requests, so keep the handle. A call that fails or is cancelled may leave that key, and may store the token
+    /// makes nine requests or more, so keep the handle. A call that fails or is cancelled may leave that key, and may store the token
     /// even later. It never changes the content.
     ///
     /// # Errors
     /// [`ObjectError::Stale`] if a larger token is stored, and [`ObjectError::NotFenced`] for a plain object.
-    /// [`ObjectError::Unsupported`] if the store ignores conditions, or lacks them, as `LocalFileSystem` does.
+    /// [`ObjectError::Unsupported`] if the store changes content, refuses its own ETags, ignores conditions, or lacks them, as
+    /// `LocalFileSystem` does.
     pub async fn open(
         store: Arc<dyn ObjectStore>,
         key: impl Into<Path>,
@@ -153,8 +156,12 @@ impl FencedObject {
 
     /// Replaces the content, with one request unless that fails. The write is applied at most once.
     ///
+    /// [Check](crate::Lease::check) the lease before each write. An old holder that writes until it is refused can keep a
+    /// slower successor from opening the object.
+    ///
     /// If the call is cancelled, the write may be applied, even later. After that, and after any error, this handle writes no
-    /// more. A new opening settles what the object contains.
+    /// more. A new opening settles what the object contains. If that opening is stale, the write may still have been applied:
+    /// only [`read`](Self::read) can tell.
     ///
     /// # Errors
     /// [`ObjectError::Stale`] if the lease has ended. [`ObjectError::Conflict`] or [`ObjectError::Unknown`] if you must open the
@@ -177,8 +184,8 @@ impl FencedObject {
         }
     }
 
-    async fn open_at(location: Location, token: Token, plain: PlainObject) -> Result<Self, ObjectError> {
-        location.probe().await?;
+    async fn open_at(mut location: Location, token: Token, plain: PlainObject) -> Result<Self, ObjectError> {
+        location.etag_form = probe::test_store(&location).await?;
 
         let mut found = location.get().await?;
         for _ in 0..OPENING_ATTEMPTS {
@@ -193,7 +200,7 @@ impl FencedObject {
             }
         }
 
-        let source = "other writers keep changing it".into();
+        let source = "other writers keep changing it, perhaps without checking their lease".into();
         Err(ObjectError::Store { key: location.key(), operation: "open", source, is_retryable: true })
     }
 

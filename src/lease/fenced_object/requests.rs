@@ -1,18 +1,20 @@
-//! The requests of a fenced object: a read, a conditional write that finds out what became of it, and the test of the store.
+//! The requests of a fenced object: a read, and a conditional write that finds out what became of it.
 
-use std::{
-    sync::{Arc, Once},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, UpdateVersion, path::Path};
 
-use super::ObjectError;
-use crate::runtime::{random_u64, sleep};
+use super::{
+    ObjectError,
+    failure::{failed, may_pass},
+};
+use crate::runtime::sleep;
 
-/// The pauses between the attempts of one PUT. The store's own retries come on top.
-const PAUSES_MS: [u64; 4] = [50, 200, 800, 1600];
+/// The pauses between the attempts of one request. The store's own retries come on top.
+pub(super) const PAUSES_MS: [u64; 4] = [50, 200, 800, 1600];
+
+pub(super) const BYPASS_PROXY: &str = "turn off compression and caching in any proxy before the store (nginx: `gzip off`), or use the store's own endpoint";
 
 /// An object as the store has it.
 pub(super) struct Found {
@@ -28,10 +30,19 @@ pub(super) enum Swap {
     Deleted,
 }
 
+/// How a store wants an ETag in a condition.
+#[derive(Clone, Copy)]
+pub(super) enum EtagForm {
+    AsGiven,
+    /// Ceph 16 gives an ETag in quotes, but accepts it only without them.
+    Unquoted,
+}
+
 /// One key of a store.
 pub(super) struct Location {
-    store: Arc<dyn ObjectStore>,
-    path: Path,
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) path: Path,
+    pub(super) etag_form: EtagForm,
 }
 
 impl Location {
@@ -40,7 +51,7 @@ impl Location {
         if path.as_ref().is_empty() {
             return Err(ObjectError::EmptyKey);
         }
-        Ok(Self { store, path })
+        Ok(Self { store, path, etag_form: EtagForm::AsGiven })
     }
 
     pub(super) fn key(&self) -> String {
@@ -57,13 +68,11 @@ impl Location {
         version: Option<UpdateVersion>,
         body: Bytes,
     ) -> Result<Swap, ObjectError> {
-        let mode = version.clone().map_or(PutMode::Create, PutMode::Update);
         let mut pauses_ms = PAUSES_MS.into_iter();
         loop {
             // Every attempt has the same condition, so at most one copy is applied.
-            let error = match self.store.put_opts(&self.path, body.clone().into(), mode.clone().into()).await
-            {
-                Ok(stored) => return Ok(Swap::Stored(stored.into())),
+            let error = match self.put(version.as_ref(), body.clone()).await {
+                Ok(stored) => return Ok(Swap::Stored(stored)),
                 Err(error) => error,
             };
 
@@ -71,6 +80,11 @@ impl Location {
             let found = self.fetch().await.map_err(|error| self.unknown(error))?;
             if let Some(swap) = judge_swap(found, version.as_ref(), &body) {
                 return Ok(swap);
+            }
+
+            // A proxy may compress only objects that are larger than the probe. All copies have this ETag, so none is applied.
+            if matches!(error, Error::Precondition { .. }) && version.as_ref().is_some_and(is_weak) {
+                return Err(self.refuses_etag(true));
             }
 
             // The object is unchanged, but a copy may still be on its way.
@@ -81,77 +95,23 @@ impl Location {
         }
     }
 
-    /// Checks that the store refuses writes whose conditions are false. It risks only a key of its own.
-    pub(super) async fn probe(&self) -> Result<(), ObjectError> {
-        let probe = Path::parse(format!("{}.leasehold-probe-{:016x}", self.path, random_u64()))
-            .map_err(|error| failed(&self.path, "open", error.into()))?;
-        let verdict = self.try_false_conditions(&probe).await;
-
-        // This request follows a refusal, so its connection may break.
-        let mut deletion = self.store.delete(&probe).await;
-        if deletion.as_ref().is_err_and(may_pass) {
-            deletion = self.store.delete(&probe).await;
-        }
-        match deletion {
-            Ok(()) | Err(Error::NotFound { .. }) => {}
-            Err(error) => tracing::warn!(key = %probe, %error, "a probe may be left in the store"),
-        }
-        verdict
-    }
-
-    async fn try_false_conditions(&self, probe: &Path) -> Result<(), ObjectError> {
-        // Google Cloud Storage compares the version, and the other stores compare the ETag.
-        let wrong_version = PutMode::Update(UpdateVersion {
-            e_tag: Some("\"00000000000000000000000000000000\"".to_owned()),
-            version: Some("1".to_owned()),
-        });
-
-        // Older MinIO servers do this. They still fence an object that exists, and no store fences a deleted one.
-        if self.admits(probe, wrong_version.clone()).await? {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    key = %self.path,
-                    "the store ignores If-Match for a missing object, so a late write can create a deleted object again; never delete a fenced object, or upgrade the store"
-                );
-            });
-        } else {
-            // A refusal here is the work of our own first copy, so the key exists in both cases.
-            self.admits(probe, PutMode::Create).await?;
-        }
-
-        if self.admits(probe, PutMode::Create).await? {
-            return Err(self.unsupported("it ignores If-None-Match"));
-        }
-        if self.admits(probe, wrong_version).await? {
-            return Err(self.unsupported("it ignores If-Match"));
-        }
-        Ok(())
-    }
-
-    async fn admits(&self, probe: &Path, mode: PutMode) -> Result<bool, ObjectError> {
-        let is_update = matches!(mode, PutMode::Update(_));
-        let mut pauses_ms = PAUSES_MS.into_iter();
-        loop {
-            let error = match self.store.put_opts(probe, "probe\n".into(), mode.clone().into()).await {
-                Ok(_) => return Ok(true),
-                Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => return Ok(false),
-                Err(Error::NotFound { .. }) if is_update => return Ok(false),
-                Err(Error::NotImplemented { .. } | Error::NotSupported { .. }) => {
-                    return Err(self.unsupported("its conditional writes are missing or turned off"));
-                }
-                Err(error) => error,
-            };
-
-            // A server may close the connection after a refusal, and the SDK repeats no conditional write after a reset.
-            match pauses_ms.next() {
-                Some(pause_ms) if may_pass(&error) => sleep(Duration::from_millis(pause_ms)).await,
-                _ => return Err(failed(probe, "write", error)),
+    /// One attempt of a conditional write.
+    pub(super) async fn put(
+        &self,
+        version: Option<&UpdateVersion>,
+        body: Bytes,
+    ) -> Result<UpdateVersion, Error> {
+        let mode = match (version.cloned(), self.etag_form) {
+            (None, _) => PutMode::Create,
+            (Some(version), EtagForm::AsGiven) => PutMode::Update(version),
+            (Some(UpdateVersion { e_tag, version }), EtagForm::Unquoted) => {
+                PutMode::Update(UpdateVersion { e_tag: e_tag.map(|etag| etag.replace('"', "")), version })
             }
-        }
+        };
+        Ok(self.store.put_opts(&self.path, body.into(), mode.into()).await?.into())
     }
 
-    async fn fetch(&self) -> Result<Option<Found>, Error> {
+    pub(super) async fn fetch(&self) -> Result<Option<Found>, Error> {
         let answer = match self.store.get(&self.path).await {
             Ok(answer) => answer,
             Err(Error::NotFound { .. }) => return Ok(None),
@@ -166,8 +126,13 @@ impl Location {
         ObjectError::Unknown { key: self.key(), is_retryable: may_pass(&error), source: error.into() }
     }
 
-    fn unsupported(&self, detail: &'static str) -> ObjectError {
-        ObjectError::Unsupported { key: self.key(), detail }
+    pub(super) fn unsupported(&self, detail: &'static str, remedy: &'static str) -> ObjectError {
+        ObjectError::Unsupported { key: self.key(), detail, remedy }
+    }
+
+    pub(super) fn refuses_etag(&self, is_weak: bool) -> ObjectError {
+        let detail = if is_weak { "it refuses its own weak ETag" } else { "it refuses its own ETag" };
+        self.unsupported(detail, BYPASS_PROXY)
     }
 }
 
@@ -187,19 +152,14 @@ fn judge_swap(found: Option<Found>, expected: Option<&UpdateVersion>, body: &Byt
 
 /// The ETag decides if there is one, because a server may name the version only in some of its answers.
 fn is_same(found: &UpdateVersion, known: &UpdateVersion) -> bool {
-    if known.e_tag.is_some() { found.e_tag == known.e_tag } else { found.version == known.version }
+    if known.e_tag.is_some() { bare_etag(found) == bare_etag(known) } else { found.version == known.version }
 }
 
-fn failed(path: &Path, operation: &'static str, error: Error) -> ObjectError {
-    ObjectError::Store {
-        key: path.to_string(),
-        operation,
-        is_retryable: may_pass(&error),
-        source: error.into(),
-    }
+/// The answers to a read and to a write may have the same ETag in different forms.
+fn bare_etag(version: &UpdateVersion) -> Option<&str> {
+    Some(version.e_tag.as_ref()?.trim_start_matches("W/").trim_matches('"'))
 }
 
-/// `Generic` has the failures of the network, and `AlreadyExists` has S3's answer 409 to concurrent writes.
-fn may_pass(error: &Error) -> bool {
-    matches!(error, Error::Generic { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. })
+pub(super) fn is_weak(version: &UpdateVersion) -> bool {
+    version.e_tag.as_ref().is_some_and(|etag| etag.starts_with("W/"))
 }

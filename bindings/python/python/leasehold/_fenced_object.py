@@ -13,6 +13,7 @@ from typing import Any
 
 from ._errors import NothingHappened, Rejected, StaleToken, Unavailable, UnknownEffect, WriteConflict
 from ._object_layout import MAGIC, TOKEN_MAX, Revision
+from ._object_probe import Probe
 from ._object_requests import Changed, Found, Location
 
 # An opening starts again whenever another writer comes between its read and its write.
@@ -24,6 +25,7 @@ class FencedObject:
 
         with client.lock("counter") as lease:
             counter = leasehold.FencedObject.open(boto3.client("s3"), "bucket", "counter", lease.token)
+            lease.check()
             counter.write(b"%d" % (int(counter.content or 0) + 1))
 
     The token is in the object's first line, so every reader and writer must use this class, or that of the Rust
@@ -46,10 +48,11 @@ class FencedObject:
         """Stores the token in the object, or creates the object. From then on, no earlier handle can write.
 
         `client` is a `boto3.client("s3")`, from version 1.36 on. The call first tests the store's conditions with the
-        key `KEY.leasehold-probe-RANDOM`, which it then deletes. That makes seven requests, so keep the handle.
+        key `KEY.leasehold-probe-RANDOM`, which it then deletes. That makes nine requests or more, so keep the handle.
+        Over HTTPS, stores such as Ceph 16 need a client with `request_checksum_calculation="when_required"`.
 
-        Raises `StaleToken` if a larger token is stored, and `Rejected` if the object isn't fenced or the store ignores
-        conditions. After `Unavailable` or `UnknownEffect`, try again: an opening never changes the content.
+        Raises `StaleToken` if a larger token is stored, and `Rejected` if the object isn't fenced or the store fails
+        the test. After `Unavailable` or `UnknownEffect`, try again: an opening never changes the content.
         """
         return cls._open(Location(client, bucket, key), token, adopts=False)
 
@@ -79,10 +82,14 @@ class FencedObject:
     def write(self, content: bytes | bytearray | memoryview) -> None:
         """Replaces the content, with one request unless that fails. The write is applied at most once.
 
+        Call `lease.check()` before each write. An old holder that writes until it is refused can keep a slower
+        successor from opening the object.
+
         - `StaleToken`: a larger token has opened the object, so the lease is lost.
         - `WriteConflict`: another handle has opened the object with the same token, or the outcome of this handle's
           last write isn't known. That includes a write that was interrupted, or that runs in another thread.
-        - `UnknownEffect`: the write may be applied, even later. Open the object again, which settles that.
+        - `UnknownEffect`: the write may be applied, even later. Open the object again, which settles that. If the
+          opening raises `StaleToken`, the write may still have been applied: only `read` can tell.
         - `Rejected`: the object was deleted, or the client may not write it.
         """
         if not isinstance(content, bytes | bytearray | memoryview):
@@ -115,7 +122,7 @@ class FencedObject:
             raise TypeError(f"the token must be an int, not {type(token).__name__}; give `lease.token`")
         if not 0 <= token <= TOKEN_MAX:
             raise Rejected(f"the token {token} is not an unsigned number of 64 bits; give `lease.token`")
-        location.probe()
+        location = Probe(location).run()
 
         found = location.get()
         for _ in range(_OPENING_ATTEMPTS):
@@ -128,7 +135,10 @@ class FencedObject:
             if outcome.found is None:
                 raise _gone(location, was_refused=outcome.was_refused)
             found = outcome.found
-        raise Unavailable(f"can't open the object {location}: other writers keep changing it; try again")
+        raise Unavailable(
+            f"can't open the object {location}: other writers keep changing it, perhaps without checking their lease; "
+            "try again"
+        )
 
     def _settle(self, sent: Revision, changed: Changed) -> None:
         """Ends this handle. Returns if its write was applied before the other writer came."""

@@ -1,8 +1,8 @@
 //! An embedded database with one writer and many readers, in several processes that share its storage.
 //!
 //! The database is a small graph. Only `open`, `write` and `commit` use leases: `open` takes an `Access`, `write`
-//! gets a write guard from it, and `commit` sends the guard's token to the storage, which has a fence. Readers need
-//! no lease.
+//! gets a write guard from it and sends the guard's token to the storage's fence, and `commit` sends the token again.
+//! Readers need no lease.
 //!
 //! To run without any setup, the "processes" are three agents in this process, and the storage is in memory:
 //!
@@ -83,13 +83,20 @@ impl Database {
 
     /// Returns a writer. Fails if another process is writing.
     async fn write(&self) -> leasehold::Result<Writer<'_>> {
-        Ok(Writer { guard: self.access.write().await?, storage: &self.storage })
+        let guard = self.access.write().await?;
+        // Some write leases have no tokens, and protect only by their clock. That is not enough for this database.
+        let token = guard.token().ok_or_else(|| leasehold::Error::provider("this lease has no tokens"))?;
+
+        // Before the first read. Otherwise the last writer could still commit after it, and this one would overwrite that.
+        self.storage.fence.admit(token)?;
+        Ok(Writer { guard, token, storage: &self.storage })
     }
 }
 
 /// Changes a copy of the graph, and commits it with the guard's token.
 struct Writer<'a> {
     guard: WriteGuard,
+    token: Token,
     storage: &'a Storage,
 }
 
@@ -110,10 +117,7 @@ impl Writer<'_> {
     /// The lease may have been lost since `prepare`, even while this write is on its way. So the storage checks the
     /// token.
     fn commit(&self, graph: Graph) -> leasehold::Result<()> {
-        // Some write leases have no tokens, and protect only by their clock. That is not enough for this database.
-        let token =
-            self.guard.token().ok_or_else(|| leasehold::Error::provider("this lease has no tokens"))?;
-        Ok(self.storage.commit(token, graph)?)
+        Ok(self.storage.commit(self.token, graph)?)
     }
 }
 
@@ -190,7 +194,7 @@ async fn show_takeover(
 
     let first = anna.write().await?;
     first.connect("Rome", "Ostia")?;
-    println!("anna      writes with token {}", first.guard.token().map_or(0, Token::get));
+    println!("anna      writes with token {}", first.token);
     let refused = bert.write().await.err().map(|error| error.to_string()).unwrap_or_default();
     ensure(refused.contains("anna"), "bert's error names the writer")?;
     println!("bert      wants to write, and gets the error: {refused}");
@@ -203,10 +207,12 @@ async fn show_takeover(
     let lost = first.guard.lost().await;
     println!("anna      stops by her own clock: {}", lost.reason);
     let second = write_with_retry(bert).await?;
-    second.connect("Rome", "Capua")?;
-    println!("bert      takes over with token {}", second.guard.token().map_or(0, Token::get));
+    let graph = second.prepare("Rome", "Capua")?;
+    println!("bert      takes over with token {}", second.token);
 
+    // The worst moment: bert has read the graph, and has not committed yet.
     let refused = first.commit(late).err();
+    second.commit(graph)?;
     ensure(
         matches!(refused, Some(leasehold::Error::Fence(FenceError::Stale { .. }))),
         "the storage refuses anna's late write",
@@ -220,7 +226,7 @@ async fn show_takeover(
     second.guard.close().await?;
     let third = write_with_retry(anna).await?;
     third.connect("Capua", "Brindisi")?;
-    println!("anna      is back and writes with token {}", third.guard.token().map_or(0, Token::get));
+    println!("anna      is back and writes with token {}", third.token);
     Ok(third.guard.close().await?)
 }
 

@@ -85,8 +85,10 @@ impl Writer {
     async fn commit(&mut self, manifest: &str) -> Result<()> {
         match self.manifest.write(manifest.to_owned()).await {
             // After a new opening, the write is either in the content or never applied.
-            Err(ObjectError::Unknown { .. }) => {
-                self.manifest = FencedObject::open(self.store.clone(), MANIFEST, self.token).await?;
+            Err(unknown @ ObjectError::Unknown { .. }) => {
+                // A failed opening says nothing about the write, even if it is stale.
+                let opening = FencedObject::open(self.store.clone(), MANIFEST, self.token).await;
+                self.manifest = opening.map_err(|_| unknown)?;
                 if self.manifest.content() != Some(manifest.as_bytes()) {
                     return Err("the manifest was not written".into());
                 }
@@ -138,7 +140,9 @@ async fn demo(store: &Store) -> Result<()> {
             println!("refused: {refusal}");
         }
         for number in 0..4 {
+            lease.check()?;
             writer.append(&format!("{} {number}", lease.token())).await?;
+            lease.check()?;
             writer.compact().await?;
         }
 
@@ -178,11 +182,14 @@ async fn append_while_held(agent: &Agent, store: &Store) -> Result<()> {
     let mut writer = Writer::open(store, lease.token()).await?;
     for number in 0_u64.. {
         tokio::time::sleep(INTERVAL).await;
+        // Before each write. An old holder that goes on writing can keep its successor from opening the manifest.
         lease.check()?;
 
         let row = format!("{} {number}", lease.token());
         writer.append(&row).await?;
         println!("{row}");
+
+        lease.check()?;
         writer.compact().await?;
     }
     Ok(())

@@ -231,3 +231,31 @@ pub(crate) fn main() -> MainResult<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async { tokio::time::timeout(Duration::from_secs(120), run()).await? })
 }
+
+#[cfg(test)]
+#[tokio::test]
+async fn late_commit_after_the_first_read_is_refused() -> MainResult<()> {
+    use futures_util::FutureExt as _;
+
+    let cluster = TestCluster::start(1).await?;
+    let client = cluster.client("anna").await?;
+    let worker = client.shards("payments", 1).ttl(Duration::from_secs(60)).join().await?;
+    let shard = worker.next().await?.ok_or("the worker has left")?;
+
+    let table = Table::new();
+    let partition = table.partition(0);
+    let old_token = Token::new(1);
+    partition.data().amounts.push(5);
+    partition.open(old_token)?;
+
+    // The new owner runs until its first await: it has read the row, and has not committed it.
+    let mut consumer = std::pin::pin!(consume(&shard, partition));
+    assert!(consumer.as_mut().now_or_never().is_none());
+    assert!(matches!(partition.commit(old_token, 1, 5), Err(FenceError::Stale { .. })));
+
+    while partition.data().checkpoint == 0 {
+        assert!(tokio::time::timeout(PAUSE, consumer.as_mut()).await.is_err());
+    }
+    assert_eq!(partition.data().revenue, 5);
+    Ok(())
+}

@@ -22,6 +22,7 @@ import uuid
 
 import boto3
 import leasehold
+from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from leasehold.testing import TestCluster
 
@@ -35,7 +36,8 @@ class Table:
     """The table, for a reader."""
 
     def __init__(self, bucket: str) -> None:
-        self.s3 = boto3.client("s3")
+        # Over HTTPS, some stores refuse boto3's default checksums, or keep them as content.
+        self.s3 = boto3.client("s3", config=Config(request_checksum_calculation="when_required"))
         self.bucket = bucket
 
     def read(self) -> bytes:
@@ -86,11 +88,16 @@ class Writer:
     def commit(self, parts: list[str]) -> None:
         try:
             self.manifest.write("\n".join(parts).encode())
-        except leasehold.UnknownEffect as error:
+        except leasehold.UnknownEffect as unknown:
+            try:
+                self.manifest = self.open_manifest()
+            except leasehold.Error:
+                # A failed opening says nothing about the write, even if it raises `StaleToken`.
+                raise unknown from None
+
             # After a new opening, the write is either in the content or never applied.
-            self.manifest = self.open_manifest()
             if parts_of(self.manifest.content) != parts:
-                raise leasehold.Unavailable("the manifest was not written") from error
+                raise leasehold.Unavailable("the manifest was not written") from unknown
 
 
 def parts_of(manifest: bytes | None) -> list[str]:
@@ -118,7 +125,9 @@ def demo(table: Table) -> None:
                 except leasehold.StaleToken as refusal:
                     print(f"refused: {refusal}")
             for number in range(4):
+                lease.check()
                 writer.append(f"{lease.token} {number}")
+                lease.check()
                 writer.compact()
 
             print(f"agent {index} has appended 4 rows, and is cut off")
@@ -144,11 +153,14 @@ def append_while_held(agent: leasehold.Agent, table: Table) -> None:
         writer = Writer(table, lease.token)
         for number in itertools.count():
             time.sleep(INTERVAL_SECONDS)
+            # Before each write. An old holder that goes on writing can keep its successor from opening the manifest.
             lease.check()
 
             row = f"{lease.token} {number}"
             writer.append(row)
             print(f"{row}\n", end="", flush=True)
+
+            lease.check()
             writer.compact()
 
 

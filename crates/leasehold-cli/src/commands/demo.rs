@@ -61,9 +61,7 @@ struct Store {
 
 impl Store {
     fn write(&mut self, token: Token, row: &str) -> Result<(), FenceError> {
-        self.fence.admit(token)?;
-        self.rows.push(row.to_owned());
-        Ok(())
+        self.fence.admit_then(token, || self.rows.push(row.to_owned()))
     }
 }
 

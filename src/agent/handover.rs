@@ -98,7 +98,11 @@ async fn confirm_after_sync(consensus: &Consensus) -> Option<(NodeId, Duration)>
 async fn hand_over_if_still_at(applied: u64, context: &NodeContext) {
     let NodeContext { consensus, replica, settings, .. } = context;
     if majority_that_syncs(consensus, Duration::ZERO).await.is_some() && replica.read().index() == applied {
-        tracing::warn!(applied, "this leader can't apply committed entries, and hands over; check its disk");
+        runtime::log_limited!(
+            warn,
+            applied,
+            "this leader can't apply committed entries, and hands over; check its disk"
+        );
         consensus.transfer_leadership(settings.timing.election_timeout_max).await;
     }
 }

@@ -59,8 +59,10 @@ pub struct Peers {
 struct List {
     /// At most one more than [`MEMBERS_MAX`].
     texts: Vec<String>,
-    /// The last fault that was logged.
-    logged: Option<String>,
+    /// The last fault that was seen.
+    last_fault: Option<String>,
+    /// How often that has changed.
+    faults: u64,
 }
 
 impl Peers {
@@ -127,13 +129,17 @@ impl Peers {
                 None => drop(fault.get_or_insert_with(|| kind.fault("the peer", text.clone()).to_string())),
             }
         }
-        let is_news = fault.is_some() && list.logged != fault;
+        let is_news = fault.is_some() && list.last_fault != fault;
         if is_news {
-            list.logged.clone_from(&fault);
+            list.last_fault.clone_from(&fault);
+            list.faults += 1;
         }
+        let faults = list.faults;
         drop(list);
-        if is_news {
-            tracing::warn!(reason = fault, "a part of the list of peers is left out");
+
+        // Gossip may bring another wrong address with each update.
+        if is_news && faults.is_power_of_two() {
+            tracing::warn!(reason = fault, faults, "a part of the list of peers is left out");
         }
         (addresses, fault)
     }

@@ -187,12 +187,16 @@ impl Cursor {
                 Err(RequestError::Stopped(_)) => return,
                 Err(RequestError::Refused(reason)) if !self.is_refused => {
                     self.is_refused = true;
-                    tracing::warn!(reason, "a watch is refused, and reports no changes until that ends");
+                    runtime::log_limited!(
+                        warn,
+                        reason,
+                        "a watch is refused, and reports no changes until that ends"
+                    );
                 }
                 // No change is missed, because the next request continues after the same index.
                 Err(RequestError::Unavailable(reason) | RequestError::Unknown(reason)) if !self.is_stale => {
                     self.is_stale = true;
-                    tracing::warn!(filter = ?self.filter, %reason, "a watch is stale: it reports no changes until it reaches a majority again");
+                    runtime::log_limited!(warn, filter = ?self.filter, %reason, "a watch is stale: it reports no changes until it reaches a majority again");
                 }
                 Err(failure) => {
                     let response = Response::Failed(failure);

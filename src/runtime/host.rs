@@ -199,7 +199,8 @@ fn start_thread(
         Ok((started.recv().map_err(io::Error::other)??, thread))
     };
     let warn = |error: &io::Error| {
-        tracing::warn!(
+        crate::runtime::log_limited!(
+            warn,
             %error,
             "can't start a thread for leases, so they are renewed only while the program's runtime has time; \
              raise the limits for threads and open files"

@@ -252,7 +252,7 @@ impl Journal for DiskJournal {
             snapshots.remove_older()
         });
         if let Ok(Err(error)) = removal.await {
-            tracing::warn!(%error, "an old snapshot could not be removed");
+            runtime::log_limited!(warn, %error, "an old snapshot could not be removed");
         }
         Ok(())
     }

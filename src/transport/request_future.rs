@@ -51,7 +51,7 @@ pub(crate) fn request_future(
             Ok(Ok(Err(refusal))) => Some(RequestOutcome::Refused(refusal)),
             Ok(Err(_)) => None,
             Err(_) => {
-                tracing::error!(?method, ?caller, "the handler of a request panicked");
+                crate::runtime::log_limited!(error, ?method, ?caller, "the handler of a request panicked");
                 Some(RequestOutcome::Failed("its handler panicked".to_owned()))
             }
         }

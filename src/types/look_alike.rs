@@ -23,8 +23,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// How many names [`log_warning`] remembers. After that many, it may repeat a warning.
-const LOGGED_NAMES_MAX: usize = 256;
+/// How many names [`log_warning`] warns of. A program may make any number of them from its input.
+const LOGGED_NAMES_MAX: usize = 16;
 
 /// A warning for people if this name looks like another one. It names the cause and the remedy.
 #[must_use]
@@ -84,11 +84,8 @@ pub(crate) fn log_warning(name: &str) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let Some(warning) = warning(name) else { return };
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    if logged.contains(name) {
+    if logged.contains(name) || logged.len() == LOGGED_NAMES_MAX {
         return;
-    }
-    if logged.len() == LOGGED_NAMES_MAX {
-        logged.clear();
     }
     logged.insert(name.to_owned());
     drop(logged);

@@ -6,7 +6,10 @@
 use std::{
     future::{Future as _, poll_fn},
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::Poll,
     time::Duration,
 };
@@ -102,6 +105,12 @@ impl OwnLeases {
         let holders = cluster.inspect(name).await.ok()?.holders;
         let holder = holders.into_iter().find(|holder| self.contains(holder))?;
         let (owner, token) = (&self.0, holder.token);
+
+        // A caller may repeat a short wait without end.
+        static LAST_TOKEN: AtomicU64 = AtomicU64::new(0);
+        if LAST_TOKEN.swap(token.get(), Ordering::Relaxed) == token.get() {
+            return Some(holder);
+        }
         tracing::warn!(
             target: "leasehold",
             "{owner} waits for {name:?}, which it already holds itself (token {token}), so the wait goes on until that lease ends; {ADVICE}"

@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 from conftest import LONG, Program, wait_until
 from leasehold import Client, Lease, Lock, Shard
+from leasehold._log_limit import LogLimit
 
 
 def warnings_of(caplog: pytest.LogCaptureFixture, name: str) -> list[str]:
@@ -39,6 +40,15 @@ def test_one_line_does_not_flood_the_log(client: Client, name: str, caplog: pyte
     for number in range(100):
         client.lock(f"{name}/{number}")
     assert len(warnings_of(caplog, name)) == 10
+
+
+def test_many_look_alike_names_do_not_flood_the_log(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("leasehold._names._look_alikes", LogLimit())
+    for number in range(100):
+        client.election(f"{name}/{number} ")
+    assert len(warnings_of(caplog, name)) == 30
 
 
 def test_no_use_of_a_lock_gets_a_warning(client: Client, name: str, caplog: pytest.LogCaptureFixture) -> None:

@@ -135,6 +135,7 @@ def test_thread_learns_that_it_waits_for_itself(
             pass
         with ThreadPoolExecutor() as pool:
             assert "itself" not in str(pool.submit(timeout_error, client, name).result()).replace(name, "")
+    assert caplog.text.count(f'"{name}", {WARNING}') == 1
 
 
 def test_wait_for_oneself_goes_on_after_the_warning(

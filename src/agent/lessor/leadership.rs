@@ -72,7 +72,7 @@ pub(crate) async fn follow(lessor: &Lessor, live: &LiveState, first_grant: Optio
             let entry =
                 Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Bootstrap { tokens_above } };
             if let Err(error) = lessor.consensus.propose_in(now.term, entry).await {
-                tracing::warn!(%error, "the bootstrap entry was not committed; trying again");
+                runtime::log_limited!(warn, %error, "the bootstrap entry was not committed; trying again");
                 runtime::sleep(settings.timing.heartbeat).await;
             }
             continue;

@@ -59,7 +59,7 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
             Err(StartFailure::Error(error)) if !was_ready => return agent.stop_without_node(error),
             Err(StartFailure::Error(_)) if tasks.is_stopping() => return,
             Err(StartFailure::Error(error)) => {
-                tracing::error!(agent = %settings.name, %error, "can't join a new cluster; trying again");
+                runtime::log_limited!(error, agent = %settings.name, %error, "can't join a new cluster; trying again");
                 runtime::select2(tasks.stopping(), runtime::sleep(START_PAUSE)).await;
                 is_new_member = false;
             }

@@ -94,7 +94,8 @@ impl WorkerContext {
             if mode == Mode::Shared {
                 let name = name.clone();
                 request = request.on_wait(move |position| {
-                    tracing::warn!(
+                    runtime::log_limited!(
+                        warn,
                         name,
                         position,
                         "a worker can't join, because another lease or waiter covers this name"
@@ -107,7 +108,7 @@ impl WorkerContext {
                 Err(AcquireError::Refused { detail, .. }) => return Err(self.refusal(detail)),
                 Err(error) if !error.is_retryable() => return Err(self.refusal(error.to_string())),
                 Err(error) => {
-                    tracing::warn!(name, %error, "a worker could not acquire a lease; trying again")
+                    runtime::log_limited!(warn, name, %error, "a worker could not acquire a lease; trying again")
                 }
             }
             runtime::sleep(RETRY_PAUSE).await;

@@ -61,7 +61,7 @@ impl DaemonGroup {
     pub(super) fn announce(&self, listening: SocketAddr, tags: &str) {
         let announced = self.daemons.iter().try_for_each(|it| it.announce(&self.instance, listening, tags));
         if let Err(error) = announced {
-            tracing::warn!(%error, "mDNS can't announce this agent, so others don't find it; start it again");
+            crate::runtime::log_limited!(warn, %error, "mDNS can't announce this agent, so others don't find it; start it again");
         }
     }
 

@@ -207,7 +207,7 @@ impl PersistentConnection {
                 Ok(connected) => drop(join(this.run(&context, connected, 0), pause).await),
                 Err(reason) => {
                     if this.has_new_certificates() {
-                        tracing::warn!(address = this.address, %reason, "can't connect with the new certificates yet; the old connection stays in use");
+                        crate::runtime::log_limited!(warn, address = this.address, %reason, "can't connect with the new certificates yet; the old connection stays in use");
                     }
                     pause.await;
                 }

@@ -87,7 +87,7 @@ pub(super) async fn accept(
                 Err(error) => {
                     // One warning for a series of failures.
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(%error, "can't accept connections; trying again");
+                        runtime::log_limited!(warn, %error, "can't accept connections; trying again");
                     }
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
@@ -299,7 +299,8 @@ impl ConnectionHandler {
                     if self.caller.cluster == Some(ClusterId::NONE) {
                         return CLIENT_BEFORE_CLUSTER.to_owned();
                     }
-                    tracing::warn!(
+                    runtime::log_limited!(
+                        warn,
                         remote = self.caller.remote,
                         "closing a connection: the caller belongs to another cluster"
                     );
@@ -312,7 +313,8 @@ impl ConnectionHandler {
                 }
                 FrameKind::Pong => Ok(()),
                 kind => {
-                    tracing::warn!(
+                    runtime::log_limited!(
+                        warn,
                         remote = self.caller.remote,
                         ?kind,
                         "closing a connection: the caller sent a response, but only requests are allowed"

@@ -60,7 +60,8 @@ impl TicketCredentials {
             Ok(Some(new)) => {
                 tracing::info!(expires = %new.expires(), "the file of the ticket has changed: new connections use it");
             }
-            Err(error) => tracing::warn!(
+            Err(error) => crate::runtime::log_limited!(
+                warn,
                 %error,
                 "the file of the ticket can't be used: the old ticket stays in use; correct the file, it is read again"
             ),

@@ -14,7 +14,6 @@ until all blocks that it can have meant have ended. So a Python that looks up in
 
 from __future__ import annotations
 
-import logging
 import opcode
 import sys
 import threading
@@ -28,8 +27,11 @@ from typing import TYPE_CHECKING, Any
 from . import _native
 from ._callers import ENTER, EXIT, Caller
 from ._lease import Lease
+from ._log_limit import LogLimit
 from ._owners import Owner
 from ._task_guard import TaskGuard
+
+_ambiguous_exits = LogLimit()
 
 if TYPE_CHECKING:
     from ._lock import Lock
@@ -205,7 +207,7 @@ class Blocks:
     def _warn_once(self, name: str) -> None:
         if not self._has_warned:
             self._has_warned = True
-            logging.getLogger("leasehold").warning(
+            _ambiguous_exits.warn(
                 "a direct call of `__exit__` can mean any of several blocks of the lock on %r, so their leases are "
                 "held until all of them have ended; use a lock object for each block, or `acquire()` and `release()`",
                 name,

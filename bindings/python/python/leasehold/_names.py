@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import unicodedata
 from collections.abc import Iterable
@@ -10,6 +9,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from ._errors import Rejected
+from ._log_limit import LogLimit
 
 _INVISIBLE_CATEGORIES = ("Cf", "Zl", "Zp", "Zs")
 _OTHER_INVISIBLE = re.compile(
@@ -18,6 +18,8 @@ _OTHER_INVISIBLE = re.compile(
 """Fillers and variation selectors, which Unicode counts as letters, marks or symbols."""
 _NAME_CHARACTERS_MAX = 512
 """The cluster refuses longer names, so they need no warning and no room in the cache."""
+
+_look_alikes = LogLimit()
 
 
 class Names(NamedTuple):
@@ -85,6 +87,4 @@ def _cause(name: str) -> str | None:
 
 @lru_cache(maxsize=1024)
 def _warn_once(name: str, cause: str) -> None:
-    logging.getLogger("leasehold").warning(
-        "the name %a %s, because names that only look the same are different names", name, cause
-    )
+    _look_alikes.warn("the name %a %s, because names that only look the same are different names", name, cause)

@@ -15,16 +15,22 @@
 //! - A request from a page of another origin is refused. Otherwise a page could use the certificate of the browser.
 //! - Without either of them, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
 //!   name of the page. HTTP/2 has no `Host`: there, the authority of the request's URI counts.
+//! - A router in a program's own server doesn't know who can reach it. If it has a token, a caller with an address other than
+//!   loopback needs that token for reads, too. Only the server can tell that address: a header proves nothing.
 //!
 //! A person gives a browser the token as a password (`Authorization: Basic`). The browser then adds it to requests by
 //! itself, so it counts only for reading.
 //!
 //! The token or the certificate also decides which leases a request may use: [`HttpCaller::check`].
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, atomic::Ordering},
+};
 
 use axum::{
-    extract::{Request, State},
+    RequestExt as _,
+    extract::{ConnectInfo, Request, State},
     http::{
         HeaderMap, HeaderValue, Method, StatusCode, Uri,
         header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE},
@@ -52,6 +58,8 @@ pub(super) struct AccessRules {
     pub(super) protects_reads: bool,
     /// Names that are permitted as the `Host`.
     pub(super) hosts: Vec<String>,
+    /// Whether this library's listener serves the routes. It has chosen the rules by its address.
+    pub(super) has_own_listener: bool,
 }
 
 /// The sender of an accepted request.
@@ -77,8 +85,10 @@ pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Reques
     let of_connection = request.extensions().get::<Arc<AccessRules>>().cloned();
     let access = of_connection.as_deref().unwrap_or(&shared.access);
     let certified = request.extensions().get::<Arc<PeerIdentity>>().cloned();
-    let check =
-        |permissions: &Permissions| access.check(&method, &host, &headers, certified.as_deref(), permissions);
+    let is_remote = is_remote_caller_of_mount(&shared, &mut request).await;
+    let check = |permissions: &Permissions| {
+        access.check(&method, &host, &headers, certified.as_deref(), is_remote, permissions)
+    };
     let permissions = &shared.agent.security().permissions;
     let caller = match check(&permissions.get()) {
         Ok(caller) => caller,
@@ -107,6 +117,30 @@ pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Reques
     }
 }
 
+/// Whether a mounted router without protected reads is called from another machine. Warns once if such callers can read.
+async fn is_remote_caller_of_mount(shared: &Shared, request: &mut Request) -> bool {
+    if shared.access.has_own_listener || shared.access.protects_reads {
+        return false;
+    }
+
+    let address = request.extract_parts::<ConnectInfo<SocketAddr>>().await.ok();
+    let cause = match address {
+        Some(address) if address.ip().to_canonical().is_loopback() => return false,
+        Some(_) if shared.access.has_tokens(&shared.agent.security().permissions.get()) => return true,
+        Some(_) => "it has no bearer token",
+        // The server may listen only on loopback, where reads need no token.
+        None => "its server doesn't tell the addresses of callers",
+    };
+
+    if !shared.has_warned_of_readers.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            "every host that reaches this HTTP router can read all leases, holders and metadata: {cause}; call \
+             HttpApi::protect_reads, and give readers the bearer token (HttpApi::token)"
+        );
+    }
+    address.is_some()
+}
+
 impl AccessRules {
     pub(super) fn has_tokens(&self, permissions: &Permissions) -> bool {
         self.token.is_some() || permissions.has_tokens()
@@ -118,6 +152,7 @@ impl AccessRules {
         host: &str,
         headers: &HeaderMap,
         certified: Option<&PeerIdentity>,
+        is_remote: bool,
         permissions: &Permissions,
     ) -> Result<HttpCaller, Problem> {
         if let Some(origin) = headers.get(ORIGIN)
@@ -144,7 +179,7 @@ impl AccessRules {
                 let rights = certified.rights(permissions).map_err(Problem::denied)?;
                 (rights, Some(certified.name.clone()))
             }
-            (_, None) if self.protects_reads || has_tokens && !is_read => {
+            (_, None) if self.protects_reads || has_tokens && (is_remote || !is_read) => {
                 return Err(Problem::unauthorized(
                     "this request needs a token, or over TLS a certificate of the cluster; send \
                      `Authorization: Bearer TOKEN`",
@@ -219,8 +254,14 @@ mod tests {
     /// The status for a request with these headers; 200 if it is accepted.
     fn status(rules: &AccessRules, method: Method, headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
-        let caller =
-            rules.check(&method, host_of(&headers, &Uri::default()), &headers, None, &Permissions::default());
+        let caller = rules.check(
+            &method,
+            host_of(&headers, &Uri::default()),
+            &headers,
+            None,
+            false,
+            &Permissions::default(),
+        );
         caller.map_or_else(|refusal| refusal.into_response().status(), |_| StatusCode::OK).as_u16()
     }
 
@@ -259,7 +300,7 @@ mod tests {
         let headers = |token: &str| HeaderMap::from_iter([(AUTHORIZATION, token.parse().unwrap())]);
         let check = |method, headers: &HeaderMap, role: Option<Role>, name: &AgentName| {
             let certified = role.map(|role| PeerIdentity { role, name: name.clone() });
-            rules.check(&method, "", headers, certified.as_ref(), &permissions)
+            rules.check(&method, "", headers, certified.as_ref(), false, &permissions)
         };
         let watch = |prefix: &str| rpc::Request::Leases { prefix: prefix.to_owned(), after: None, limit: 1 };
         let none = HeaderMap::new();

@@ -146,6 +146,7 @@ impl HttpListener {
         let localhost_rules = (!is_local && security.has_only_secret()).then(|| Arc::new(api.access.clone()));
         let permits_plaintext = api.plaintext && security.also_speaks_plaintext();
         api.access.protects_reads |= !is_local;
+        api.access.has_own_listener = true;
         if is_local {
             security.tls = None;
         }

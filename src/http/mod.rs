@@ -1,7 +1,7 @@
 //! An HTTP interface for an agent (feature `http`): leases for programs in any language, health checks and metrics.
 //!
-//! [`HttpApi::router`] is a router to mount into your own [axum](https://docs.rs/axum) server. [`HttpApi::listen`] opens
-//! a port of its own, as `leasehold agent --http` does.
+//! [`HttpApi::router`] is a router to mount into your own [axum](https://docs.rs/axum) server; call [`HttpApi::protect_reads`]
+//! before it. [`HttpApi::listen`] opens a port of its own, as `leasehold agent --http` does.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -86,7 +86,7 @@ mod whole_number;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
 use axum::{
@@ -111,7 +111,7 @@ type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 /// | setting | default | |
 /// | --- | --- | --- |
 /// | [`token`](Self::token) | none: it only reads | the bearer token for requests that change something |
-/// | [`protect_reads`](Self::protect_reads) | on loopback, reads need no bearer token | whether reads need it, too |
+/// | [`protect_reads`](Self::protect_reads) | reads need no bearer token on loopback, and [in some servers](Self::router) | whether reads need it, too |
 /// | [`allow_host`](Self::allow_host) | IP addresses and `localhost` | a name under which browsers may reach it |
 /// | [`metrics`](Self::metrics) | none | the content of `/metrics` |
 /// | [`danger_plaintext`](Self::danger_plaintext) | loopback only | listens on other addresses without certificates |
@@ -140,6 +140,7 @@ struct Shared {
     slowdowns: Mutex<Vec<crate::rpc::Slowdown>>,
     /// To measure the data directory takes open files, so one request does it at a time.
     measuring_disk: Semaphore,
+    has_warned_of_readers: AtomicBool,
 }
 
 impl HttpApi {
@@ -190,6 +191,21 @@ impl HttpApi {
 
     /// The routes, to [nest](Router::nest) or [merge](Router::merge) into the router of your server.
     ///
+    /// ```
+    /// # fn routes(agent: &leasehold::Agent, bearer_token: &str) -> axum::Router {
+    /// let api = leasehold::http::HttpApi::new(agent).token(bearer_token).protect_reads();
+    /// axum::Router::new().nest("/leasehold", api.router())
+    /// # }
+    /// ```
+    ///
+    /// Hazard: without [`protect_reads`](Self::protect_reads), these callers need no bearer token to read all leases, holders and
+    /// metadata:
+    ///
+    /// | the router | who can read |
+    /// | --- | --- |
+    /// | has a bearer token, and gets a [`ConnectInfo`](axum::extract::ConnectInfo) with a `SocketAddr` from your server | callers on loopback, and so all callers of a proxy on this machine |
+    /// | lacks either | every caller; the router warns once |
+    ///
     /// Your server limits the number of connections, and the time and size of a request's header. The routes limit the rest.
     /// They work with HTTP/1 and HTTP/2.
     pub fn router(self) -> Router {
@@ -202,6 +218,7 @@ impl HttpApi {
             queues: Mutex::default(),
             slowdowns: Mutex::default(),
             measuring_disk: Semaphore::new(1),
+            has_warned_of_readers: AtomicBool::new(false),
         });
         let checked = add_routes(Router::new(), checked_routes())
             .route_layer(middleware::from_fn_with_state(shared.clone(), access::check));

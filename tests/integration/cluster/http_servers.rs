@@ -1,24 +1,29 @@
 //! The routes in an application's own server, which speaks HTTP/2 (feature `http`).
 
+use std::net::SocketAddr;
+
 use axum::{
     Router,
     body::{self, Body},
+    extract::ConnectInfo,
     http::{Request, Response},
 };
 use hyper::{
     body::Incoming,
     client::conn::http2::{self as client, SendRequest},
     server::conn::http2 as server,
+    service::Service as _,
 };
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     service::TowerToHyperService,
 };
-use leasehold::{Agent, http::HttpApi};
+use leasehold::{Agent, LeasePermissions, Permissions, http::HttpApi};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::fixture::{Cluster, with_timeout};
+use super::fixture::{Cluster, simulate_time, with_timeout};
+use crate::recorded_log::RecordedLog;
 
 const TOKEN: &str = "0123456789abcdef0123";
 
@@ -164,4 +169,51 @@ async fn openapi_document_has_the_limits_of_the_library_and_of_the_cluster() {
         assert_eq!(found.to_string(), limit.to_string());
     }
     cluster.stop_all().await;
+}
+
+/// The status of a read, without a socket. The server tells the router the caller's address, if there is one.
+async fn status_of_read(router: &Router, path: &str, caller: Option<&str>, has_token: bool) -> u16 {
+    let mut request = Request::get(path).header("host", "localhost").header("x-forwarded-for", "127.0.0.1");
+    if let Some(ip) = caller {
+        request = request.extension(ConnectInfo(SocketAddr::new(ip.parse().unwrap(), 50_000)));
+    }
+    if has_token {
+        request = request.header("authorization", format!("Bearer {TOKEN}"));
+    }
+    let answer = TowerToHyperService::new(router.clone()).call(request.body(Body::empty()).unwrap());
+    answer.await.unwrap().status().as_u16()
+}
+
+#[tokio::test]
+async fn mounted_router_refuses_readers_from_other_hosts_or_warns_once() {
+    simulate_time();
+    let cluster = Cluster::start_in_process(1).await;
+    let api = || HttpApi::new(&cluster.agents[0]);
+    let log = RecordedLog::start();
+    for (api, caller, status, warnings) in [
+        (api().token(TOKEN), Some("192.0.2.1"), 401, 0),
+        (api().token(TOKEN), Some("2001:db8::1"), 401, 0),
+        (api().token(TOKEN), Some("127.0.0.1"), 200, 0),
+        (api().token(TOKEN), Some("::ffff:127.0.0.1"), 200, 0),
+        (api().token(TOKEN), None, 200, 1),
+        (api().token(TOKEN).protect_reads(), None, 401, 0),
+        (api(), Some("192.0.2.1"), 200, 1),
+    ] {
+        let router = api.router();
+        for path in ["/v1/leases", "/"] {
+            assert_eq!(status_of_read(&router, path, caller, false).await, status, "{caller:?}");
+            assert_eq!(status_of_read(&router, path, caller, true).await, 200, "{caller:?}");
+        }
+        assert_eq!(status_of_read(&router, "/livez", caller, false).await, 200);
+        log.assert_warnings(&["protect_reads"][..warnings]);
+    }
+
+    // A bearer token in the permissions counts, too.
+    let router = api().router();
+    let _ = cluster.agents[0].set_permissions(Permissions::default().token(
+        "deploy",
+        TOKEN,
+        LeasePermissions::all(),
+    ));
+    assert_eq!(status_of_read(&router, "/v1/leases", Some("192.0.2.1"), false).await, 401);
 }

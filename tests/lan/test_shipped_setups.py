@@ -143,7 +143,7 @@ def test_lone_agent_blames_no_firewall_once_a_client_has_found_it(lan: Lan) -> N
 
     def is_only_alone() -> bool:
         errors = lan.run(laptop, "status", "--lan")[2]
-        return "no other agent" in errors and "multicast" not in errors
+        return "no other agent" in errors and "firewall" not in errors and "Wi-Fi and cable" in errors
 
     wait_for("a status that suspects no firewall", is_only_alone)
 

@@ -57,6 +57,8 @@ const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const SEARCHING_AGENTS: u64 = 8;
 const ALONE: &str = "mDNS has found no other agent of this fleet";
 const DROPPED: &str = "if one runs on this link, the network or a firewall drops multicast to UDP port 5353";
+const PARTLY_DROPPED: &str =
+    "if one runs, its multicast doesn't arrive here, as often between Wi-Fi and cable";
 const NO_LINK: &str =
     "no network interface besides loopback has an address and multicast, so mDNS reaches no other machine";
 
@@ -150,7 +152,8 @@ impl Lan {
             None if is_client => {
                 format!("mDNS has found no agent of this fleet; start one; {DROPPED}: then {instead}")
             }
-            None if findings.has_heard_other_machine => ALONE.to_owned(),
+            // That clears the firewall of this machine, but says nothing of other parts of the network.
+            None if findings.has_heard_other_machine => format!("{ALONE} ({PARTLY_DROPPED}: then {instead})"),
             // No remedy, because the first agent is always alone. Its wait has one.
             None => format!("{ALONE} ({DROPPED}: then {instead})"),
         })

@@ -59,6 +59,14 @@ pub enum SettingNames {
 impl SettingNames {
     /// The name of a setting such as `AgentBuilder::discover`. `None` if only Rust has it.
     pub(super) fn name_of(self, setting: &str) -> Option<String> {
+        if setting == "Secret::generate" {
+            return match self {
+                Self::Flags => Some("the library".to_owned()),
+                Self::Variables => None,
+                Self::Python => Some("Secret.generate()".to_owned()),
+            };
+        }
+
         let (_owner, method) = setting.split_once("::")?;
         if REGULAR.contains(&method) {
             return Some(match self {

@@ -20,6 +20,7 @@ fn weak_or_damaged_secret_is_refused_and_not_quoted() {
         (" \n".to_owned(), "is empty"),
         ("hunter2".to_owned(), "too weak"),
         (hex.clone(), "too weak"),
+        (hex.clone(), "`leasehold secret` or Secret::generate"),
         (format!("{text},hunter2"), "part 2 of it was not generated"),
         (text[..text.len() - 1].to_owned(), "incomplete"),
         (text.replace(private_part(&text), &"A".repeat(43)), "was changed"),

@@ -77,7 +77,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The certificate of {{ $labels.agent }} expires in {{ $value | humanizeDuration }}"
-          description: "Issue a new one with `leasehold certs issue {{ $labels.agent }} --dir DIR --replace`, and copy it to the agent."
+          description: "Issue a new one with `leasehold certs issue {{ $labels.agent }} --dir DIR --replace`, and copy it to the agent. If its log names an intermediate certificate, replace that one."
       - alert: LeaseholdSlowCommits
         expr: histogram_quantile(0.99, sum by (le) (rate(leasehold_commit_seconds_bucket[5m]))) > 0.5
         for: 5m

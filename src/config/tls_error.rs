@@ -40,11 +40,11 @@ pub enum TlsFault {
         /// The path of the authorities.
         ca: String,
     },
-    /// The certificate has expired.
+    /// The certificate has expired, or an intermediate one that it needs.
     Expired {
         /// The path of the certificate.
         cert: String,
-        /// When it expired.
+        /// When it expired. For an intermediate certificate, also the remedy.
         detail: String,
     },
     /// The certificate is invalid for another reason.
@@ -114,8 +114,8 @@ impl Diagnose for TlsFault {
                 )
             }
             Self::Expired { cert, detail } => {
-                text!["the certificate ", user(cert), " has expired ({detail})"]
-                    .help("issue a new one with `leasehold certs issue`")
+                text!["the certificate ", user(cert), " has expired (", Diagnostic::new(detail), ")"]
+                    .or_help("issue a new one with `leasehold certs issue`")
             }
             Self::Unusable { cert, detail } => text!["the certificate ", user(cert), " can't be used"]
                 .because(detail)

@@ -14,7 +14,7 @@ const COUNTERS: &[(&str, &str)] = &[
 
 const GAUGES: &[(&str, &str)] = &[
     ("leasehold_behind", "The committed log entries that the agent has not applied yet."),
-    ("leasehold_certificate_expiry_timestamp_seconds", "When the agent's certificate expires."),
+    ("leasehold_certificate_expiry_timestamp_seconds", "When the agent's certificate chain expires."),
     ("leasehold_cut_link", "1 while the agent reaches the target only through another agent."),
     ("leasehold_disk_free_bytes", "The free space on the disk of the data directory."),
     ("leasehold_disk_used_bytes", "The size of the data directory."),

@@ -43,9 +43,24 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "an authority for tests");
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let pem = params.self_signed(&key).unwrap().pem();
+        Self { issuer: Issuer::new(params, key), pem }
+    }
+
+    /// An intermediate authority with one key, and a certificate for each of these expiries, in seconds since 1970.
+    pub(crate) fn intermediate(&self, expiries: &[u64]) -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "an intermediate authority");
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+
+        let mut pem = String::new();
+        for unix in expiries {
+            params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(*unix);
+            pem += &params.signed_by(&key, &self.issuer).unwrap().pem();
+        }
         Self { issuer: Issuer::new(params, key), pem }
     }
 

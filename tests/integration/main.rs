@@ -42,6 +42,7 @@ mod access;
 #[path = "../common/addresses.rs"]
 mod addresses;
 mod aliases;
+mod certificate_chains;
 mod client;
 mod cluster;
 mod environment;
@@ -58,6 +59,8 @@ mod partial_effects;
 #[cfg(target_os = "linux")]
 mod power_loss;
 mod readme;
+#[path = "../common/recorded_log.rs"]
+mod recorded_log;
 mod released;
 mod secret;
 mod stores;

@@ -99,7 +99,7 @@ impl VerifiedCertificate {
             }
             if let Err(error) = credentials.verify(&self.chain, self.side) {
                 let PeerIdentity { role, name } = &self.identity;
-                tracing::warn!(peer = %name, %role, error, "closing a connection: the peer's certificate is no longer valid");
+                runtime::log_limited!(warn, peer = %name, %role, error, "closing a connection: the peer's certificate is no longer valid");
                 return format!("the certificate of {} is no longer valid: {error}", user(name));
             }
             checked_with = credentials;
@@ -109,7 +109,9 @@ impl VerifiedCertificate {
 
 impl PeerCertificate {
     pub(super) fn certificate(&self) -> Option<Certificate> {
-        self.0.as_ref()?.chain.first().map(|certificate| Certificate::from_der(certificate))
+        let verified = self.0.as_ref()?;
+        let expiry = verified.own_credentials.expiry_of(&verified.chain, verified.side);
+        Some(expiry.certificate(verified.chain.first()?))
     }
 }
 

@@ -587,4 +587,10 @@ fn warning_is_logged_before_the_own_certificate_expires() {
     assert!(!in_days(31).warn_if_expiring());
     assert!(in_days(29).warn_if_expiring());
     assert!(log.text().contains("expires soon") && log.text().contains("days=29"), "{}", log.text());
+
+    let intermediate = authority.intermediate(&[clock::wall_unix_ms() / 1_000 + 3_600]);
+    let mut issued = intermediate.issue("member", "a");
+    issued.cert += &intermediate.pem;
+    assert!(tls_of(&authority, &issued).warn_if_expiring());
+    assert!(log.text().contains("intermediate certificate expires soon"), "{}", log.text());
 }

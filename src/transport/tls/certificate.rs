@@ -35,7 +35,8 @@ pub struct Certificate {
     pub identity: Option<(Role, AgentName)>,
     /// Whether it belongs to a certificate authority.
     pub is_authority: bool,
-    /// The last second in which it is valid.
+    /// The last second in which it is valid. A certificate that an agent or client uses expires with the first intermediate
+    /// certificate that it needs. [`read_pem`](Self::read_pem) gives each certificate its own date.
     pub expires: DateTime<Utc>,
     /// Its SHA-256 hash in hexadecimal.
     pub fingerprint: String,

@@ -18,6 +18,7 @@ use super::{
     authority::{self, Issued},
     certificate::{self, Certificate},
     certificate_choice::CertificateChoice,
+    chain_expiry::{ChainExpiry, RENEW_INTERMEDIATE},
     chain_length::ChainLengthVerifier,
     pem,
     pem_source::{PemSource, PemTexts},
@@ -51,6 +52,8 @@ pub(in super::super) struct Credentials {
     pub(super) name: AgentName,
     /// The first of this side's own certificates, which also has this role and name.
     pub(super) certificate: CertificateDer<'static>,
+    /// That of its chain.
+    pub(super) expiry: ChainExpiry,
     pub(super) own: Arc<[OwnCertificate]>,
     pub(super) authorities: RootCertStore,
     pub(in super::super) client_config: Arc<ClientConfig>,
@@ -121,8 +124,8 @@ impl OwnCertificate {
             Role::Client | Role::Reader => &[ConnectionSide::Caller],
         };
         let invalid = sides.iter().find_map(|&side| {
-            let error = verify_chain(&authorities, &chain, side).err()?;
-            Some(verification_fault(&error, side, &cert_file, &ca_file))
+            let error = verify_chain(&authorities, &chain, side, now()).err()?;
+            Some(verification_fault(&error, &chain[0], side, &cert_file, &ca_file))
         });
         let mut faults = Vec::from_iter(invalid);
         match CertifiedKey::from_der(chain, key, &crypto_provider()) {
@@ -169,6 +172,7 @@ impl Credentials {
             role: first.role,
             name: first.name.clone(),
             certificate: first.key.end_entity_cert().map_err(unusable)?.clone().into_owned(),
+            expiry: ChainExpiry::new(&first.authorities, &first.key.cert, ConnectionSide::Caller),
             client_config: client_config(&authorities, of_secrets.collect(), choice(None))
                 .map_err(unusable)?,
             server_config: server_config(&authorities, choice(None), ALPN, true).map_err(unusable)?,
@@ -180,9 +184,18 @@ impl Credentials {
         })
     }
 
-    /// Whether the first of this side's own certificates has expired.
+    /// Whether the first of this side's own certificates has expired, or an intermediate one that it needs.
     pub(in super::super) fn has_expired(&self) -> bool {
-        clock::wall_unix_ms() / 1_000 > certificate::expires_unix(&self.certificate)
+        clock::wall_unix_ms() / 1_000 > self.expiry.unix
+    }
+
+    /// When this side begins to refuse the other side's chain.
+    pub(in super::super) fn expiry_of(
+        &self,
+        chain: &[CertificateDer<'_>],
+        side: ConnectionSide,
+    ) -> ChainExpiry {
+        ChainExpiry::new(&self.authorities, chain, side)
     }
 
     pub(super) fn permits(&self, role: Role, name: &AgentName) -> bool {
@@ -213,16 +226,17 @@ impl Credentials {
         chain: &[CertificateDer<'_>],
         side: ConnectionSide,
     ) -> Result<(), String> {
-        verify_chain(&self.authorities, chain, side)
+        verify_chain(&self.authorities, chain, side, now())
             .map_err(|error| describe_verification_error(&error, side))
     }
 }
 
 /// Verifies a chain as rustls does in a handshake.
-fn verify_chain(
+pub(super) fn verify_chain(
     authorities: &RootCertStore,
     chain: &[CertificateDer<'_>],
     side: ConnectionSide,
+    at: UnixTime,
 ) -> Result<(), webpki::Error> {
     let (end_entity, intermediates) = chain.split_first().ok_or(webpki::Error::UnknownIssuer)?;
     let end_entity = EndEntityCert::try_from(end_entity)?;
@@ -231,16 +245,29 @@ fn verify_chain(
         ConnectionSide::Callee => KeyUsage::server_auth(),
     };
     let algorithms = crypto_provider().signature_verification_algorithms.all;
-    end_entity.verify_for_usage(algorithms, &authorities.roots, intermediates, now(), usage, None, None)?;
+    end_entity.verify_for_usage(algorithms, &authorities.roots, intermediates, at, usage, None, None)?;
     if side == ConnectionSide::Callee {
         end_entity.verify_is_valid_for_subject_name(&member_host())?;
     }
     Ok(())
 }
 
-fn verification_fault(error: &webpki::Error, side: ConnectionSide, cert: &str, ca: &str) -> TlsFault {
+fn verification_fault(
+    error: &webpki::Error,
+    own: &CertificateDer<'_>,
+    side: ConnectionSide,
+    cert: &str,
+    ca: &str,
+) -> TlsFault {
     let cert = cert.to_owned();
     match error {
+        webpki::Error::CertExpired { not_after, .. }
+            if not_after.as_secs() < certificate::expires_unix(own) =>
+        {
+            let detail =
+                format!("with its intermediate certificate, at {}; {RENEW_INTERMEDIATE}", date(*not_after));
+            TlsFault::Expired { cert, detail }
+        }
         webpki::Error::CertExpired { not_after, .. } => {
             TlsFault::Expired { cert, detail: format!("at {}", date(*not_after)) }
         }
@@ -255,7 +282,7 @@ fn verification_fault(error: &webpki::Error, side: ConnectionSide, cert: &str, c
 fn describe_verification_error(error: &webpki::Error, side: ConnectionSide) -> String {
     use webpki::Error;
     match error {
-        Error::CertExpired { not_after, .. } => format!("it has expired at {}", date(*not_after)),
+        Error::CertExpired { not_after, .. } => format!("it, or an intermediate certificate, has expired at {}", date(*not_after)),
         Error::CertNotValidYet { not_before, time } => format!(
             "it is not valid before {}, and the clock of this machine says {}",
             date(*not_before),
@@ -291,7 +318,7 @@ fn describe_verification_error(error: &webpki::Error, side: ConnectionSide) -> S
     }
 }
 
-fn date(time: UnixTime) -> chrono::DateTime<chrono::Utc> {
+pub(super) fn date(time: UnixTime) -> chrono::DateTime<chrono::Utc> {
     let seconds = i64::try_from(time.as_secs()).ok();
     seconds.and_then(|seconds| chrono::DateTime::from_timestamp(seconds, 0)).unwrap_or_default()
 }
@@ -312,7 +339,7 @@ impl TimeProvider for WallClock {
     }
 }
 
-fn now() -> UnixTime {
+pub(super) fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(clock::wall_unix_ms()))
 }
 

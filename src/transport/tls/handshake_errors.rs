@@ -12,6 +12,10 @@ use super::{
 const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; give both the same secret (AgentBuilder::secret), or a \
                                ticket that was made from it; with certificates, let each side trust the other's authority";
 
+/// A handshake doesn't tell which certificate of a chain it is.
+const HAS_EXPIRED: &str = "has expired (or an intermediate one has, or a clock is wrong); issue a new one with `leasehold certs issue`, or \
+                           with `leasehold ticket`; get an intermediate one from your authority";
+
 /// Describes an error of the caller.
 pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
     match rustls_error(error) {
@@ -61,7 +65,7 @@ fn rustls_error(error: &io::Error) -> Option<&Error> {
 fn describe_invalid_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired (or a clock is wrong); issue a new one with `leasehold certs issue`, or with `leasehold ticket`".to_owned()
+            HAS_EXPIRED.to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: a clock is wrong".to_owned()
@@ -86,7 +90,7 @@ fn describe_invalid_certificate(error: &CertificateError) -> String {
 fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            "this side's certificate has expired (or a clock is wrong); issue a new one with `leasehold certs issue`, or with `leasehold ticket`".to_owned()
+            format!("this side's certificate {HAS_EXPIRED}")
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             format!("it trusts another certificate authority: {OTHER_AUTHORITY}")

@@ -24,6 +24,7 @@
 mod authority;
 mod certificate;
 mod certificate_choice;
+mod chain_expiry;
 mod chain_length;
 mod credentials;
 mod handshake_errors;
@@ -198,7 +199,8 @@ impl Tls {
     /// # Errors
     /// [`TlsError`] if no certificate was read yet, and the files can't be used.
     pub fn certificate(&self) -> Result<Certificate, TlsError> {
-        Ok(Certificate::from_der(&self.load()?.certificate))
+        let credentials = self.load()?;
+        Ok(credentials.expiry.certificate(&credentials.certificate))
     }
 
     /// The credentials in use. Reads them if they were not read yet.
@@ -292,8 +294,13 @@ impl Tls {
                 ),
                 Err(error) => tracing::warn!(%error, "the certificate files have changed"),
             },
-            // Files that can't even be read have no digest. This warning is logged each time.
-            Err(error) if is_unreadable(&error) || logged_digest != self.state().refused_digest => {
+            // Files that can't even be read have no digest. So this warning repeats.
+            Err(error) if is_unreadable(&error) => crate::runtime::log_limited!(
+                warn,
+                %error,
+                "the certificate files can't be used: the old certificates stay in use; correct the files, they are read again"
+            ),
+            Err(error) if logged_digest != self.state().refused_digest => {
                 tracing::warn!(
                     %error,
                     "the certificate files have changed and can't be used: the old certificates stay in use; correct the files, they are read again"
@@ -322,8 +329,10 @@ impl Tls {
         let text = match &self.shared.source {
             Source::Ticket(source) => source.ticket().describe_expiry(),
             Source::Pem(_) | Source::Secret(_) => format!(
-                "this side's certificate has expired at {}; issue a new one with `leasehold certs issue`, and replace the files",
-                Certificate::from_der(&credentials.certificate).expires
+                "this side's {} has expired at {}; {}",
+                credentials.expiry.subject(),
+                credentials.expiry.date(),
+                credentials.expiry.remedy()
             ),
         };
         if self.state().logged_expiry.replace(text.clone()).as_ref() != Some(&text) {
@@ -342,15 +351,17 @@ impl Tls {
             }
         }
         let Some(credentials) = self.credentials() else { return false };
-        let expires = certificate::expires_unix(&credentials.certificate);
-        let left = Duration::from_secs(expires.saturating_sub(clock::wall_unix_ms() / 1_000));
+        let expiry = credentials.expiry;
+        let left = Duration::from_secs(expiry.unix.saturating_sub(clock::wall_unix_ms() / 1_000));
         let is_expiring = left < TLS_EXPIRY_WARNING;
         if is_expiring {
             tracing::warn!(
                 agent = %credentials.name,
-                expires = %Certificate::from_der(&credentials.certificate).expires,
+                expires = %expiry.date(),
                 days = left.as_secs() / (24 * 60 * 60),
-                "this agent's certificate expires soon, and others will refuse it then; issue a new one with `leasehold certs issue` and replace the files"
+                "this agent's {} expires soon, and others will refuse it then; {}",
+                expiry.subject(),
+                expiry.remedy()
             );
         }
         is_expiring

@@ -369,7 +369,7 @@ fn find_problems(survey: &Survey) -> Vec<Diagnostic> {
                 if let Some(remaining) = remaining.filter(|remaining| *remaining < TLS_EXPIRY_WARNING) {
                     let span = output::format_span(remaining);
                     let remedy = format!(
-                        "issue a new one with `leasehold certs issue {agent} --dir DIR --replace`, and copy it to the agent"
+                        "issue a new one with `leasehold certs issue {agent} --dir DIR --replace`, and copy it to the agent; if its log names an intermediate certificate, replace that one"
                     );
                     problems.push(
                         Diagnostic::of(format!("the certificate of {agent} expires in {span}")).help(remedy),

@@ -74,7 +74,8 @@ impl Diagnose for AccessError {
                 text!["this access is read-only"].help("open it with Access::read_write(…) to write")
             }
             Self::AlreadyWriting => {
-                text!["this access already has a write guard"].help("drop or close that one first")
+                text!["this access already has a write guard, or another call is acquiring one"]
+                    .help("drop or close that one first, or wait for it")
             }
             Self::Closed => text!["this access was closed"].help("open a new one to write"),
             Self::NoRuntime => text!["write() was called outside a tokio runtime"]

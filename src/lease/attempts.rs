@@ -175,7 +175,11 @@ impl<'a> Attempts<'a> {
     fn timeout_error(&self, asked: &str, addresses: &[String]) -> RequestError {
         let last_failure = self.last_failure.clone().unwrap_or_else(|| "there was no agent to ask".into());
         let verb = if self.has_heard_of_no_majority { "reached a majority" } else { "answered" };
-        let mut text = Diagnostic::of(format!("{asked} {verb} within {:?}", round_to_ms(self.timeout)));
+        let mut text = Diagnostic::of(match round_to_ms(self.timeout) {
+            // Earlier steps of the call have used its time up, or the process was paused.
+            Duration::ZERO => format!("{asked} {verb} in time"),
+            timeout => format!("{asked} {verb} within {timeout:?}"),
+        });
         if !addresses.is_empty() {
             text = text.detail(text!["asked: ", user(addresses.join(", "))]);
         }

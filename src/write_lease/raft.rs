@@ -235,7 +235,7 @@ impl RaftLease {
         result
     }
 
-    fn cluster(&self) -> &ClusterHandle {
+    pub(super) fn cluster(&self) -> &ClusterHandle {
         &self.participant.0
     }
 

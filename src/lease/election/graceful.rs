@@ -35,6 +35,8 @@ impl Election {
     /// # use std::time::Duration;
     /// # async fn example(agent: leasehold::Agent) -> Result<(), Box<dyn std::error::Error>> {
     /// # fn run_due_jobs(token: leasehold::Token) {}
+    /// use leasehold::errors::AcquireError;
+    ///
     /// let election = agent.election("scheduler")?;
     /// let scheduler = election.lead_gracefully("my address", Duration::from_secs(10), |leadership| {
     ///     tokio::task::spawn_blocking(move || {
@@ -43,9 +45,16 @@ impl Election {
     ///         }
     ///     })
     /// });
-    /// scheduler.await??; // returns when another task calls `agent.shutdown()`
+    /// // Returns when another task calls `agent.shutdown()`.
+    /// match scheduler.await {
+    ///     Ok(thread) => thread?,
+    ///     Err(AcquireError::Stopped { .. }) => {} // the ordinary end of a candidate that doesn't lead
+    ///     Err(error) => return Err(error.into()),
+    /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// The guide has [the order of a stop](crate::guide::leases#graceful-shutdown).
     ///
     /// # Errors
     /// [`AcquireError`] if a campaign fails for good. [`AcquireError::Stopped`] if the agent or client stops while this candidate doesn't

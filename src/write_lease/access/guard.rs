@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use tokio_util::sync::CancellationToken;
+
 use crate::{
     error::{AccessError, WriteLost},
     expiry::holder::LossReason,
@@ -36,7 +38,7 @@ use crate::{
 /// decides when it ends.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
-/// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones.
+/// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones. Send it before your first read, too.
 #[must_use = "dropping the guard releases the lease"]
 pub struct WriteGuard {
     state: Arc<GuardState>,
@@ -61,6 +63,18 @@ impl WriteGuard {
     pub async fn lost(&self) -> WriteLost {
         let reason = self.state.lease_state.lost().await;
         self.state.loss(reason)
+    }
+
+    /// Whether to stop writing: the guard is lost, or it has a [grace period](crate::Access::grace_period) and a stop waits for it.
+    /// In the second case it is still valid, so finish the work, and close or drop the guard.
+    #[must_use]
+    pub fn is_recalled(&self) -> bool {
+        self.state.recall.is_cancelled() || self.check().is_err()
+    }
+
+    /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
+    pub async fn recalled(&self) {
+        runtime::select2(self.state.recall.cancelled(), self.state.lease_state.lost()).await;
     }
 
     /// Runs the future while the guard is valid, and drops it when the guard is lost.
@@ -113,6 +127,7 @@ impl Drop for WriteGuard {
     fn drop(&mut self) {
         // The heartbeat task notices, and releases the lease.
         self.state.end(LossReason::Released);
+        self.state.dropped.cancel();
     }
 }
 
@@ -131,6 +146,13 @@ pub(super) struct GuardState {
     /// The write lease as `Debug` prints it, for errors and logs.
     description: String,
     token: Option<Token>,
+    pub(super) grace_period: Option<Duration>,
+    /// Cancelled when any stop begins the grace period.
+    pub(super) recall: CancellationToken,
+    /// Cancelled when the access begins it. An agent or a client counts the time itself.
+    pub(super) closing: CancellationToken,
+    /// Cancelled when the [`WriteGuard`] is dropped.
+    pub(super) dropped: CancellationToken,
     /// The error of the last heartbeat, if it failed.
     last_failure: Mutex<Option<String>>,
     /// Whether the program's runtime is the cause if the deadline passes before the heartbeat task runs again.
@@ -148,12 +170,18 @@ impl GuardState {
         lease_state: Arc<LeaseState>,
         description: String,
         token: Option<Token>,
+        grace_period: Option<Duration>,
         done: watch::Receiver<bool>,
     ) -> Self {
+        let closing = CancellationToken::new();
         Self {
             lease_state,
             description,
             token,
+            grace_period,
+            recall: closing.child_token(),
+            closing,
+            dropped: CancellationToken::new(),
             last_failure: Mutex::default(),
             depends_on_runtime: AtomicBool::new(false),
             loss: OnceLock::new(),
@@ -178,6 +206,13 @@ impl GuardState {
     /// Ends the guard for this reason, unless it has already ended.
     pub(super) fn end(&self, reason: LossReason) {
         self.lease_state.end(reason);
+    }
+
+    pub(super) fn handle_closed_access(&self) {
+        match self.grace_period {
+            Some(_) => self.closing.cancel(),
+            None => self.end(LossReason::AccessClosed),
+        }
     }
 
     pub(super) fn set_depends_on_runtime(&self, depends: bool) {
@@ -251,7 +286,7 @@ impl GuardState {
         })
     }
 
-    fn release_unknown(&self, detail: String) -> Error {
+    pub(super) fn release_unknown(&self, detail: String) -> Error {
         AccessError::ReleaseUnknown { lease: self.description.clone(), detail, ttl: self.lease_state.ttl() }
             .into()
     }
@@ -269,7 +304,7 @@ mod tests {
         let ttl = Duration::from_secs(9);
         let expiry = HolderExpiry::new(Moment::ZERO, ttl, Drift::from_ppm(0).unwrap());
         let lease_state = Arc::new(LeaseState::new(clock.clone(), expiry));
-        let state = GuardState::new(lease_state, "a lease".to_owned(), None, watch::channel(false).1);
+        let state = GuardState::new(lease_state, "a lease".to_owned(), None, None, watch::channel(false).1);
         clock.advance(ttl);
         let first = state.check();
         state.heartbeat_failed("too late".to_owned(), None);

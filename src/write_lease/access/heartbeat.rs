@@ -16,14 +16,20 @@
 //! while the program's runtime hangs. Any other provider may block, or use connections that belong to the program's
 //! runtime, so its task runs there.
 
-use std::{pin::pin, sync::Arc, thread, time::Duration};
+use std::{
+    cell::RefCell,
+    pin::pin,
+    sync::{Arc, Weak},
+    thread,
+    time::Duration,
+};
 
 use super::guard::GuardState;
 use crate::{
-    error::{AccessError, RenewError},
+    error::{AccessError, RenewError, WriteLost},
     expiry::holder::LossReason,
     lease::{Error, Lease, LeaseState, Result},
-    runtime::{self, Either, Host, HostSettings, Spawner, watch},
+    runtime::{self, Either, Host, HostSettings, Spawner, SummedLog, watch},
     types::Moment,
     write_lease::{BuiltIn, LeaseGuard, WriteLease, WriteLeaseProvider as _},
 };
@@ -37,6 +43,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A task that runs later than this fraction of the ttl has stood still.
 const DELAYS_PER_TTL: u32 = 8;
+/// The guards that are lost within this time after another one get one warning.
+const GATHERING_TIME: Duration = Duration::from_secs(5);
 
 /// Where the task of a guard runs.
 pub(super) struct TaskRuntime {
@@ -63,6 +71,30 @@ pub(super) enum Backing {
     Provider(LeaseGuard),
 }
 
+impl Backing {
+    async fn release(self, lease: &WriteLease, guard: &GuardState) {
+        let released = match self {
+            Self::Agent(lease) => lease.release_ended().await.map_err(Error::from),
+            Self::Provider(granted) => release(lease, granted, guard.lease_state().ttl()).await,
+        };
+        if let Err(error) = released {
+            tracing::debug!(lease = guard.description(), %error, "a write guard was not released; it expires");
+            guard.release_failed(error);
+        }
+    }
+
+    /// For a guard whose work may still run.
+    fn leave_to_expire(self, guard: &GuardState) {
+        if let Self::Agent(lease) = self {
+            lease.leave_to_expire();
+        }
+
+        let cause = "the work under a write guard has not ended within its grace period";
+        runtime::log_limited!(warn, lease = guard.description(), "{cause}; the lease is left to expire");
+        guard.release_failed(guard.release_unknown(cause.to_owned()));
+    }
+}
+
 /// See the module's documentation.
 pub(super) struct HeartbeatTask {
     /// The task owns it, so that the provider or agent lives as long as the guard.
@@ -82,27 +114,84 @@ impl HeartbeatTask {
     /// Runs until the lease is lost or released. Then it sets `done`.
     async fn run(self, host: Option<Host>, spawned: Moment, done: watch::Sender<bool>) {
         let Self { lease, guard, backing } = self;
-        let reason = match &backing {
-            Backing::Agent(_) => guard.lease_state().lost().await,
-            Backing::Provider(granted) => {
-                send_heartbeats(&lease, &guard, granted, host.as_ref(), spawned).await
+        let hold = async {
+            match &backing {
+                Backing::Agent(granted) => pass_on_recall(granted, &guard).await,
+                Backing::Provider(granted) => {
+                    send_heartbeats(&lease, &guard, granted, host.as_ref(), spawned).await
+                }
             }
         };
-        // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
-        if reason.is_voluntary() {
-            let released = match backing {
-                Backing::Agent(lease) => lease.release_ended().await.map_err(Error::from),
-                Backing::Provider(granted) => release(&lease, granted, guard.lease_state().ttl()).await,
-            };
-            if let Err(error) = released {
-                tracing::debug!(lease = guard.description(), %error, "a write guard was not released; it expires");
-                guard.release_failed(error);
+        let end = runtime::select2(hold, end_after_grace_period(&guard)).await;
+
+        match end {
+            Either::First(reason) if reason.is_voluntary() => backing.release(&lease, &guard).await,
+            Either::Second(()) => backing.leave_to_expire(&guard),
+            // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
+            Either::First(reason) => {
+                done.send_replace(true);
+                match backing {
+                    // The agent or client warns of the loss. Dropping a revoked lease releases it, so that must wait for the work.
+                    Backing::Agent(_kept) if guard.grace_period.is_some() => guard.dropped.cancelled().await,
+                    Backing::Agent(_) => {}
+                    Backing::Provider(_) => {
+                        drop(lease);
+                        report_loss(guard.loss(reason)).await;
+                    }
+                }
+                return;
             }
-        } else {
-            let reason = guard.loss(reason);
-            tracing::warn!(lease = guard.description(), %reason, "a write guard is lost");
         }
         done.send_replace(true);
+    }
+}
+
+/// Recalls the guard when its agent or client recalls the lease. Returns the reason of its end.
+async fn pass_on_recall(lease: &Lease, guard: &GuardState) -> LossReason {
+    if guard.grace_period.is_some() {
+        lease.recalled().await;
+        guard.recall.cancel();
+    }
+    guard.lease_state().lost().await
+}
+
+/// Ends a guard that outlasts the grace period of its closed access. Never resolves for any other guard.
+async fn end_after_grace_period(guard: &GuardState) {
+    if let Some(grace_period) = guard.grace_period {
+        guard.closing.cancelled().await;
+        runtime::sleep(grace_period).await;
+        if guard.lease_state().end(LossReason::AccessClosed) {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Warns of a lost guard. The outage of a provider ends many at once, and they get a common line.
+async fn report_loss(lost: WriteLost) {
+    thread_local! {
+        /// Guards have no common owner, but their tasks share a few threads.
+        static LOSSES: RefCell<Weak<SummedLog<WriteLost>>> = const { RefCell::new(Weak::new()) };
+    }
+
+    if let Some(losses) = LOSSES.with_borrow(Weak::upgrade) {
+        return losses.add(lost);
+    }
+    warn_of_losses(1, &[lost]);
+
+    // The drop writes the common line, also if the runtime ends earlier.
+    let losses = Arc::new(SummedLog::new(warn_of_losses));
+    LOSSES.set(Arc::downgrade(&losses));
+    runtime::sleep(GATHERING_TIME).await;
+}
+
+fn warn_of_losses(count: usize, examples: &[WriteLost]) {
+    let Some(reason) = examples.first() else { return };
+    if count == 1 {
+        tracing::warn!(lease = reason.lease, %reason, "a write guard is lost");
+    } else {
+        let leases: Vec<&str> = examples.iter().map(|lost| lost.lease.as_str()).collect();
+        tracing::warn!(?leases, %reason, "{count} write guards are lost");
     }
 }
 

@@ -72,14 +72,14 @@ use crate::{
     config::Timing,
     error::{AccessError, WriteLost},
     expiry::holder::{HolderExpiry, LossReason},
-    lease::{Lease, LeaseState, Result},
+    lease::{Lease, LeaseRequest, LeaseState, Result},
     runtime::{
         BoxFuture, HostSettings, Spawner,
         clock::{self, Clock, SystemClock},
         watch,
     },
     types::{Drift, Token, limits::TTL_MAX},
-    write_lease::{LeaseGuard, LocalLease, StoreLease, WriteLease},
+    write_lease::{LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease},
 };
 
 /// Access to a resource with many readers and one writer: read-only, or read-write with a [`WriteLease`].
@@ -97,7 +97,8 @@ use crate::{
 ///
 /// let access = Access::read_write(WriteLease::Local);
 /// let guard = access.write().await?; // fails if another writer holds the lease
-/// guard.check()?;                    // before each write; pass guard.token() to the resource
+/// let token = guard.token();         // send it to the resource before the first read, and with each write
+/// guard.check()?;                    // before each write
 /// guard.close().await?;              // or drop it, to release it in the background
 ///
 /// let refused = Access::read_only().write().await;
@@ -111,6 +112,7 @@ pub struct Access {
     clock: Arc<dyn Clock>,
     clock_drift_max: Drift,
     ttl_at_most: Duration,
+    grace_period: Option<Duration>,
     find_token: Option<Arc<FindToken>>,
     host: HostSettings,
     writer: Arc<Mutex<Writer>>,
@@ -126,6 +128,8 @@ pub(super) type FindToken = dyn Fn(&LeaseGuard) -> Option<Token> + Send + Sync;
 struct Writer {
     closed: CancellationToken,
     acquiring: bool,
+    /// Why the provider has refused the first waiting call, for the errors of the calls behind it. A grant clears it.
+    refusal: Option<String>,
     /// The last guard. It may be valid, lost, or released.
     guard: Option<Arc<GuardState>>,
 }
@@ -150,11 +154,42 @@ impl Access {
             clock: Arc::new(SystemClock),
             clock_drift_max: Timing::default().clock_drift_max,
             ttl_at_most: TTL_MAX,
+            grace_period: None,
             find_token: None,
             host: HostSettings::default(),
             writer: Arc::default(),
             turns: Arc::default(),
         }
+    }
+
+    /// Lets a stop wait for the work under a guard, at most for this time. A time above 24 h counts as 24 h. A stop is a call of
+    /// [`close`](Self::close), and for [`WriteLease::Raft`] also the end of its agent or client.
+    ///
+    /// The stop first [recalls](WriteGuard::recalled) the guard, which stays valid. Close or drop it when the work has ended. If that
+    /// takes longer than the grace period, [`check`](WriteGuard::check) fails, and the lease is left to expire. A revoked guard, too,
+    /// is released only when it is dropped.
+    ///
+    /// Without it, a stop releases the lease at once, even if a thread still writes.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
+    /// # use std::time::Duration;
+    /// # use leasehold::write_leases::{Access, WriteLease};
+    /// # fn write_one_batch() {}
+    /// let access = Access::read_write(WriteLease::Local).grace_period(Duration::from_secs(10));
+    /// let guard = access.write().await?;
+    /// std::thread::spawn(move || {
+    ///     while !guard.is_recalled() {
+    ///         write_one_batch();
+    ///     }
+    /// });
+    /// access.close().await?; // waits until the thread has dropped the guard
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn grace_period(mut self, span: Duration) -> Self {
+        self.grace_period = Some(span.min(TTL_MAX));
+        self
     }
 
     /// The longest that a `Custom` provider's guard is valid after one acquire or heartbeat, whatever `expires_at`
@@ -244,14 +279,22 @@ impl Access {
             // Before that guard is released, the provider would refuse a second writer.
             previous.wait_for_task().await;
         }
-        Ok(WriteAttempt { acquiring, lease, runtime: TaskRuntime::of(lease, self.host) })
+        let runtime = TaskRuntime::of(lease, self.host);
+        Ok(WriteAttempt { acquiring, lease, runtime, grace_period: self.grace_period })
+    }
+
+    fn request(&self, raft: &RaftLease) -> LeaseRequest {
+        match self.grace_period {
+            Some(span) => raft.request().grace_period(span),
+            None => raft.request(),
+        }
     }
 
     /// Acquires the lease from its provider, and calculates its deadline. A lease that can't be used is released in
     /// the background.
     async fn acquire(&self, lease: &Arc<WriteLease>, spawner: &Spawner) -> Result<Granted> {
         let (clock, ttl) = match lease.as_ref() {
-            WriteLease::Raft(raft) => return Ok(raft.request().try_acquire().await?.into()),
+            WriteLease::Raft(raft) => return Ok(self.request(raft).try_acquire().await?.into()),
             WriteLease::Local => {
                 let local = LocalLease::default();
                 (local.clock(), Some(local.granted_ttl()))
@@ -293,6 +336,8 @@ impl Access {
     /// and this call waits until its lease is released. A call of [`write`](Self::write) that is under way fails, and
     /// releases its lease. So does a call that waits. Readers aren't affected. May be called more than once.
     ///
+    /// With a [grace period](Self::grace_period), the guard is only recalled, and this call also waits until its owner drops it.
+    ///
     /// Cancel-safe: after dropping the future, the release continues in the background.
     ///
     /// # Errors
@@ -305,7 +350,7 @@ impl Access {
         };
         match guard {
             Some(guard) => {
-                guard.end(LossReason::AccessClosed);
+                guard.handle_closed_access();
                 guard.wait_for_release().await
             }
             None => Ok(()),
@@ -375,18 +420,21 @@ struct WriteAttempt<'a> {
     acquiring: Acquiring<'a>,
     lease: &'a Arc<WriteLease>,
     runtime: TaskRuntime,
+    grace_period: Option<Duration>,
 }
 
 impl WriteAttempt<'_> {
     /// Starts the heartbeat task. From now on, that task releases the lease when the guard ends.
     fn finish(self, granted: Granted) -> Result<WriteGuard> {
-        let Self { acquiring, lease, runtime } = self;
+        let Self { acquiring, lease, runtime, grace_period } = self;
         let Granted { lease_state, token, backing } = granted;
         let (done, is_done) = watch::channel(false);
-        let guard = Arc::new(GuardState::new(lease_state, format!("{lease:?}"), token, is_done));
+        let guard =
+            Arc::new(GuardState::new(lease_state, format!("{lease:?}"), token, grace_period, is_done));
         let closed = {
             let mut writer = lock(acquiring.0);
             writer.guard = Some(guard.clone());
+            writer.refusal = None;
             writer.closed.is_cancelled()
         };
         if closed {

@@ -11,7 +11,7 @@ use crate::{
     lease::time_limit::FURTHER_TIME,
     lease::{Error, Result},
     runtime::{self, BoxFuture, Either, Spawner, Stopwatch},
-    write_lease::{StoreLease, WriteLease},
+    write_lease::{RaftLease, StoreLease, WriteLease},
 };
 
 /// The pause after the first refusal. It doubles with each further one.
@@ -41,7 +41,7 @@ impl Access {
     /// then may take 1 s more. With zero, it is the same as [`write`](Self::write).
     ///
     /// # Errors
-    /// Also [`AccessError::TimedOut`], with the reason of the last refusal.
+    /// Also [`AccessError::TimedOut`], with the holder or the reason of the last refusal.
     pub async fn write_within(&self, span: Duration) -> Result<WriteGuard> {
         if span.is_zero() { self.write().await } else { self.wait_boxed(Some(span)).await }
     }
@@ -51,28 +51,21 @@ impl Access {
             let lease = self.lease.as_deref().ok_or(AccessError::ReadOnly)?;
             Spawner::try_current().ok_or(AccessError::NoRuntime)?;
             let wait = Wait { access: self, lease, began: Stopwatch::start(), within };
-            let own_writer = || wait.timed_out(&AccessError::AlreadyWriting.into());
-            let _turn = wait
-                .until_closed(wait.limited(Duration::ZERO, self.turns.lock()))
-                .await?
-                .ok_or_else(own_writer)?;
-            let attempt = wait.begin_attempt().await?.ok_or_else(own_writer)?;
-            match lease {
-                WriteLease::Raft(raft) => {
-                    // Zero would mean not to queue, with a timeout of its own.
-                    let request = match wait.left() {
-                        Some(left) => raft.request().wait_at_most(left.max(Duration::from_millis(1))),
-                        None => raft.request(),
-                    };
-                    match wait.until_closed(request.acquire()).await? {
-                        Ok(granted) => attempt.finish(granted.into()),
-                        Err(AcquireError::TimedOut { .. }) => {
-                            Err(wait.timed_out_with("it is not free", false))
-                        }
-                        Err(error) => Err(error.into()),
-                    }
-                }
-                _ => wait.ask_until_granted(attempt).await,
+
+            let Some(turn) = wait.until_closed(wait.limited(Duration::ZERO, self.turns.lock())).await? else {
+                return Err(wait.explain_timeout().await);
+            };
+            let granted = match (wait.begin_attempt().await?, lease) {
+                (None, _) => None,
+                (Some(attempt), WriteLease::Raft(raft)) => wait.queue_in_cluster(attempt, raft).await?,
+                (Some(attempt), _) => Some(wait.ask_until_granted(attempt).await?),
+            };
+
+            // The next call must not wait for the explanation.
+            drop(turn);
+            match granted {
+                Some(guard) => Ok(guard),
+                None => Err(wait.explain_timeout().await),
             }
         })
     }
@@ -127,6 +120,53 @@ impl<'a> Wait<'a> {
         }
     }
 
+    /// `None` if the time ends in the queue.
+    async fn queue_in_cluster(
+        &self,
+        attempt: WriteAttempt<'a>,
+        raft: &RaftLease,
+    ) -> Result<Option<WriteGuard>> {
+        let mut request = self.access.request(raft);
+        if let Some(left) = self.left() {
+            // Zero would mean not to queue, with a timeout of its own.
+            request = request.wait_at_most(left.max(Duration::from_millis(1)));
+        }
+
+        let mut error = match self.until_closed(request.acquire()).await? {
+            Ok(granted) => return attempt.finish(granted.into()).map(Some),
+            Err(AcquireError::TimedOut { .. }) => return Ok(None),
+            Err(error) => error,
+        };
+
+        // The last request names only the rest of the time.
+        if let AcquireError::Unavailable { detail, .. } | AcquireError::Unknown { detail, .. } = &mut error
+            && let Some(within) = self.within
+            && self.began.elapsed() >= within
+        {
+            *detail = format!("at the end of a wait of {within:?}, {detail}");
+        }
+        Err(error.into())
+    }
+
+    /// The error of a call whose time has ended in a queue. It names what is in the way.
+    async fn explain_timeout(&self) -> Error {
+        if lock(&self.access.writer).guard.as_ref().is_some_and(|guard| guard.check().is_ok()) {
+            return self.timed_out(&AccessError::AlreadyWriting.into());
+        }
+
+        let detail = if let WriteLease::Raft(raft) = self.lease {
+            match self.limited(FURTHER_TIME, raft.cluster().holder(raft.name().as_str())).await {
+                Some(Ok(Some(holder))) => format!("it is {holder}"),
+                Some(Ok(None) | Err(_)) => "it is not free".to_owned(),
+                None => "the cluster has not answered who holds it".to_owned(),
+            }
+        } else {
+            let refusal = lock(&self.access.writer).refusal.clone();
+            refusal.unwrap_or_else(|| "an earlier call of this access has no answer yet".to_owned())
+        };
+        self.timed_out_with(&detail, false)
+    }
+
     async fn ask_until_granted(&self, attempt: WriteAttempt<'a>) -> Result<WriteGuard> {
         let ttl = self.lease.store().map_or(self.access.ttl_at_most, StoreLease::granted_ttl);
         let pause_max = (ttl / PAUSES_PER_TTL).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -145,6 +185,7 @@ impl<'a> Wait<'a> {
                 tracing::info!(lease = ?self.lease, %error, "waiting for a write lease");
             }
             last_failure = error.to_string();
+            lock(&self.access.writer).refusal = Some(last_failure.clone());
             let left = self.left().unwrap_or(Duration::MAX);
             if left.is_zero() {
                 return Err(self.timed_out(&error));

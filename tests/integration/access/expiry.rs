@@ -19,6 +19,7 @@ use super::faulty_provider::{
     FaultyProvider, SECOND, TTL, access_by_dates, is_near, new_access, sleep_until, wait_for_loss,
     with_timeout,
 };
+use crate::recorded_log::RecordedLog;
 
 #[tokio::test(start_paused = true)]
 async fn heartbeat_is_sent_after_a_third_of_the_remaining_time() {
@@ -265,4 +266,17 @@ async fn guard_ends_at_once_when_the_provider_does_not_know_it() {
     assert!(is_near(provider.age(), SECOND * 3), "{:?}", provider.age());
     assert_eq!(lost.reason, LossReason::RenewalRejected);
     assert!(lost.last_failure.is_some_and(|failure| failure.contains("does not know this guard")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn guards_that_are_lost_together_share_a_warning() {
+    let log = RecordedLog::start();
+    let mut guards = Vec::new();
+    for _ in 0..20 {
+        let provider = FaultyProvider::new();
+        provider.set_heartbeat(Failure);
+        guards.push(new_access(&provider).write().await.unwrap());
+    }
+    tokio::time::sleep(2 * TTL).await;
+    log.assert_warnings(&["a write guard is lost", "19 write guards are lost"]);
 }

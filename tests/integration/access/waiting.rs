@@ -143,3 +143,20 @@ async fn error_that_stays_ends_the_wait() {
     assert!(matches!(refused, Err(Error::Store(StoreError::Refused { .. }))), "{refused:?}");
     assert!(matches!(Access::read_only().write_when_free().await, Err(Error::Access(AccessError::ReadOnly))));
 }
+
+#[tokio::test]
+async fn each_waiting_task_of_an_access_is_told_the_holder() {
+    simulate_time();
+    let (cluster, a, b) = start_two_writers().await;
+    let provider = FaultyProvider::new();
+    for (holder, waiter, expected) in [
+        (Access::read_write(a), Access::read_write(b), format!("held by {}", cluster.agents[0].name())),
+        (new_access(&provider), new_access(&provider), "another writer holds the lease".to_owned()),
+    ] {
+        let _guard = holder.write().await.unwrap();
+        let waits = [5, 2, 5].map(|seconds| waiter.write_within(seconds * SECOND));
+        for (detail, _) in futures_util::future::join_all(waits).await.into_iter().map(timed_out) {
+            assert!(detail.contains(&expected), "{detail}");
+        }
+    }
+}

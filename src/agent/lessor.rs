@@ -43,14 +43,14 @@ use crate::{
     raft::{Consensus, ConsensusError, LeadershipProof, Replica},
     rpc::{RenewRejection, RenewResult, RequestError},
     runtime::{
-        self, Tasks,
+        self, LogLimit, SummedLog, Tasks,
         clock::{self, Clock},
         injected_bug::injected,
         lock,
     },
     state_machine::{Command, Entry},
     types::{
-        Drift, LeaseId, Moment, Token,
+        AgentName, Drift, LeaseId, Moment, Name, Token,
         limits::{EXPIRE_MAX, STORAGE_QUEUE_MAX},
         round_to_ms,
     },
@@ -70,6 +70,7 @@ pub(crate) struct Lessor {
     commit_timeout: Duration,
     /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
     expiry_slots: Semaphore,
+    expiry_log: SummedLog<(Name, AgentName)>,
     deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
     /// Only a founder has it.
@@ -96,6 +97,7 @@ impl Lessor {
             heartbeat: settings.timing.heartbeat,
             commit_timeout: settings.attempt_timeout(),
             expiry_slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
+            expiry_log: SummedLog::new(log_expiries),
             deadlines,
             confirmations: Mutex::default(),
             earliest_bootstrap: OnceLock::new(),
@@ -249,6 +251,11 @@ impl Lessor {
 
     /// Runs the timer that expires leases, until the node stops.
     pub(crate) async fn run_timer(self: Arc<Self>) {
+        runtime::select2(self.expire_at_deadlines(), self.expiry_log.run()).await;
+    }
+
+    async fn expire_at_deadlines(self: &Arc<Self>) {
+        let mut stalls = LogLimit::new();
         loop {
             let now = self.clock.now();
             let requested = {
@@ -271,14 +278,18 @@ impl Lessor {
                     TimerStatus::OnTime => {}
                     TimerStatus::Stalled(delay) => {
                         crate::metrics::count_stall();
-                        tracing::warn!(
-                            ?delay,
-                            "this agent was stalled; every lease lasts longer by this delay"
-                        )
+                        if let Some(not_logged) = stalls.admit(now) {
+                            tracing::warn!(
+                                ?delay,
+                                not_logged,
+                                "this agent was stalled; every lease lasts longer by this delay"
+                            );
+                        }
                     }
                     TimerStatus::ClockWentBack(by) => {
                         crate::metrics::count_clock_went_back();
-                        tracing::error!(
+                        runtime::log_limited!(
+                            error,
                             ?by,
                             "the clock of this agent went back; no lease expires until it has caught up, \
                              and another agent takes over leadership"
@@ -308,19 +319,41 @@ impl Lessor {
         }
     }
 
+    /// Notes the holders among these for the log. The others are waiters and lock delays.
+    fn note_expiries(&self, ids: &[LeaseId]) {
+        let reading = self.replica.read();
+        for view in ids.iter().filter_map(|id| reading.table().lease(id)) {
+            self.expiry_log.add((view.name, view.lease.owner.agent.clone()));
+        }
+    }
+
     async fn propose_expiry(&self, term: u64, targets: Vec<(LeaseId, Option<Token>)>) {
-        tracing::info!(term, leases = targets.len(), "expiring leases that were not renewed");
         let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
+        self.note_expiries(&ids);
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };
         injected!(ExpiryInAnyTerm => return self.consensus.propose_in_any_term(entry).await);
         let _slot = self.expiry_slots.acquire().await;
         // Without a timeout: the entry stays in the log until it is committed or this node is deposed.
         let Err(error) = self.consensus.propose_in(term, entry).await else { return };
         let error = error.to_string();
-        tracing::warn!(term, leases = ids.len(), error, "leases could not be expired; trying again");
+        runtime::log_limited!(
+            warn,
+            term,
+            leases = ids.len(),
+            error,
+            "leases could not be expired; trying again"
+        );
         let mut state = lock(&self.deadlines.state);
         if let Some(expiry) = state.expiry.as_mut().filter(|expiry| expiry.term() == term) {
             expiry.retry_expiry(&ids, self.clock.now());
         }
     }
+}
+
+/// No warning, because only the holder knows whether its lease was meant to expire.
+fn log_expiries(count: usize, examples: &[(Name, AgentName)]) {
+    let named: Vec<String> =
+        examples.iter().map(|(name, holder)| format!("{name:?} of {holder:?}")).collect();
+    let rest = if count > named.len() { ", …" } else { "" };
+    tracing::info!(leases = count, "expiring leases that were not renewed: {}{rest}", named.join(", "));
 }

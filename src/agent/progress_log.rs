@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 use crate::{
     error::THE_LAN,
     raft::JournalSummary,
-    runtime::{clock::Clock, lock},
+    runtime::{LogLimit, clock::Clock, lock},
     types::{Diagnostic, Moment, text, user},
 };
 
@@ -31,18 +31,39 @@ pub(crate) struct Wait {
     pub(crate) failures: Failures,
     /// Whether a healthy start can have this wait.
     is_ordinary: bool,
+    /// Whether the settings decide its length, so that a long wait is healthy, too.
+    is_timed: bool,
     /// The remedy for a rare cause, which replaces the usual one if the wait lasts.
     suspicion: Option<&'static str>,
 }
 
 impl Wait {
     pub(crate) fn new(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
-        Self { what: what.into(), remedy: remedy.into(), failures, is_ordinary: false, suspicion: None }
+        Self {
+            what: what.into(),
+            remedy: remedy.into(),
+            failures,
+            is_ordinary: false,
+            is_timed: false,
+            suspicion: None,
+        }
     }
 
     /// A wait that needs no operator.
     pub(crate) fn passing(what: impl Into<String>, failures: Failures) -> Self {
         Self::new(what, "this ends by itself", failures).ordinary()
+    }
+
+    /// A wait for agents that may just start later, or that a cache of DNS hides. It is ordinary, unless a failure has a remedy.
+    pub(crate) fn for_starts(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
+        let is_ordinary = failures.values().all(|reason| Diagnostic::new(reason).remedy.is_none());
+        Self { is_ordinary, ..Self::new(what, remedy, failures) }
+    }
+
+    /// The bootstrap wait of another agent's cluster. Only a leader can end it.
+    pub(crate) fn for_bootstrap(members: Failures, has_leader: bool) -> Self {
+        let what = "a new cluster waits until the leases of an earlier one have ended";
+        Self { is_timed: has_leader, ..Self::passing(what, members) }
     }
 
     pub(crate) fn ordinary(self) -> Self {
@@ -93,6 +114,25 @@ struct Progress {
     since: Moment,
     /// The names of the voters in the data directory.
     voters: Vec<String>,
+    /// The sum of the waits that were not ordinary.
+    unusual_time: Duration,
+    /// The time of the last report, unless its wait was ordinary.
+    last_unusual: Option<Moment>,
+    warnings: LogLimit,
+}
+
+impl Progress {
+    /// Whether this is a wait of the kind that a healthy start has for a moment, between its long ordinary ones.
+    fn note_brief_wait(&mut self, wait: &Wait, now: Moment) -> bool {
+        let last_unusual = self.last_unusual.take();
+        if wait.is_ordinary {
+            return false;
+        }
+
+        self.unusual_time += now.since(last_unusual.unwrap_or(now));
+        self.last_unusual = Some(now);
+        self.unusual_time < QUIET_TIME
+    }
 }
 
 impl ProgressLog {
@@ -105,6 +145,9 @@ impl ProgressLog {
             suspicion: None,
             since: now,
             voters: Vec::new(),
+            unusual_time: Duration::ZERO,
+            last_unusual: Some(now),
+            warnings: LogLimit::new(),
         }))
     }
 
@@ -135,11 +178,13 @@ impl ProgressLog {
             described.remedy.as_ref().map(ToString::to_string),
         ));
         let interval = if progress.logged == line { REPEAT_INTERVAL } else { QUIET_TIME };
-        if now.since(progress.last) >= interval {
+        let is_brief = progress.note_brief_wait(wait, now);
+        if now.since(progress.last) >= interval && !is_brief {
             progress.last = now;
             progress.logged = line;
             let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { REPEAT_INTERVAL };
-            if wait.is_ordinary && has_lasted < usual_time {
+            let is_healthy = wait.is_timed || wait.is_ordinary && has_lasted < usual_time;
+            if is_healthy || progress.warnings.admit(now).is_none() {
                 tracing::info!("{described}");
             } else {
                 tracing::warn!("{described}");
@@ -151,7 +196,9 @@ impl ProgressLog {
 
     /// Notes the present wait without logging it, because it is ordinary.
     pub(crate) fn note(&self, wait: String) {
-        lock(&self.0).wait = Diagnostic::new(wait);
+        let mut progress = lock(&self.0);
+        progress.wait = Diagnostic::new(wait);
+        progress.last_unusual = None;
     }
 
     /// Describes the present wait of the agent, and what an operator can do.

@@ -100,7 +100,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// an `Arc` to share it between tasks.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
-/// the resource, and let a [`Fence`] there reject smaller ones.
+/// the resource, and let a [`Fence`] there reject smaller ones. Send it before your first read, too.
 ///
 /// A lease that is not kept in a variable protects nothing, and gets a warning:
 ///
@@ -176,7 +176,7 @@ impl Lease {
         policy: RenewalPolicy,
         grace_period: Duration,
     ) -> Option<Self> {
-        if !context.renewer.add_lease(grant.id, &state, policy, grace_period) {
+        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period) {
             return None;
         }
         // Checked last, so that a lease can't be overlooked while the cluster changes.
@@ -383,8 +383,10 @@ impl Lease {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
+        // Before the removal, so that a stop which waits for the removal finds the release.
+        let release = self.request_release(None);
         self.context.renewer.remove(&self.grant.id);
-        self.wait_for_release(self.request_release(None)).await
+        self.wait_for_release(release).await
     }
 
     /// After dropping this future, the release continues.

@@ -5,6 +5,7 @@
 //! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
 mod hung_host;
+mod losses;
 mod stop;
 
 use std::{
@@ -15,6 +16,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use self::losses::Losses;
 use super::{
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
@@ -26,7 +28,7 @@ use crate::{
     rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
-    types::{LeaseId, Moment, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
+    types::{LeaseId, Moment, Name, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
 };
 
 /// The longest sleep. While the machine is suspended, the clock goes on but timers don't.
@@ -76,6 +78,7 @@ struct RenewerState {
     is_stopped: bool,
     /// The longest ttl of all entries since the last [`Renewer::end_all`].
     longest_ttl: Duration,
+    losses: Losses,
 }
 
 /// A lease or a waiter. It is small, because an agent may have 100,000 of them.
@@ -94,8 +97,8 @@ enum NextRenewal {
 }
 
 enum Subject {
-    /// Dropping the lease ends its renewals, because the reference is weak.
-    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, grace_ms: u32 },
+    /// Dropping the lease ends its renewals, because the reference is weak. `unreported` is its name, while a loss needs a warning.
+    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, grace_ms: u32, unreported: Option<Name> },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
 }
@@ -210,6 +213,10 @@ impl RenewalEntry {
 }
 
 impl RenewerState {
+    fn ids(&self) -> Vec<LeaseId> {
+        self.entries.iter().map(|(id, _)| *id).collect()
+    }
+
     /// Puts the next renewal of the entry into the schedule.
     fn reschedule(&mut self, id: LeaseId) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
@@ -220,12 +227,15 @@ impl RenewerState {
             Some((at, ttl)) => NextRenewal::Due(self.schedule.add(id, at, ttl)),
             None => NextRenewal::None,
         };
+        if entry.next == NextRenewal::None {
+            self.losses.observe(&id, entry);
+        }
     }
 
     /// Notifies the holder of a revoked lease, and then releases the lease.
     fn handle_revocation(&mut self, id: &LeaseId, revocation: &Revocation) {
+        self.end(id, revocation.into());
         let Some(entry) = self.entries.get(id) else { return };
-        entry.end(revocation.into());
         if entry.has_manual_release() {
             return;
         }
@@ -235,7 +245,8 @@ impl RenewerState {
     }
 
     fn remove(&mut self, id: &LeaseId) -> Option<RenewalEntry> {
-        let entry = self.entries.remove(id)?;
+        let mut entry = self.entries.remove(id)?;
+        self.losses.observe(id, &mut entry);
         if let NextRenewal::Due(due) = entry.next {
             self.schedule.remove(id, due);
         }
@@ -320,6 +331,7 @@ impl Renewer {
     pub(super) fn add_lease(
         &self,
         id: LeaseId,
+        name: &Name,
         lease: &Arc<LeaseState>,
         policy: RenewalPolicy,
         grace_period: Duration,
@@ -329,7 +341,10 @@ impl Renewer {
         let is_accepted = !is_stopping && state.requested.remove(&id);
         if is_accepted {
             let grace_ms = u32::try_from(ceil_ms(grace_period)).unwrap_or(u32::MAX);
-            self.insert(state, id, Subject::Lease { state: Arc::downgrade(lease), policy, grace_ms });
+            // A lease without renewals is meant to expire.
+            let unreported = if policy.auto_renew { Some(name.clone()) } else { None };
+            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, grace_ms, unreported };
+            self.insert(state, id, lease);
         }
         is_accepted
     }
@@ -400,15 +415,10 @@ impl Renewer {
         for event in events {
             match event {
                 Event::Ended { lease_id, reason, .. } => {
-                    if let Some(entry) = state.remove(lease_id) {
-                        entry.end(loss_reason(reason));
-                    }
+                    state.end(lease_id, loss_reason(reason));
+                    state.remove(lease_id);
                 }
-                Event::LeftQueue { lease_id, .. } => {
-                    if let Some(entry) = state.entries.get(lease_id) {
-                        entry.end(LossReason::RenewalRejected);
-                    }
-                }
+                Event::LeftQueue { lease_id, .. } => state.end(lease_id, LossReason::RenewalRejected),
                 Event::Revoked { lease_id, revocation, .. } => {
                     state.handle_revocation(lease_id, revocation);
                     self.wake.notify_one();
@@ -425,16 +435,20 @@ impl Renewer {
     /// Ends the leases that have ended according to a snapshot. A lease that the snapshot doesn't contain may be
     /// newer, and stays.
     pub(crate) fn handle_snapshot(&self, table: &LeaseTable) {
-        let state = self.lock();
-        for (id, entry) in state.entries.iter() {
+        let mut state = self.lock();
+        for id in &state.ids() {
             if let state_machine::LeaseIdState::Ended(_) = table.state(id) {
-                entry.end(LossReason::RenewalRejected);
+                state.end(id, LossReason::RenewalRejected);
             }
         }
     }
 
     /// Releases revoked leases and sends the renewals that are due. Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>, requester: Arc<dyn Requester>) {
+        runtime::select2(self.renew(requester), self.log_losses()).await;
+    }
+
+    async fn renew(self: &Arc<Self>, requester: Arc<dyn Requester>) {
         loop {
             self.pause_while_host_hangs().await;
             for (lease_id, ttl) in std::mem::take(&mut self.lock().to_release) {
@@ -480,13 +494,16 @@ impl Renewer {
                     Subject::Waiter(waiter) => {
                         let is_polled = waiter.count_renewal(now);
                         if !is_polled {
-                            tracing::warn!(%id, "left the queue of a name, because the acquire future was not polled for too long");
+                            runtime::log_limited!(warn, %id, "left the queue of a name, because the acquire future was not polled for too long");
                             waiter.lost.send_replace(true);
                         }
                         is_polled
                     }
                 };
             entry.next = if is_sent { NextRenewal::Sent(state.last_message) } else { NextRenewal::None };
+            if !is_sent {
+                state.losses.observe(id, entry);
+            }
             is_sent
         });
         Some((state.last_message, due))
@@ -563,9 +580,8 @@ impl Renewer {
                 RenewResult::Rejected(RenewRejection::Expiring | RenewRejection::Unknown)
                     if !is_in_message => {}
                 RenewResult::Rejected(_) => {
-                    if let Some(entry) = state.remove(id) {
-                        entry.end(LossReason::RenewalRejected);
-                    }
+                    state.end(id, LossReason::RenewalRejected);
+                    state.remove(id);
                 }
             }
         }

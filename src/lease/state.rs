@@ -97,6 +97,15 @@ impl LeaseState {
         self.check_expiry(Moment::from_nanos(latest), Moment::from_nanos(now))
     }
 
+    /// Why the lease has ended, if it has. Only for the log: unlike [`check`](Self::check), it changes nothing.
+    pub(crate) fn peek_end(&self) -> Option<LossReason> {
+        let inner = self.lock();
+        match inner.expiry.end_reason() {
+            Some(reason) => Some(reason.clone()),
+            None => inner.expiry.clone().check(self.clock.now()).err().cloned(),
+        }
+    }
+
     /// The time until the deadline. Zero if the lease has ended.
     pub(crate) fn remaining(&self) -> Duration {
         let mut inner = self.lock();

@@ -20,6 +20,7 @@
 //! | `outages.rs` | the length of an outage is not added to a lease that is granted or renewed at its end |
 //! | `time_limits.rs` | an acquire keeps its time limit, and a short one grants a free name |
 //! | `graceful_stops.rs` | a stop waits for work with a grace period, and not for a hung disk |
+//! | `warnings.rs` | each loss is in one warning, and nothing floods the log |
 //! | `slow_links.rs` | an agent catches up over a slow link |
 //! | `middleboxes.rs` | clients and agents behind a load balancer or a NAT |
 //! | `many_agents.rs` | a cluster of 200 agents |
@@ -35,7 +36,8 @@
 //! | `failure_reports.rs` | the failure of a user's workload explains itself |
 //! | `aimed_faults.rs` | the plan for users' programs finds their bugs, and correct programs pass |
 //! | `unrecorded_calls.rs` | the checkers don't blame a workload for what it doesn't record |
-//! | `unsimulated.rs` | a workload that uses real timers, tasks, sockets or threads fails |
+//! | `tokio_code.rs` | the timers and tasks of tokio run in simulated time, and end with their agent |
+//! | `unsimulated.rs` | a workload that uses sockets, threads or another runtime fails |
 //! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
@@ -73,6 +75,8 @@ mod narrow_windows;
 mod outages;
 mod overload;
 mod random_script;
+#[path = "../common/recorded_log.rs"]
+mod recorded_log;
 mod redeployment;
 mod replay;
 mod schedules;
@@ -85,8 +89,10 @@ mod slow_links;
 mod slow_parts;
 mod swarm;
 mod time_limits;
+mod tokio_code;
 mod unrecorded_calls;
 mod unsimulated;
+mod warnings;
 mod write_leases;
 
 const MS: Duration = Duration::from_millis(1);

@@ -35,6 +35,8 @@ const SWAPS_MIN: u32 = 2;
 /// Answers are no samples any more when they stay the same for this many times as long as before, within these limits.
 const STEADY_FACTOR: u32 = 3;
 const STEADY_TIME: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(90));
+/// Caches that disagree about a rollout look like samples, for less than this time after its last new host.
+const DISAGREEMENT_MAX: Duration = Duration::from_secs(60);
 /// The most hosts that are remembered.
 const HOSTS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -71,6 +73,8 @@ struct Missing {
 struct Swaps {
     length: usize,
     count: u32,
+    /// The time of the first, or of the last new host.
+    since: Moment,
     until: Moment,
 }
 
@@ -97,6 +101,12 @@ impl Answers {
         if has_changed {
             self.note_change(now, answer);
         }
+        if answer.iter().any(|host| !self.has_had(host))
+            && let Some(swaps) = &mut self.swaps
+        {
+            swaps.since = now;
+        }
+
         self.last_at = Some(now);
         let is_sample = |it: &Swaps| it.count >= SWAPS_MIN && it.length == answer.len() && now < it.until;
         self.is_sample = self.swaps.as_ref().is_some_and(is_sample);
@@ -136,7 +146,8 @@ impl Answers {
         let same_for = self.last_at.unwrap_or(now).since(since);
         let steady = same_for.saturating_mul(STEADY_FACTOR).clamp(STEADY_TIME.0, STEADY_TIME.1);
         if count > 0 {
-            self.swaps = Some(Swaps { length, count, until: now + steady });
+            let since = before.map_or(now, |swaps| swaps.since);
+            self.swaps = Some(Swaps { length, count, since, until: now + steady });
         }
     }
 
@@ -148,6 +159,12 @@ impl Answers {
     /// Whether the last answer was a sample.
     pub(crate) fn is_sample(&self) -> bool {
         self.is_sample
+    }
+
+    /// Whether the samples have changed for longer than caches can disagree. Only for the log: decisions don't wait for this.
+    pub(crate) fn has_lasting_samples(&self) -> bool {
+        let (Some(swaps), Some((_, last_change))) = (&self.swaps, &self.last) else { return false };
+        self.is_sample && last_change.since(swaps.since) >= DISAGREEMENT_MAX
     }
 
     /// Whether any answer has had this host.

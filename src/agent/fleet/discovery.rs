@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -24,9 +24,6 @@ use crate::{
     transport::Transport,
     types::limits::MEMBERS_MAX,
 };
-
-/// The agent warns once, after this many samples in a row. Caches that disagree for a moment look like a few.
-const SAMPLES_BEFORE_WARNING: u32 = 10;
 
 /// What messages call the program's complete lists.
 const PEER_LIST: &str = "the list of peers";
@@ -65,8 +62,7 @@ pub(crate) struct Resolver {
     pub(crate) discovery: Arc<Discovery>,
     clock: Arc<dyn Clock>,
     answers: Mutex<Answers>,
-    /// The samples in a row, up to [`SAMPLES_BEFORE_WARNING`].
-    samples: AtomicU32,
+    has_warned_of_samples: AtomicBool,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
     /// The addresses of agents that have answered at another listed host, each with that host. The latest comes first. Such an
@@ -136,7 +132,7 @@ impl Resolver {
             discovery,
             clock,
             answers: Mutex::default(),
-            samples: AtomicU32::default(),
+            has_warned_of_samples: AtomicBool::new(false),
             last_hosts: Mutex::default(),
             answered_at: Mutex::default(),
             unlisted_caller: Notify::new(),
@@ -177,7 +173,7 @@ impl Resolver {
             }
             (answers.listed().cloned().collect::<Vec<_>>(), answers.is_sample())
         };
-        self.warn_of_samples(is_sample, answer.len());
+        self.warn_of_samples(answer.len());
         let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
         let answers = lock(&self.answers);
@@ -185,11 +181,9 @@ impl Resolver {
         Listing { hosts, remembered, failures, is_sample, list: self.discovery.list_kind(), kind }
     }
 
-    fn warn_of_samples(&self, is_sample: bool, addresses: usize) {
-        let count =
-            |before| (before < SAMPLES_BEFORE_WARNING).then_some(if is_sample { before + 1 } else { 0 });
-        let before = self.samples.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
-        if is_sample && before == Ok(SAMPLES_BEFORE_WARNING - 1) && self.discovery.expect.is_some() {
+    fn warn_of_samples(&self, addresses: usize) {
+        let is_hazard = self.discovery.expect.is_some() && lock(&self.answers).has_lasting_samples();
+        if is_hazard && !self.has_warned_of_samples.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 names = ?self.discovery.names,
                 addresses,

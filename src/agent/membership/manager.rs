@@ -45,7 +45,10 @@ use crate::{
     },
     config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership, Seat},
-    rpc::{DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
+    rpc::{
+        Cause, DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response,
+        words::UNTIL_OLDER_LEASES_END,
+    },
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
     types::{NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
@@ -75,6 +78,8 @@ pub(crate) struct MembershipManager {
     asked_kinds: Mutex<BTreeMap<NodeId, MemberKind>>,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
+    /// The members whose silence deserves a warning.
+    expected_voters: Mutex<BTreeMap<NodeId, view::ExpectedVoter>>,
     /// The addresses of those of them that discovery no longer lists.
     unlisted: Mutex<BTreeSet<String>>,
     /// The members that have asked to go a moment ago.
@@ -110,6 +115,7 @@ impl MembershipManager {
             outages: Mutex::default(),
             asked_kinds: Mutex::default(),
             unreachable: Mutex::default(),
+            expected_voters: Mutex::default(),
             unlisted: Mutex::default(),
             stopping: Mutex::default(),
             waiting_joins: Mutex::default(),
@@ -124,6 +130,10 @@ impl MembershipManager {
     /// Handles the requests of members and operators.
     pub(crate) async fn handle(self: &Arc<Self>, request: Request) -> Result<Response, RequestError> {
         match request {
+            Request::Join { .. } if self.is_in_bootstrap_wait() => {
+                let text = format!("this cluster is new, and admits no member {UNTIL_OLDER_LEASES_END}");
+                return Err(RequestError::Unavailable(Cause::OlderLeases.with(text)));
+            }
             Request::Join {
                 node,
                 agent,
@@ -160,6 +170,13 @@ impl MembershipManager {
             _ => return self.list_members().map(Response::Members),
         }
         Ok(Response::Done)
+    }
+
+    /// Whether this node leads a healthy cluster that grants nothing yet.
+    fn is_in_bootstrap_wait(&self) -> bool {
+        self.lessor.deadlines().ready_term().is_some()
+            && self.consensus.has_recent_quorum_ack()
+            && !self.lessor.is_bootstrapped()
     }
 
     /// Executes the planner's changes, until the node stops.

@@ -35,7 +35,7 @@ use crate::{
     },
     lease::{Requester, call_once, try_call_once},
     raft::{Consensus, FLEET_VERSION, Member, Membership},
-    rpc::{Call, JoinReply, MemberStatus, RequestError},
+    rpc::{Call, Cause, JoinReply, MemberStatus, RequestError},
     runtime::{self, injected_bug::injected},
     storage::IdentityStore,
     transport::{CallError, Transport},
@@ -59,6 +59,14 @@ pub(crate) enum RegistrationError {
     Superseded,
     /// The leader's reason.
     Refused(String),
+}
+
+/// Why the agents of one pass have not registered this one.
+#[derive(Default)]
+struct FailedPass {
+    failures: Failures,
+    /// Whether the leader has answered that its cluster is too new.
+    is_bootstrap_wait: bool,
 }
 
 /// The facts about a member that its start has found.
@@ -177,9 +185,9 @@ impl Registration {
             let is_accepted = accepted_at.is_some_and(|at| at <= now && now.since(at) < ENTRY_TIMEOUT);
             let mut pause = if is_silent { CHECK_PAUSE } else { RETRY_PAUSE };
             if (!can_wait || is_silent) && !is_accepted {
-                let mut failures = Failures::new();
+                let mut pass = FailedPass::default();
                 let has_answer =
-                    self.request_registration(&mut registrars, &membership, is_silent, &mut failures).await?;
+                    self.request_registration(&mut registrars, &membership, is_silent, &mut pass).await?;
                 if has_answer {
                     accepted_at = Some(now);
                 } else {
@@ -201,11 +209,13 @@ impl Registration {
                 };
                 // The others say it if they have tried to call a new member. They never try for a founder.
                 let suspicion = suspect_nat(&wanted.addr).filter(|_| can_wait && has_answer);
-                failures.extend(self.live.lan_failure());
-                progress.report(
-                    self.settings.clock.as_ref(),
-                    &Wait::new(wait, remedy, failures).with_suspicion(suspicion),
-                );
+                pass.failures.extend(self.live.lan_failure());
+                let wait = if pass.is_bootstrap_wait {
+                    Wait::for_bootstrap(Failures::new(), true)
+                } else {
+                    Wait::new(wait, remedy, pass.failures).with_suspicion(suspicion)
+                };
+                progress.report(self.settings.clock.as_ref(), &wait);
             }
             sleep_between(pause).await;
         }
@@ -249,8 +259,9 @@ impl Registration {
         // Asking the agents in turn takes long if one is silent, so it is only for a node that knows no leader yet.
         while self.consensus.leadership().leader.is_none() {
             let membership = self.consensus.membership();
-            let result =
-                self.request_registration(&mut registrars, &membership, false, &mut Failures::new()).await;
+            let result = self
+                .request_registration(&mut registrars, &membership, false, &mut FailedPass::default())
+                .await;
             if !matches!(result, Ok(false)) {
                 return;
             }
@@ -269,7 +280,7 @@ impl Registration {
         registrars: &mut Registrars,
         membership: &Membership,
         seeks_members: bool,
-        failures: &mut Failures,
+        pass: &mut FailedPass,
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
@@ -289,6 +300,8 @@ impl Registration {
                 registrars.handle_answer(&address);
             }
 
+            pass.is_bootstrap_wait |=
+                matches!(&answer, Ok(Err(error)) if error.cause() == Cause::OlderLeases);
             let failure = match answer {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
@@ -320,7 +333,7 @@ impl Registration {
                 // It may be a load balancer that has chosen an agent without a majority.
                 let _ = self.transport.reconnect(&address, REQUEST_TIMEOUT).await;
             }
-            failures.insert(address, failure);
+            pass.failures.insert(address, failure);
         }
         Ok(false)
     }

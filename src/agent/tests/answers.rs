@@ -95,6 +95,25 @@ fn time_without_answers_is_no_sign_of_a_cache() {
 }
 
 #[test]
+fn caches_that_disagree_about_a_long_rollout_are_no_lasting_samples() {
+    let mut answers = Answers::default();
+    let mut ms = 0;
+    let mut alternate = |lists: [&str; 2], seconds| {
+        for list in lists.iter().cycle().take(seconds) {
+            ms += 1_000;
+            answers.add(at(ms), &hosts(list));
+        }
+        assert!(answers.is_sample());
+        answers.has_lasting_samples()
+    };
+
+    for lists in [["abc", "bcd"], ["bcd", "cde"], ["cde", "def"]] {
+        assert!(!alternate(lists, 30));
+    }
+    assert!(alternate(["cde", "def"], 35));
+}
+
+#[test]
 fn endless_new_hosts_take_limited_memory() {
     let mut answers = Answers::default();
     for round in 0..20 {

@@ -41,8 +41,9 @@ impl Renewer {
     pub(in crate::lease) fn leave_to_expire(&self, id: &LeaseId, lease: &LeaseState, reason: LossReason) {
         // Locked until the end, so that a stop neither releases the lease nor frees the file lock in between.
         let mut state = self.lock();
-        lease.end(reason);
+        // In this order, because the removal would take this end for a loss.
         state.remove(id);
+        lease.end(reason);
         self.keep_lock(lease);
     }
 
@@ -71,7 +72,7 @@ impl Renewer {
         self.is_recalling.send_replace(true);
         let mut recalled: Vec<_> = (self.lock().entries.iter())
             .filter_map(|(id, entry)| match &entry.subject {
-                Subject::Lease { state, policy, grace_ms } if policy.has_grace_period => {
+                Subject::Lease { state, policy, grace_ms, .. } if policy.has_grace_period => {
                     Some((*id, state.upgrade()?, Duration::from_millis((*grace_ms).into())))
                 }
                 Subject::Lease { .. } | Subject::Waiter(_) => None,
@@ -86,7 +87,7 @@ impl Renewer {
             recalled.retain(|(id, lease, grace_period)| {
                 let is_held = self.lock().entries.get(id).is_some();
                 if is_held && began.elapsed() >= *grace_period {
-                    tracing::warn!(?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
+                    runtime::log_limited!(warn, ?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
                     self.leave_to_expire(id, lease, reason.clone());
                     return false;
                 }
@@ -100,9 +101,14 @@ impl Renewer {
     pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
         let old = {
             let mut state = self.lock();
+            for id in &state.ids() {
+                state.end(id, reason.clone());
+            }
+
             // The numbers continue, because late responses and transfers may still refer to the old ones.
             // And the task sleeps on, so a lease after `resume` must know whether to wake it.
             let RenewerState { last_message, last_transfer, wakes_at, .. } = *state;
+            let losses = std::mem::take(&mut state.losses);
             std::mem::replace(
                 &mut *state,
                 RenewerState {
@@ -110,13 +116,15 @@ impl Renewer {
                     last_message,
                     last_transfer,
                     wakes_at,
+                    losses,
                     ..RenewerState::default()
                 },
             )
         };
+        self.flush_losses();
+
         let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
         for (id, entry) in old.entries.iter() {
-            entry.end(reason.clone());
             if let Some(lease) = entry.lease_with_grace_period() {
                 self.keep_lock(&lease);
             } else if !entry.has_manual_release() && !old.requested.contains(id) {

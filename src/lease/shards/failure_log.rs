@@ -6,25 +6,41 @@ use super::{
     status::FailureReport,
     view::OwnView,
 };
+use crate::{runtime::LogLimit, types::Moment};
 
-pub(super) fn log_change(group: &Group, old: &FailureReport, new: &FailureReport, others: &OwnView<'_>) {
+pub(super) fn log_change(
+    group: &Group,
+    old: &FailureReport,
+    new: &FailureReport,
+    others: &OwnView<'_>,
+    limits: &mut [LogLimit; 2],
+    now: Moment,
+) {
     let group = group.name();
     let (everywhere, here): (ShardSet, ShardSet) =
         new.failed.difference(&old.failed).partition(|shard| others.fails_at_all_others(**shard));
-    if !here.is_empty() {
-        tracing::warn!(
-            %group,
-            shards = describe(&here),
-            "shards keep failing in this program; the worker offers them to the others, and tries them again after growing pauses"
-        );
+    let kinds = [
+        (
+            here,
+            "shards keep failing in this program; the worker offers them to the others, and tries them again after growing pauses",
+        ),
+        (
+            everywhere,
+            "shards keep failing at every worker; they have no owner, and are tried again after growing pauses",
+        ),
+    ];
+
+    // Thousands of shards may fail one after the other.
+    for ((shards, text), limit) in kinds.into_iter().zip(limits) {
+        if shards.is_empty() {
+            continue;
+        }
+        match limit.admit(now) {
+            Some(not_logged) => tracing::warn!(%group, shards = describe(&shards), not_logged, "{text}"),
+            None => tracing::info!(%group, shards = describe(&shards), "{text}"),
+        }
     }
-    if !everywhere.is_empty() {
-        tracing::warn!(
-            %group,
-            shards = describe(&everywhere),
-            "shards keep failing at every worker; they have no owner, and are tried again after growing pauses"
-        );
-    }
+
     match (old.is_failing, new.is_failing) {
         (false, true) => tracing::warn!(
             %group,

@@ -72,7 +72,7 @@ async fn keep(
     loop {
         match presence.guard(next_presence(context, presence.token(), &mut status)).await {
             Ok(Ok(Err(lost))) | Err(lost) => {
-                tracing::warn!(%lost, "a worker has lost its presence; joining again");
+                tracing::info!(%lost, "a worker has lost its presence; joining again");
                 return Ok(presence);
             }
             Ok(Ok(Ok(next))) => {

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     expiry::holder::LossReason,
     lease::Lease,
-    runtime::{self, BoxFuture, Either, injected_bug::injected},
+    runtime::{self, BoxFuture, Either, LogLimit, injected_bug::injected},
     types::{Moment, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
@@ -38,6 +38,8 @@ pub(super) struct ShardLeases<'a> {
     failures: Failures,
     /// The shards whose leases have ended since the last look at the view, and for how long the program had them.
     ended: Vec<(u32, Outcome, Duration)>,
+    /// For the warnings of shards that fail here, and of those that fail everywhere.
+    log_limits: [LogLimit; 2],
 }
 
 /// A shard that the worker acquires, holds or releases.
@@ -71,7 +73,7 @@ enum Wake {
 impl<'a> ShardLeases<'a> {
     pub(super) fn new(context: &'a WorkerContext) -> Self {
         let (slots, futures, failures, ended) = Default::default();
-        Self { context, slots, futures, failures, ended }
+        Self { context, slots, futures, failures, ended, log_limits: [LogLimit::new(), LogLimit::new()] }
     }
 
     /// Runs until the worker fails. Cancel-safe.
@@ -133,7 +135,14 @@ impl<'a> ShardLeases<'a> {
         context.report.send_if_modified(|report| {
             let has_changed = report != self.failures.report();
             if has_changed {
-                log_change(&context.group, report, self.failures.report(), &others);
+                log_change(
+                    &context.group,
+                    report,
+                    self.failures.report(),
+                    &others,
+                    &mut self.log_limits,
+                    now,
+                );
                 report.clone_from(self.failures.report());
             }
             has_changed
@@ -246,7 +255,7 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
     };
     if let Either::Second(()) = runtime::select2(lease.lost(), overdue).await {
         let reason = format!("the shard was not released within its grace period of {grace_period:?}");
-        tracing::warn!(name = %lease.name(), "{reason}; taking it away");
+        // The renewer warns of the loss, with this reason.
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
     }
     let is_released = lease.check().is_err_and(|lost| lost.reason == LossReason::Released);

@@ -21,6 +21,7 @@
 //! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
 //! | `all_modes/` | the randomized simulation of every source of peers, storage and history |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
+//! | `quiet_logs.rs` | healthy starts and stops warn of nothing |
 //! | `hints.rs` | peers that have only hints |
 
 use leasehold::chaos::InjectedBug;
@@ -36,6 +37,7 @@ mod mixed_storage;
 mod name_services;
 mod observer;
 mod older_clusters;
+mod quiet_logs;
 mod returning;
 mod scaling;
 mod sleeping_peers;

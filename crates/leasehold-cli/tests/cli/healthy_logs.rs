@@ -1,10 +1,10 @@
-//! A healthy start, run and stop logs no warning, and nothing about causes that it doesn't have.
+//! A healthy start, run, rolling restart and stop logs no warning, and nothing about causes that it doesn't have.
 
 use rustix::process::Signal;
 
 use crate::{
     harness::{Process, free_addresses, leasehold, wait_for},
-    replicas::{Replicas, first_line, output},
+    replicas::{Replicas, first_line, output, wait_for_members},
 };
 
 /// The modules that warn of slow disks, links and starts, which a busy machine does have.
@@ -61,6 +61,17 @@ fn start_run_and_stop(mode: Mode, has_directories: bool) {
     let run = replicas.output(&["run", "job", "--", "true"]);
     run.assert(0, &[]);
     assert_quiet(&run.stderr);
+
+    for (index, address) in addresses.iter().enumerate() {
+        let old = agents.remove(index);
+        old.signal(Signal::TERM);
+        assert_quiet(&old.wait().stderr);
+
+        agents.insert(index, start((index, address)));
+        first_line(&mut agents[index]);
+        wait_for_members(3, replicas.command(&["members", "--json"]));
+    }
+
     for (index, agent) in agents.into_iter().enumerate() {
         agent.signal(Signal::TERM);
         let log = agent.wait().stderr;

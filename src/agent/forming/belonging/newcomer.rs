@@ -297,7 +297,11 @@ impl Newcomer<'_> {
         if !failures.is_empty() {
             let remedy = "start them, or take them out of the list (AgentBuilder::discover): a cluster forms only with all of them; \
                           a listed pod or host may have no agent, such as a job with the same label";
-            return Decision::wait("waiting for the agents that discovery lists", remedy, failures);
+            return Decision::Wait(Wait::for_starts(
+                "waiting for the agents that discovery lists",
+                remedy,
+                failures,
+            ));
         }
         let everybody = || round.agents.values().chain([own]);
         let expect = everybody().filter_map(|agent| agent.expect).fold(expect, u64::max);
@@ -336,7 +340,7 @@ impl Newcomer<'_> {
                     "waiting for more agents: discovery lists {found} of the {expect} that are expected"
                 );
                 let remedy = "start more of them, or expect fewer (AgentBuilder::expect)";
-                return Decision::wait(what, remedy, map_of(present));
+                return Decision::Wait(Wait::for_starts(what, remedy, map_of(present)));
             }
         };
         if self.steady_for < steady_time {

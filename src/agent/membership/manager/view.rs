@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::PoisonError,
+    time::Duration,
 };
 
 use super::{MembershipManager, not_leader, outages::Outages};
@@ -18,6 +19,14 @@ use crate::{
 /// An agent in memory that came back under a new id replaces the old one when that has missed this many heartbeats. So two
 /// running agents with the same name, which is a mistake, don't replace each other all the time.
 const GONE_HEARTBEATS: u32 = 3;
+/// The shortest time between two warnings of the same voter.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// A voter that has announced no stop.
+pub(super) struct ExpectedVoter {
+    since: Moment,
+    last_warning: Option<Moment>,
+}
 
 /// The time for which this leader has observed the members without a gap.
 pub(super) struct Observation {
@@ -170,7 +179,10 @@ impl MembershipManager {
             if *node != self.node && matched_index > 0 && now.since(stalled_since) >= self.policy.forget_after
             {
                 last_heard = last_heard.min(stalled_since);
-                if let Some(progress) = observation.progress.get_mut(node).filter(|it| !it.is_reported) {
+                if let Some(progress) = observation.progress.get_mut(node)
+                    && !progress.is_reported
+                    && !is_silent
+                {
                     progress.is_reported = true;
                     tracing::warn!(
                         agent = member.agent,
@@ -235,6 +247,7 @@ impl MembershipManager {
     fn log_reachability(&self, view: &MembershipView) {
         let mut unreachable = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
         unreachable.retain(|node| view.members.contains_key(node));
+        self.note_expected_voters(view);
         for (node, Seat { member, .. }) in &view.membership.members {
             let Some(state) = view.members.get(node).filter(|_| *node != self.node) else { continue };
             let silence = view.now.since(state.last_heard);
@@ -243,10 +256,53 @@ impl MembershipManager {
                 if unreachable.remove(node) {
                     tracing::info!(agent, address, "a member is reachable again");
                 }
+            } else if self.claim_warning(*node, state, view.now) {
+                unreachable.insert(*node);
+                tracing::warn!(
+                    agent,
+                    address,
+                    ?silence,
+                    "a member is unreachable, and has a vote; check that it runs and is connected"
+                );
             } else if unreachable.insert(*node) {
                 tracing::info!(agent, address, ?silence, "a member is unreachable");
             }
         }
+    }
+
+    fn note_expected_voters(&self, view: &MembershipView) {
+        // After an orderly stop, a member has no vote, or has said that it wants none.
+        let is_expected = |member: &MemberView| member.is_voter && member.may_vote;
+
+        let mut voters = lock(&self.expected_voters);
+        voters.retain(|node, _| view.members.get(node).is_some_and(is_expected));
+        for (node, _) in view.members.iter().filter(|(_, member)| is_expected(member)) {
+            voters.entry(*node).or_insert(ExpectedVoter { since: view.now, last_warning: None });
+        }
+    }
+
+    /// Whether to warn of this unreachable member now. True at most once for each outage.
+    fn claim_warning(&self, node: NodeId, member: &MemberView, now: Moment) -> bool {
+        let mut voters = lock(&self.expected_voters);
+        let Some(voter) = voters.get_mut(&node) else { return false };
+
+        // A voter that returns registers first. Only then does the leader connect to its address.
+        if now.since(voter.since) < 2 * self.settings.timing.reachable_within() {
+            return false;
+        }
+
+        // Without discovery, members announce no stop. Then only its length tells a failure from a restart.
+        if self.settings.discovery().is_none() && now.since(member.last_heard) < self.policy.dead_after {
+            return false;
+        }
+
+        let is_due = voter
+            .last_warning
+            .is_none_or(|last| last < member.last_heard && now.since(last) >= WARNING_PAUSE);
+        if is_due {
+            voter.last_warning = Some(now);
+        }
+        is_due
     }
 
     pub(super) fn observation(&self) -> std::sync::MutexGuard<'_, Option<Observation>> {
@@ -256,8 +312,6 @@ impl MembershipManager {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -1,0 +1,111 @@
+//! Warns once of each renewed lease that ends although its holder has not asked for that.
+//!
+//! The warning doesn't depend on a check by the program. And this file only observes: it ends no lease.
+
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
+
+use tokio::sync::Notify;
+
+use super::{NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
+use crate::{
+    expiry::holder::LossReason,
+    runtime::{self, SummedLog},
+    types::{LeaseId, Moment, Name},
+};
+
+/// The losses of one agent or client.
+pub(super) struct Losses {
+    log: Arc<SummedLog<(Name, LossReason)>>,
+    /// The deadlines of the leases that have no time for another renewal. No message tells of their end.
+    deadlines: BTreeSet<(Moment, LeaseId)>,
+    new_deadline: Arc<Notify>,
+}
+
+impl Default for Losses {
+    fn default() -> Self {
+        Self { log: Arc::new(SummedLog::new(warn)), deadlines: BTreeSet::new(), new_deadline: Arc::default() }
+    }
+}
+
+fn warn(count: usize, examples: &[(Name, LossReason)]) {
+    let Some((name, reason)) = examples.first() else { return };
+    if count == 1 {
+        tracing::warn!("the lease on {name:?} is lost: {reason}");
+    } else {
+        let names: Vec<&Name> = examples.iter().map(|(name, _)| name).collect();
+        tracing::warn!(?names, "{count} leases are lost, first that on {name:?}: {reason}");
+    }
+}
+
+impl Losses {
+    /// Call this when a lease may have ended, or gets no further renewal.
+    pub(super) fn observe(&mut self, id: &LeaseId, entry: &mut RenewalEntry) {
+        let Subject::Lease { state, unreported: unreported @ Some(_), .. } = &mut entry.subject else {
+            return;
+        };
+        let Some(state) = state.upgrade() else { return };
+
+        if let Some(reason) = state.peek_end() {
+            // An agent that stops by itself logs an error of its own.
+            let is_stop = matches!(reason, LossReason::AgentStopped | LossReason::ClientClosed);
+            if let Some(name) = unreported.take()
+                && !is_stop
+                && !reason.is_voluntary()
+            {
+                self.log.add((name, reason));
+            }
+        } else if entry.next == NextRenewal::None {
+            self.deadlines.insert((state.last_deadline(), *id));
+            self.new_deadline.notify_one();
+        }
+    }
+}
+
+impl RenewerState {
+    /// Ends a lease or a waiter, and keeps its entry.
+    pub(super) fn end(&mut self, id: &LeaseId, reason: LossReason) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.end(reason);
+            self.losses.observe(id, entry);
+        }
+    }
+
+    /// Observes the leases whose deadlines have passed. Returns the next deadline.
+    fn observe_deadlines(&mut self, now: Moment) -> Option<Moment> {
+        while let Some(&(deadline, id)) = self.losses.deadlines.first()
+            && deadline <= now
+        {
+            if let Some(entry) = self.entries.get_mut(&id) {
+                self.losses.observe(&id, entry);
+            }
+            self.losses.deadlines.remove(&(deadline, id));
+        }
+        self.losses.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+}
+
+impl Renewer {
+    /// Runs until it is dropped.
+    pub(super) async fn log_losses(&self) {
+        let log = self.lock().losses.log.clone();
+        runtime::select2(self.watch_deadlines(), log.run()).await;
+    }
+
+    /// Writes the pending warning now, because the task may not run again.
+    pub(super) fn flush_losses(&self) {
+        let log = self.lock().losses.log.clone();
+        log.flush();
+    }
+
+    async fn watch_deadlines(&self) -> Infallible {
+        let new_deadline = self.lock().losses.new_deadline.clone();
+        loop {
+            let now = self.clock.now();
+            let Some(next) = self.lock().observe_deadlines(now) else {
+                new_deadline.notified().await;
+                continue;
+            };
+            let _ = runtime::timeout(next.since(now).min(SLEEP_MAX), new_deadline.notified()).await;
+        }
+    }
+}

@@ -109,7 +109,7 @@ fn killing_a_machine_drops_its_tasks_and_the_next_process_starts_empty() {
         let _note = NoteOnDrop(task_log.clone(), "first");
         // Tasks that it spawns belong to the same process.
         let inner = task_log.0.clone();
-        inner.spawn(inner.0.process(), async move {
+        inner.spawn(inner.current(), async move {
             loop {
                 sleep(S).await;
                 counted.set(counted.get() + 1);

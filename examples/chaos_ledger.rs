@@ -1,107 +1,173 @@
-//! How to test your own application in the simulation. The application is a ledger. Only the holder of a lease may
-//! write to it.
+//! A service on tokio, and its tests in the simulation. `main` and the tests run the same function, `serve`.
 //!
-//! The writers check their lease before each line, which is correct but not enough: a writer can be paused after the
-//! check, and a line can be delayed. Ordinary tests don't find this. With aimed faults, the ledger soon has two lines
-//! with the same number, unless a fence protects it.
+//! Each replica takes orders, and one replica at a time books them in a ledger with consecutive numbers.
 //!
-//! `cargo run --example chaos_ledger --features chaos`, or as a test: `cargo test --example chaos_ledger --features
-//! chaos`. A failure prints its moment, the faults that it needs, the writers' notes, and the command that replays it.
+//! ```sh
+//! cargo run --example chaos_ledger --features chaos   # three replicas, in real time
+//! cargo test --example chaos_ledger --features chaos  # the same replicas, paused and killed in simulated time
+//! ```
+//!
+//! To see the report of a failure, remove the fence from `Ledger::count` or from `Ledger::append`, and run the tests.
 
-#![expect(clippy::print_stdout, reason = "an example prints what it does")]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "an example prints what it does, and uses tokio"
+)]
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
-use leasehold::{
-    Agent, Fence, Token,
-    chaos::{Failure, FaultPlan, Report, Sim, Summary, run_seeds},
+use leasehold::{Access, Agent, Fence, RaftLease, Token, WriteLease, chaos::note, test_cluster::TestCluster};
+use tokio::{
+    sync::{Mutex, mpsc},
+    task::JoinSet,
+    time::{interval, sleep, timeout},
 };
 
-/// The protected resource. It is outside of the agents, so no fault affects it.
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+const TTL: Duration = Duration::from_secs(2);
+const ORDER_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const LEDGER_LATENCY: Duration = Duration::from_millis(5);
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Stands for a database. Its notes appear in the report of a failed simulation.
 struct Ledger {
-    fence: Option<Fence>,
-    lines: RefCell<Vec<u32>>,
+    fence: Fence,
+    lines: Mutex<Vec<(usize, String)>>,
 }
 
 impl Ledger {
-    fn last(&self) -> u32 {
-        self.lines.borrow().last().copied().unwrap_or(0)
+    fn new() -> Arc<Self> {
+        Arc::new(Self { fence: Fence::in_memory(), lines: Mutex::default() })
     }
 
-    fn admits(&self, token: Token) -> bool {
-        self.fence.as_ref().is_none_or(|fence| fence.admit(token).is_ok())
+    /// Stores the token before it reads. Otherwise a line of the last holder could still arrive after the read.
+    async fn count(&self, token: Token) -> Result<usize> {
+        sleep(LEDGER_LATENCY).await;
+        let lines = self.lines.lock().await;
+        self.fence.admit(token)?;
+        note(format!("counts {} lines", lines.len()));
+        Ok(lines.len())
     }
 
-    fn append(&self, token: Token, number: u32) {
-        if self.admits(token) {
-            self.lines.borrow_mut().push(number);
+    /// Rejects an old token in the same step as the write.
+    async fn append(&self, token: Token, number: usize, order: String) -> Result<()> {
+        sleep(LEDGER_LATENCY).await;
+        let mut lines = self.lines.lock().await;
+        note(format!("sends line {number} with token {token}"));
+        Ok(self.fence.admit_then(token, || lines.push((number, order)))?)
+    }
+}
+
+/// One replica. Dropping the future ends its tasks.
+async fn serve(agent: Agent, ledger: Arc<Ledger>) -> Result<()> {
+    let access = Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "ledger")?.ttl(TTL)));
+    let (sender, mut orders) = mpsc::channel(1);
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(take_orders(agent.name().to_string(), sender));
+    tasks.spawn(async move {
+        while let Err(error) = book_orders(&access, &ledger, &mut orders).await {
+            tracing::warn!(%error, "this replica has stopped booking, and will try again");
+            sleep(RETRY_DELAY).await;
         }
+    });
+    tasks.join_all().await;
+    Ok(())
+}
+
+/// Stands for the requests of customers.
+async fn take_orders(replica: String, orders: mpsc::Sender<String>) {
+    let mut ticks = interval(ORDER_INTERVAL);
+    while orders.send(format!("an order at {replica}")).await.is_ok() {
+        ticks.tick().await;
     }
 }
 
-/// The application: acquires the lease, and appends lines as long as it is held.
-async fn writer(sim: Sim, ledger: Rc<Ledger>, agent: Agent) {
-    let Ok(lease) = agent.lease("ledger").ttl(Duration::from_secs(2)).acquire().await else { return };
-    // Before the first read: otherwise a line of the last writer could still arrive after it.
-    if !ledger.admits(lease.token()) {
-        return;
+/// Waits for the lease, and books orders until the first error. That order isn't sent again, because it may have been booked.
+async fn book_orders(access: &Access, ledger: &Ledger, orders: &mut mpsc::Receiver<String>) -> Result<()> {
+    let guard = access.write_when_free().await?;
+    let token = guard.token().ok_or("the provider of the lease has no tokens")?;
+    let mut number = timeout(LEDGER_TIMEOUT, ledger.count(token)).await??;
+
+    while let Some(order) = orders.recv().await {
+        guard.check()?;
+        timeout(LEDGER_TIMEOUT, ledger.append(token, number, order)).await??;
+        number += 1;
     }
-    while lease.check().is_ok() {
-        let number = ledger.last() + 1;
-        sim.note(format!("has the lease, and sends line {number}"));
-        // The line takes some time to arrive.
-        sim.sleep(sim.random_duration(Duration::from_millis(1), Duration::from_millis(50))).await;
-        ledger.append(lease.token(), number);
-        sim.note(format!("line {number} arrives with token {}", lease.token()));
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let ledger = Ledger::new();
+
+    // The replicas stop one after the other, and each hands the lease over.
+    let mut replicas = JoinSet::new();
+    for (index, seconds) in [1, 2, 3].into_iter().enumerate() {
+        replicas.spawn(timeout(Duration::from_secs(seconds), serve(cluster.agent(index)?, ledger.clone())));
     }
-}
+    replicas.join_all().await.into_iter().flatten().collect::<Result<()>>()?;
+    cluster.shutdown().await;
 
-/// Runs a writer on each agent, with faults for 30 s. Returns the lines of the ledger.
-fn run(seed: u64, fenced: bool) -> Result<Report<Vec<u32>>, Box<Failure>> {
-    Sim::builder()
-        .seed(seed)
-        .agents(5)
-        .faults(FaultPlan::aimed_at_holders())
-        .fault_time(Duration::from_secs(30))
-        .workload(|sim| async move {
-            let ledger = Rc::new(Ledger { fence: fenced.then(Fence::in_memory), lines: RefCell::default() });
-            for agent in 0..sim.agents() {
-                let (client_sim, ledger) = (sim.clone(), ledger.clone());
-                sim.respawn_on(agent, move |agent| writer(client_sim.clone(), ledger.clone(), agent));
-            }
-            sim.healed().await;
-            ledger.lines.borrow().clone()
-        })
-        .check(|report| match report.value.windows(2).find(|pair| pair[1] <= pair[0]) {
-            Some(pair) => Err(format!("line {} comes after line {}", pair[1], pair[0])),
-            None => Ok(()),
-        })
-        .run()
-}
-
-/// Runs the first seeds.
-fn run_all(seeds: u64, fenced: bool) -> Result<Summary, Box<Failure>> {
-    run_seeds(0..seeds, |seed| run(seed, fenced))
-}
-
-fn main() {
-    match run_all(40, false) {
-        Ok(_) => println!("without a fence: no error found"),
-        Err(failure) => println!("without a fence: {failure}\n"),
+    for (number, order) in ledger.lines.lock().await.iter() {
+        println!("{number}: {order}");
     }
-    match run_all(40, true) {
-        Ok(summary) => println!("with a fence: {} seeds without errors", summary.seeds),
-        Err(failure) => println!("with a fence: {failure}"),
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold::chaos::{Failure, Fault, FaultPlan, Report, ScheduledFault, Sim, run_seeds};
+
+    use super::*;
+
+    /// Runs a replica on each agent until the faults are over. Returns the numbers in the ledger.
+    async fn workload(sim: Sim) -> Vec<usize> {
+        let ledger = Ledger::new();
+        for index in 0..sim.agents() {
+            let ledger = ledger.clone();
+            sim.respawn_on(index, move |agent| {
+                let replica = serve(agent, ledger.clone());
+                async { replica.await.unwrap() }
+            });
+        }
+        sim.healed().await;
+        ledger.lines.lock().await.iter().map(|(number, _)| *number).collect()
     }
-}
 
-#[test]
-fn a_ledger_with_a_fence_stays_in_order() {
-    run_all(4, true).unwrap();
-}
+    fn simulate(seed: u64, faults: FaultPlan) -> std::result::Result<Report<Vec<usize>>, Box<Failure>> {
+        let sim = Sim::builder().seed(seed).faults(faults).fault_time(Duration::from_secs(20));
+        sim.workload(workload)
+            .check(|run| match run.value.iter().enumerate().find(|(place, number)| place != *number) {
+                Some((place, number)) => Err(format!("line {place} has the number {number}")),
+                None if run.value.is_empty() => Err("no order was booked".to_owned()),
+                None => Ok(()),
+            })
+            .run()
+    }
 
-#[test]
-fn a_ledger_without_a_fence_does_not() {
-    let failure = run_all(10, false).unwrap_err().to_string();
-    assert!(failure.contains("comes after line"), "{failure}");
+    #[test]
+    fn numbers_stay_consecutive_under_faults() {
+        run_seeds(0..20, |seed| simulate(seed, FaultPlan::aimed_at_holders())).unwrap();
+    }
+
+    #[test]
+    fn late_line_between_the_first_read_and_the_first_write_of_a_successor_is_rejected() {
+        let pause = ScheduledFault::new(TTL, TTL, Fault::PauseUntilSuccessor);
+        let has_that_order = |seed| {
+            let run = simulate(seed, FaultPlan::scheduled([pause.clone()])).unwrap();
+            Vec::from(run.history.notes).windows(3).any(|notes| {
+                let [read, late, write] = notes else { return false };
+                let verbs = notes.iter().filter_map(|note| note.text.split(' ').next());
+                verbs.eq(["counts", "sends", "sends"])
+                    && late.agent != read.agent
+                    && write.agent == read.agent
+            })
+        };
+        assert!((0..30).any(has_that_order), "no seed has that order");
+    }
 }

@@ -165,6 +165,8 @@ class Namespace:
             "imagePullPolicy": "Never",
             "args": ["run", "kept", f"--connect={service['metadata']['name']}:7100", "--"],
             "env": [{"name": "LEASEHOLD_SECRET_FILE", "value": "/etc/leasehold/secret"}],
+            # Without a request, a pod gets only the processor time that the others leave.
+            "resources": {"requests": {"cpu": "100m"}},
             "securityContext": container["securityContext"],
             "volumeMounts": [{"name": "secret", "mountPath": "/etc/leasehold"}],
         }

@@ -39,6 +39,9 @@ spec:
                     fieldRef: { fieldPath: metadata.namespace }
                 - { name: LEASEHOLD_CLUSTER_NAME, value: app.$(POD_NAMESPACE) }
                 - { name: LEASEHOLD_SECRET_FILE, value: /etc/leasehold/secret }
+              # Without a request, a busy node can starve the renewals of the lease.
+              resources:
+                requests: { cpu: 100m, memory: 128Mi }
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true

@@ -356,12 +356,17 @@ fn ctrl_z_stops_the_job_whatever_the_command_does_with_it_and_fg_returns_the_ter
     let go = agent.path("go");
     // `top` stops itself with SIGSTOP.
     for handler in ["-", "''", "'trap \"\" TSTP; kill -STOP $$'"] {
-        let wait = format!("until [ -e {} ] && [ $(place) = foreground ]; do sleep 0.05; done", go.display());
-        let command = script(&agent, "command", &format!("trap {handler} TSTP; echo ready; {wait}"));
+        // bash runs a handler during `wait`, but not while a stopped `sleep` is in its foreground.
+        let wait =
+            format!("until [ -e {} ] && [ $(place) = foreground ]; do sleep 0.05 & wait; done", go.display());
+        let command = script(&agent, "command", &format!("trap {handler} TSTP; echo pid=$$; {wait}"));
         terminal.type_keys(&format!("leasehold run x -- {command}\n"));
-        terminal.expect("ready");
+        let stat = format!("/proc/{}/stat", terminal.expect_number("pid="));
         terminal.type_keys(CTRL_Z);
         terminal.expect("Stopped");
+        if handler != "''" {
+            wait_for("the command to stop", || std::fs::read_to_string(&stat).unwrap().find(") T "));
+        }
 
         terminal.type_keys(&format!("touch {}; {RESUME}", go.display()));
         assert_eq!(terminal.expect_number("code="), 0, "{handler}");

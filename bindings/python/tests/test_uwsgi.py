@@ -12,9 +12,25 @@ import leasehold
 import pytest
 from conftest import PATIENCE, free_addresses, wait_until
 
-pytestmark = pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
+
+def test_child_locks_in_asyncio_after_a_fork_without_hooks(run):
+    code = """
+        async def lock():
+            async with await leasehold.aconnect(addresses, connect_within=120) as client, client.lock(name):
+                print("granted", flush=True)
+
+        asyncio.run(lock())
+        if os.fork() == 0:
+            signal.alarm(120)
+            asyncio.run(lock())
+        else:
+            os.wait()
+    """
+    program = run(code, "import asyncio, os; os.register_at_fork = lambda **hooks: None")
+    assert [program.line(), program.line()] == ["granted", "granted"]
 
 
+@pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
 @pytest.mark.parametrize("flags", ["", "--enable-threads", "--threads 2", "--enable-threads --lazy-apps"])
 def test_workers_lock_log_and_stop(agents, client, name, tmp_path, flags):
     (address,) = free_addresses(1)

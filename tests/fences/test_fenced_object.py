@@ -359,14 +359,15 @@ def test_store_that_ignores_a_condition_is_refused(site: Site, condition: str) -
 
 @one_server
 @pytest.mark.parametrize("ignored", [None, "If-Match", "If-None-Match"])
-def test_conflict_in_the_probe_is_no_verdict(site: Site, ignored: str | None) -> None:
-    def conflict_before_each_write(request: Request) -> Answer | None:
-        if request.method == "PUT" and sum(sent.method == "PUT" for sent in site.proxy.requests) % 2:
+@pytest.mark.parametrize("parity", [0, 1])
+def test_conflict_in_the_probe_is_no_verdict(site: Site, ignored: str | None, parity: int) -> None:
+    def conflict_at_every_other_write(request: Request) -> Answer | None:
+        if request.method == "PUT" and sum(sent.method == "PUT" for sent in site.proxy.requests) % 2 == parity:
             return refuse(409, "ConditionalRequestConflict")(request)
         request.conditions.pop(ignored, None)
         return request.forward()
 
-    site.proxy.default = conflict_before_each_write
+    site.proxy.default = conflict_at_every_other_write
     if ignored:
         with pytest.raises(Rejected, match=f"ignores {ignored};"):
             site.user.open(7)

@@ -504,6 +504,15 @@ def test_opening_needs_no_right_to_delete(site: Site) -> None:
     assert len(site.keys()) == 2
 
 
+def test_opening_needs_no_right_to_read_the_probe(site: Site) -> None:
+    deny = refuse(403, "AccessDenied")
+    site.proxy.default = lambda request: (
+        deny(request) if request.method == "GET" and "leasehold-probe" in request.path else request.forward()
+    )
+    site.user.open(7)
+    assert site.keys() == [site.key]
+
+
 # SeaweedFS creates missing buckets.
 @pytest.mark.parametrize("server", ["minio"])
 def test_missing_bucket_and_empty_key_are_rejected(site: Site, language: type[User]) -> None:

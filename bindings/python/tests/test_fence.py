@@ -58,15 +58,15 @@ def test_write_that_would_run_outside_the_fence_is_refused():
         assert fence.largest is None
         assert_refused(lambda: coroutine(), lambda: generator(), lambda: async_generator())
         assert_refused(contextmanager(generator), asynccontextmanager(async_generator))
-        assert_refused(lambda: asyncio.create_task(coroutine()), Future)
         await asyncio.to_thread(fence.admit_then, 7, lambda: written.append("remedy"))
 
     asyncio.run(main())
     assert written == ["remedy"]
 
-    finished = Future()
-    finished.set_result(None)
-    assert fence.admit_then(7, lambda: finished) is finished
+
+def test_pending_future_is_returned_with_a_warning(caplog):
+    assert not Fence().admit_then(7, Future).cancelled()
+    assert "outside the fence" in caplog.text
 
 
 @pytest.mark.skipif(not Path("/proc/locks").exists(), reason="needs Linux")

@@ -41,9 +41,17 @@ impl Probe<'_> {
             return Err(self.object.unsupported("it ignores If-None-Match", OTHER_STORE));
         }
 
-        let version = match self.read().await? {
-            Some(found) if found.body == FIRST_BODY => found.version,
-            _ => return Err(self.object.unsupported("it doesn't return what was written", BYPASS_PROXY)),
+        let version = match until_answered(|| self.location.fetch()).await {
+            Ok(Some(found)) if found.body == FIRST_BODY => found.version,
+            Ok(_) => return Err(self.object.unsupported("it doesn't return what was written", BYPASS_PROXY)),
+            // The fence needs only the refusals, so the permission to read probes is optional.
+            Err(Error::PermissionDenied { .. }) => {
+                self.check_wrong_version().await?;
+                let key = &self.location.path;
+                log_limited!(warn, "the store is only partly tested; permit reading keys such as {key}");
+                return Ok(EtagForm::AsGiven);
+            }
+            Err(error) => return Err(failed(&self.location.path, "read", error)),
         };
         if version.e_tag.is_none() && version.version.is_none() {
             return Err(self.object.unsupported("it gives no ETag", BYPASS_PROXY));
@@ -52,9 +60,7 @@ impl Probe<'_> {
         for form in [EtagForm::AsGiven, EtagForm::Unquoted] {
             self.location.etag_form = form;
             // In each form, because a store may ignore a condition that it can't parse.
-            if self.admits(Some(&wrong_version()), FIRST_BODY).await? {
-                return Err(self.object.unsupported("it ignores If-Match", OTHER_STORE));
-            }
+            self.check_wrong_version().await?;
 
             // A refusal may be the work of our own first copy. Only the content can tell.
             if self.admits(Some(&version), SECOND_BODY).await?
@@ -64,6 +70,13 @@ impl Probe<'_> {
             }
         }
         Err(self.object.refuses_etag(is_weak(&version)))
+    }
+
+    async fn check_wrong_version(&self) -> Result<(), ObjectError> {
+        if self.admits(Some(&wrong_version()), FIRST_BODY).await? {
+            return Err(self.object.unsupported("it ignores If-Match", OTHER_STORE));
+        }
+        Ok(())
     }
 
     async fn create(&self) -> Result<(), ObjectError> {

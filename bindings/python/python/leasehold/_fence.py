@@ -15,9 +15,11 @@ from . import _native
 from ._arguments import expanded_path
 from ._events import wait
 from ._greenlets import waiting_hub
+from ._log_limit import LogLimit
 from ._processes import close_after_fork
 
 _T = TypeVar("_T")
+_PENDING_FUTURES = LogLimit()
 
 
 def _can_block() -> bool:
@@ -27,7 +29,7 @@ def _can_block() -> bool:
 
 def _runs_later(write: object) -> TypeError:
     return TypeError(
-        f"{write!r} gives a coroutine, a generator or a future, which would write outside the fence; give "
+        f"{write!r} gives a coroutine or a generator, which would write outside the fence; give "
         "`admit_then` a plain function that finishes its write, and in asyncio call "
         "`await asyncio.to_thread(fence.admit_then, token, function)`"
     )
@@ -37,9 +39,9 @@ def _call_to_end(write: Callable[[], _T]) -> _T:
     """Calls `write`, and refuses a result whose work is still to come. Only the result gives a lambda away."""
     result = write()
     if isinstance(result, Future | asyncio.Future):
+        # No error, because the future may be other work that follows a finished write.
         if not result.done():
-            result.cancel()
-            raise _runs_later(write)
+            _PENDING_FUTURES.warn("%r returns a future that runs outside the fence; if that writes, wait for it", write)
     elif isinstance(result, Coroutine | Generator):
         result.close()
         raise _runs_later(write)
@@ -81,8 +83,8 @@ class Fence:
     def admit_then(self, token: int, write: Callable[[], _T]) -> _T:
         """Admits the token and calls `write` before another token can be admitted, even in another process.
 
-        The write must be complete when `write` returns, so flush or close your file in it. A coroutine, a generator or
-        a pending future raises `TypeError`. In asyncio, use `await asyncio.to_thread(fence.admit_then, token, write)`.
+        The write must be complete when `write` returns, so flush or close your file in it. A coroutine or a generator
+        raises `TypeError`. In asyncio, use `await asyncio.to_thread(fence.admit_then, token, write)`.
 
         `write` must not use the same fence, because it would wait for itself.
         """

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 
-from ._errors import Unavailable
+from ._errors import Rejected, Unavailable
 from ._log_limit import LogLimit
 from ._object_requests import BYPASS_PROXY, PAUSES, Failure, Found, Location
 
@@ -22,6 +22,7 @@ _SECOND_BODY = b"2"
 _WRONG_ETAG = '"00000000000000000000000000000000"'
 _OTHER_STORE = "use a store with conditional writes, and on Ceph a bucket without versioning"
 _LEFT_PROBES = LogLimit()
+_UNREAD_PROBES = LogLimit()
 
 
 class Probe:
@@ -52,18 +53,29 @@ class Probe:
         if self._admits(None, _FIRST_BODY):
             raise target.unsupported("it ignores If-None-Match", _OTHER_STORE)
 
-        found = self._read()
+        try:
+            found = self._read()
+        except Rejected as error:
+            if not (isinstance(error.__cause__, Exception) and Failure(error.__cause__).is_denied):
+                raise
+            # The fence needs only the refusals, so the permission to read probes is optional.
+            self._check_wrong_etag()
+            _UNREAD_PROBES.warn("the store is only partly tested; permit reading keys such as %s", self._location)
+            return target
         if found is None or found.body != _FIRST_BODY:
             raise target.unsupported("it doesn't return what was written", target.checksums_or(BYPASS_PROXY))
 
         for unquotes_etags in (False, True):
             self._location = replace(self._location, unquotes_etags=unquotes_etags)
             # In each form, because a store may ignore a condition that it can't parse.
-            if self._admits(_WRONG_ETAG, _FIRST_BODY):
-                raise target.unsupported("it ignores If-Match", _OTHER_STORE)
+            self._check_wrong_etag()
             if self._replaces(found.etag):
                 return replace(target, unquotes_etags=unquotes_etags)
         raise target.refuses_etag(found.etag)
+
+    def _check_wrong_etag(self) -> None:
+        if self._admits(_WRONG_ETAG, _FIRST_BODY):
+            raise self._target.unsupported("it ignores If-Match", _OTHER_STORE)
 
     def _replaces(self, etag: str) -> bool:
         if self._admits(etag, _SECOND_BODY):

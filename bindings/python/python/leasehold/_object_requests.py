@@ -35,6 +35,7 @@ class Failure:
         self.is_failed_condition: bool = self.is_missing or exists or status in (304, 412)
         # Stores that don't know checksum trailers agree on no answer.
         self.may_be_checksum: bool = status in (400, 411, 501) or code == "SignatureDoesNotMatch"
+        self.is_denied: bool = status == 403
         self.is_unsupported: bool = status == 501
         # The answer to a repeated request says nothing about its earlier copies.
         self.had_no_effect: bool = is_refused and metadata.get("RetryAttempts") == 0

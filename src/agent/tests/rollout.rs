@@ -91,6 +91,13 @@ fn rollout_goes_on_only_without_a_working_cluster() {
 }
 
 #[test]
+fn one_refusal_from_a_crash_loop_does_not_stall_the_rollout_for_ever() {
+    let after_a_refusal = |hosts| [vec![round("ir--")], vec![round(hosts); 20]].concat();
+    assert!(opens(&agent(None), after_a_refusal("i---")));
+    assert!(!opens(&agent(None), after_a_refusal("ir--")));
+}
+
+#[test]
 fn joining_agent_that_hears_a_leader_holds_the_rollout_up() {
     assert!(!opens(&agent(Some(true)), vec![round("i---"); 3]));
     assert!(opens(&agent(Some(false)), vec![round("i---"); 3]));

@@ -16,13 +16,15 @@ use crate::types::Moment;
 
 /// The gate opens when no round has shown a working cluster for this long. That outlasts an election, and several lost answers.
 const LEADERLESS_TIME: Duration = Duration::from_secs(10);
+/// A host that has refused this agent counts as silent only after this time. That outlasts a restart, but not a crash loop's back-off.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(60);
 
 /// How a listed host has treated the calls of this agent.
 #[derive(Clone, Copy, PartialEq)]
 enum Reception {
     Accepted,
-    Refused,
-    AlwaysSilent,
+    Refused { until: Moment },
+    Silent,
 }
 
 /// It never closes again.
@@ -44,7 +46,7 @@ impl RolloutGate {
         if self.is_open {
             return;
         }
-        self.note_receptions(view.round);
+        self.note_receptions(now, view.round);
 
         let is_leaderless = !self.may_have_working_cluster(view);
         if self.leaderless.update(now, is_leaderless) >= LEADERLESS_TIME {
@@ -56,18 +58,21 @@ impl RolloutGate {
         *self = Self { is_open: true, ..Self::default() };
     }
 
-    fn note_receptions(&mut self, round: &Round) {
+    fn note_receptions(&mut self, now: Moment, round: &Round) {
         self.has_met_itself |= round.has_met_itself();
         for host in round.agents.keys().chain(&round.own_hosts) {
             self.receptions.insert(host.clone(), Reception::Accepted);
         }
         for host in &round.refusing {
-            self.receptions.insert(host.clone(), Reception::Refused);
+            self.receptions.insert(host.clone(), Reception::Refused { until: now + REFUSAL_LIFETIME });
         }
 
         // An agent that has refused this one will do so again after its restart.
         for host in round.silent.keys() {
-            self.receptions.entry(host.clone()).or_insert(Reception::AlwaysSilent);
+            let reception = self.receptions.entry(host.clone()).or_insert(Reception::Silent);
+            if matches!(*reception, Reception::Refused { until } if until <= now) {
+                *reception = Reception::Silent;
+            }
         }
         self.receptions.retain(|host, _| round.listing.hosts.contains(host));
     }
@@ -84,7 +89,7 @@ impl RolloutGate {
             return true;
         }
 
-        // The old replicas are at least half of the list until the first one is stopped, so a majority includes one of them.
+        // With the shipped update strategy, the old replicas are at least half of the list, so a majority includes one of them.
         let majority = round.listing.hosts.len() / 2 + 1;
         if self.receptions.len() < majority {
             return true;
@@ -92,10 +97,8 @@ impl RolloutGate {
 
         // A refusal doesn't tell whether that agent has a cluster, and it is mutual. So the numbers decide: the few replicas of a
         // refused release must not hold up the return to the good one.
-        self.count(Reception::Refused) > 0 && self.count(Reception::Accepted) < majority
-    }
-
-    fn count(&self, wanted: Reception) -> usize {
-        self.receptions.values().filter(|reception| **reception == wanted).count()
+        let is_refused = self.receptions.values().any(|it| matches!(it, Reception::Refused { .. }));
+        let accepting = self.receptions.values().filter(|it| **it == Reception::Accepted).count();
+        is_refused && accepting < majority
     }
 }

@@ -60,10 +60,10 @@ impl Wait {
         Self { is_ordinary, ..Self::new(what, remedy, failures) }
     }
 
-    /// The bootstrap wait of another agent's cluster. Only a leader can end it.
-    pub(crate) fn for_bootstrap(members: Failures, has_leader: bool) -> Self {
+    /// The bootstrap wait of another agent's cluster.
+    pub(crate) fn for_bootstrap(members: Failures) -> Self {
         let what = "a new cluster waits until the leases of an earlier one have ended";
-        Self { is_timed: has_leader, ..Self::passing(what, members) }
+        Self { is_timed: true, ..Self::passing(what, members) }
     }
 
     pub(crate) fn ordinary(self) -> Self {

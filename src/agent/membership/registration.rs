@@ -211,7 +211,7 @@ impl Registration {
                 let suspicion = suspect_nat(&wanted.addr).filter(|_| can_wait && has_answer);
                 pass.failures.extend(self.live.lan_failure());
                 let wait = if pass.is_bootstrap_wait {
-                    Wait::for_bootstrap(Failures::new(), true)
+                    Wait::for_bootstrap(Failures::new())
                 } else {
                     Wait::new(wait, remedy, pass.failures).with_suspicion(suspicion)
                 };

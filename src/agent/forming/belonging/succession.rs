@@ -240,9 +240,8 @@ pub(super) fn wait_for_rivals(rivals: &[SeenCluster<'_>]) -> Wait {
 
 /// The wait for these clusters, if they are all provisional.
 pub(super) fn wait_for_provisional(clusters: &[SeenCluster<'_>]) -> Option<Wait> {
-    let has_leader = clusters.iter().any(|cluster| cluster.known.has_leader);
     let are_provisional = !clusters.is_empty() && clusters.iter().all(|it| it.is_provisional);
-    are_provisional.then(|| Wait::for_bootstrap(members_of(clusters), has_leader))
+    are_provisional.then(|| Wait::for_bootstrap(members_of(clusters)))
 }
 
 /// The hosts of these clusters, for a [`Wait`].

@@ -12,6 +12,8 @@ from typing import Any, overload
 from ._errors import Rejected
 from ._file_calls import outside_loop
 
+_TRUE = ("1", "true", "yes", "on")
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
@@ -65,13 +67,13 @@ def address_list(addresses: str | Iterable[str]) -> list[str]:
 
 def variable_is_on(name: str) -> bool:
     """Whether this environment variable is true, as the library reads it."""
-    return os.environ.get(name, "").strip().lower() in ("1", "true", "yes", "on")
+    return os.environ.get(name, "").strip().lower() in _TRUE
 
 
-def refuse_unclear_switch(name: str) -> None:
-    """Raises `Rejected` unless this environment variable is empty or means false, with or without quotes."""
+def refuse_quoted_true(name: str) -> None:
+    """Raises `Rejected` if this environment variable would mean true without its quotes."""
     value = refuse_secret(os.environ.get(name, "").strip(), name)
-    if value.strip("\"'").lower() not in ("", "0", "false", "no", "off"):
+    if value.strip("\"'").lower() in _TRUE:
         raise Rejected(f"{name} can't be {value!r}; write true or false, without quotes")
 
 

@@ -12,7 +12,7 @@ from ._arguments import (
     LONGEST_TIMEOUT,
     Duration,
     address_list,
-    refuse_unclear_switch,
+    refuse_quoted_true,
     timeout_seconds,
     variable_is_on,
 )
@@ -101,7 +101,7 @@ def _connect_from_env(
     # The library refuses both at once.
     if variable_is_on("LEASEHOLD_LOCAL") and not has_other:
         # If the LAN was meant, locks of this machine would exclude no other host.
-        refuse_unclear_switch("LEASEHOLD_LAN")
+        refuse_quoted_true("LEASEHOLD_LAN")
         return _connect_local(name, settings["connect_within"])
     return _native.connect(settings)
 

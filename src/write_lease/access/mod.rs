@@ -337,6 +337,7 @@ impl Access {
     /// releases its lease. So does a call that waits. Readers aren't affected. May be called more than once.
     ///
     /// With a [grace period](Self::grace_period), the guard is only recalled, and this call also waits until its owner drops it.
+    /// It doesn't wait for a guard that is lost or revoked, so join your threads before you close the resource.
     ///
     /// Cancel-safe: after dropping the future, the release continues in the background.
     ///

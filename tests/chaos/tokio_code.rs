@@ -1,10 +1,6 @@
 //! The timers and tasks of tokio run in simulated time, and share the fate of their agent.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_macros,
-    reason = "these workloads are ordinary tokio code"
-)]
+#![expect(clippy::disallowed_methods, reason = "these workloads are ordinary tokio code")]
 
 use std::{
     collections::BTreeSet,
@@ -18,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
     Access, Agent, LeaseGuard, LocalLease, StoreLease, WriteLease, WriteLeaseProvider,
     chaos::{Fault, FaultPlan, NemesisOp, ScheduledFault, Sim, SimError, Target, note, run_seeds},
@@ -380,17 +377,22 @@ fn the_report_has_the_moment_the_fault_and_the_notes_of_a_task() {
     }
 }
 
+/// `watch` draws the same random numbers as `select!`, whose lint can be lifted only for a whole crate.
 async fn toss_coins() {
-    for _ in 0..64 {
-        tokio::select! {
-            () = async {} => note("heads"),
-            () = async {} => note("tails"),
-        }
+    let toss = tokio::sync::watch::Sender::new(());
+    let mut coins = FuturesUnordered::new();
+    for side in ["heads", "tails"].repeat(32) {
+        let mut tossed = toss.subscribe();
+        coins.push(async move { tossed.changed().await.map(|()| note(side)).unwrap() });
     }
+    assert!(coins.next().now_or_never().is_none());
+
+    toss.send_replace(());
+    coins.count().await;
 }
 
 #[test]
-fn an_unbiased_select_replays_with_unstable_tokio_or_the_report_names_both_remedies() {
+fn a_random_choice_replays_with_unstable_tokio_or_the_report_names_both_remedies() {
     let script = |sim: Sim| async move {
         sim.spawn_on(0, toss_coins()).await.unwrap();
         tokio::spawn(toss_coins()).await.unwrap();

@@ -270,6 +270,18 @@ def test_upgrade_forgets_no_token(bank):
 
 
 @each_database
+def test_unfinished_upgrade_is_refused(bank):
+    bank.run(*OLD_SET_UP, "UPDATE fence SET token = 9", OLD_SET_UP[1], bank.database.UPGRADE[0])
+    bank.run("CREATE INDEX plain ON fence (name)", "CREATE UNIQUE INDEX wide ON fence (name, token)")
+    if not isinstance(bank.database, MariaDB):
+        bank.run("CREATE UNIQUE INDEX part ON fence (name) WHERE token > 8")
+
+    with pytest.raises(Rejected, match="key `name`"):
+        SqlFence.open(bank.other, NAME, 7)
+    assert bank.tokens() == [0, 9]
+
+
+@each_database
 def test_old_writer_runs_during_the_upgrade(bank):
     bank.run(*OLD_SET_UP)
     writer = bank.connect()
@@ -461,6 +473,29 @@ if IS_FULL:
             with pytest.raises(exc.InvalidRequestError):
                 user.execute(WRITE)
         assert bank.balance() == 1
+
+    @each_session
+    def test_session_that_is_removed_inside_a_block_is_noticed(bank):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with pytest.raises(UnknownEffect), fence.transaction(user.connection):
+            user.connection.remove()
+            user.execute(WRITE)
+
+    @each_session
+    def test_opening_expires_earlier_reads(bank):
+        with orm.Session(bank.user().engine, expire_on_commit=False) as session:
+            with session.begin():
+                account = session.get(Account, 1)
+            bank.run(WRITE)
+            with SqlFence.open(session, NAME, NEW_TOKEN).transaction(session):
+                account.balance += 1
+            assert bank.balance() == 2
+
+            # The expiry must not drop a change of the caller.
+            account.balance = 5
+            with pytest.raises(Rejected, match="inside a transaction"):
+                SqlFence.open(session, NAME, NEW_TOKEN)
 
     @each_session
     def test_opening_sees_work_that_only_sqlalchemy_knows(bank):

@@ -37,8 +37,7 @@ def adapt(connection: Any) -> Connection:
     if hasattr(connection, "exec_driver_sql"):
         return _SqlAlchemy(connection)
     if hasattr(connection, "get_bind"):
-        # A `scoped_session` returns the session of this thread.
-        return _SqlAlchemySession(connection() if callable(connection) else connection)
+        return _SqlAlchemySession(connection)
 
     # SQLAlchemy's pool wraps the driver's connection.
     connection = getattr(connection, "dbapi_connection", connection)
@@ -108,6 +107,13 @@ class Connection:
     def refuses_statements(self) -> bool:
         """Inside `transaction`: whether the caller has ended it, and the rest of the block can't write."""
         return False
+
+    def is_replaced(self) -> bool:
+        """Whether the caller's statements now go to another session."""
+        return False
+
+    def forget_reads(self) -> None:
+        """Drops the rows that a framework keeps between transactions."""
 
     @contextmanager
     def _transaction(self, *, is_explicit: bool) -> Iterator[None]:
@@ -216,6 +222,17 @@ class _SqlAlchemy(Connection):
 
 class _SqlAlchemySession(_SqlAlchemy):
     """A session has a connection only inside a transaction, so even `dialect` begins one."""
+
+    def __init__(self, given: Any) -> None:
+        # A `scoped_session` returns the session of this thread, and a new one after `remove`.
+        self._current_session = given if callable(given) else lambda: given
+        super().__init__(self._current_session())
+
+    def is_replaced(self) -> bool:
+        return self._current_session() is not self._given
+
+    def forget_reads(self) -> None:
+        self._given.expire_all()
 
     def is_in_use(self) -> bool:
         # A session that joins the transaction of a connection commits nothing.

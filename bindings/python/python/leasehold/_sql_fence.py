@@ -58,6 +58,7 @@ class SqlFence:
         """Stores and commits the token. From then on, no earlier holder can write, so call it before your first read.
 
         It creates the table and the name's row if they are missing. After an error, it is safe to call it again.
+        It expires the objects of the given `Session`, which an earlier holder may have changed.
 
         It waits for an earlier holder's open transaction. On PostgreSQL, it ends that holder's session after
         `evict_after`, which needs the same role or `pg_signal_backend`. If the row stays locked, it raises
@@ -84,6 +85,7 @@ class SqlFence:
             try:
                 _provide_table(database, patience)
                 fence._store_token(database, patience, evicts=attempt > 0)
+                database.forget_reads()
                 return fence
             except Exception as error:
                 if patience is None or error_code(error) != _LOCK_NOT_AVAILABLE:
@@ -157,6 +159,9 @@ class SqlFence:
         with database.transaction():
             self._admit(database)
             yield
+
+            if database.is_replaced():
+                raise self._ended_early()
             if database.refuses_statements():
                 return
 
@@ -165,10 +170,13 @@ class SqlFence:
             try:
                 self._admit(database)
             except (Rejected, StaleToken) as error:
-                raise UnknownEffect(
-                    f"the block has ended its transaction, so it may have written without the fence {self._name!r}; "
-                    "use one block for each transaction"
-                ) from error
+                raise self._ended_early() from error
+
+    def _ended_early(self) -> UnknownEffect:
+        return UnknownEffect(
+            f"the block has ended its transaction, so it may have written without the fence {self._name!r}; "
+            "use one block for each transaction"
+        )
 
     def _admit(self, database: Connection) -> None:
         changed = database.execute(sql.ADMIT, name=self._name, token=self._token)
@@ -268,7 +276,7 @@ def _has_table(database: Connection) -> bool:
         # Only the operator knows to which name the token in a table without names belongs.
         if not database.execute(database.dialect.has_names):
             raise Rejected(
-                "the table `fence` lacks the key `name`, which on MariaDB and MySQL must be a VARBINARY(512) in "
+                "the table `fence` lacks the unique key `name`, which on MariaDB and MySQL must be a VARBINARY(512) in "
                 'InnoDB; keep its tokens, and follow "Upgrading the table of 0.1.5" in the manual\'s page on fencing'
             )
     return True

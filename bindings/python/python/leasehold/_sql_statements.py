@@ -25,7 +25,7 @@ HAS_TABLE_OF_OTHER_ROLE = """SELECT 1 FROM pg_tables JOIN pg_roles ON rolname IN
 @dataclass(frozen=True)
 class Dialect:
     has_table: str
-    # Whether the table has the column `name`, and whatever else `add_row` and `ADMIT` need but wouldn't miss.
+    # Whether `name` is a unique key. A second row of a name would admit stale tokens.
     has_names: str
     create_table: str = (
         "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
@@ -35,17 +35,20 @@ class Dialect:
 
 POSTGRESQL = Dialect(
     has_table="SELECT 1 WHERE to_regclass('fence') IS NOT NULL",
-    has_names="SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass('fence') AND attname = 'name'",
+    has_names="""SELECT 1 FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
+        WHERE indrelid = to_regclass('fence') AND attname = 'name'
+        AND indisunique AND indisvalid AND indnkeyatts = 1 AND indpred IS NULL""",
 )
 SQLITE = Dialect(
     has_table="SELECT 1 FROM pragma_table_info('fence')",
-    has_names="SELECT 1 FROM pragma_table_info('fence') WHERE name = 'name'",
+    has_names="""SELECT 1 FROM pragma_index_list('fence') AS list, pragma_index_info(list.name) AS part
+        WHERE list."unique" AND NOT list.partial GROUP BY list.name HAVING count(*) = 1 AND max(part.name) = 'name'""",
 )
 
 _IS_FENCE = "table_schema = database() AND table_name = 'fence'"
 MYSQL = Dialect(
     has_table=f"SELECT 1 FROM information_schema.tables WHERE {_IS_FENCE}",
-    # Text would ignore case, MyISAM keeps no lock, and without a key, each opening would add a row with the token 0.
+    # Text would ignore case, and MyISAM keeps no lock.
     has_names=f"""SELECT 1 FROM information_schema.tables WHERE {_IS_FENCE} AND engine = 'InnoDB'
         AND EXISTS (SELECT 1 FROM information_schema.columns WHERE {_IS_FENCE} AND column_name = 'name'
             AND data_type = 'varbinary' AND character_octet_length >= {NAME_BYTES_MAX})

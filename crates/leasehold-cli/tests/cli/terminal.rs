@@ -359,7 +359,7 @@ fn ctrl_z_stops_the_job_whatever_the_command_does_with_it_and_fg_returns_the_ter
         // bash runs a handler during `wait`, but not while a stopped `sleep` is in its foreground.
         let wait =
             format!("until [ -e {} ] && [ $(place) = foreground ]; do sleep 0.05 & wait; done", go.display());
-        let command = script(&agent, "command", &format!("trap {handler} TSTP; echo pid=$$; {wait}"));
+        let command = script(&agent, "command", &format!("trap {handler} TSTP; echo pid=$$; {wait}; wait"));
         terminal.type_keys(&format!("leasehold run x -- {command}\n"));
         let stat = format!("/proc/{}/stat", terminal.expect_number("pid="));
         terminal.type_keys(CTRL_Z);

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from types import TracebackType
@@ -14,11 +13,14 @@ from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Error, LeaseLost, Unavailable
 from ._lease_users import LeaseUsers
+from ._log_limit import LogLimit
 from ._names import examine_name
 from ._task_guard import TaskGuard
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+_unconfirmed_releases = LogLimit()
 
 
 class Lease:
@@ -31,8 +33,8 @@ class Lease:
     """
 
     def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
+        self._native = native  # First, so that the error of `pickle` speaks of a lease.
         self._handle = handle
-        self._native = native
         self._guards: list[TaskGuard] = []
         self._users = LeaseUsers(handle, native)
         # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.
@@ -252,7 +254,7 @@ class Lease:
 
 def _log_unconfirmed(error: Error) -> None:
     """The work in the block has ended under a valid lease, so an unconfirmed release is no failure of that work."""
-    logging.getLogger("leasehold").warning("%s", " ".join(line.strip() for line in str(error).splitlines()))
+    _unconfirmed_releases.warn("%s", " ".join(line.strip() for line in str(error).splitlines()))
 
 
 class Lost:

@@ -254,16 +254,15 @@ fn window_in_tokio_code_lets_a_token_decrease_within_ten_seeds() {
 #[test]
 #[ignore = "slow without optimisation; `.ci/full` runs it"]
 fn fenced_workers_pass_as_tokio_code() {
-    for shape in SHAPES {
-        run_seeds(seeds(2, 30), |seed| {
-            let (numbers, _) = run_service(seed, shape, Fenced::ReadsAndWrites);
-            if !numbers.is_empty() && are_consecutive(&numbers) {
-                Ok(())
-            } else {
-                Err(format!("{shape:?}: {numbers:?}"))
-            }
-        });
-    }
+    run_seeds(seeds(6, 60), |seed| {
+        let shape = SHAPES[seed as usize % SHAPES.len()];
+        let (numbers, _) = run_service(seed, shape, Fenced::ReadsAndWrites);
+        if !numbers.is_empty() && are_consecutive(&numbers) {
+            Ok(())
+        } else {
+            Err(format!("{shape:?}: {numbers:?}"))
+        }
+    });
 }
 
 #[test]

@@ -222,6 +222,7 @@ mod tests {
         grant(&mut record, 3, "scheduler", "replica-1");
         assert_eq!(record.targets().holders, [0]);
         record.inject(Kind::Pause, 0);
+        assert!(record.targets().holders.is_empty(), "a lease for presence is no second choice");
         record.add_end(1, End::Expired);
         record.add_end(3, End::Expired);
         grant(&mut record, 4, "alive/replica-1", "replica-1");

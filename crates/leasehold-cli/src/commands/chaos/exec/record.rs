@@ -241,9 +241,11 @@ impl Record {
     /// The holders are those of the leases whose turn it is, among the replicas without a severe fault.
     pub(super) fn targets(&self) -> Targets {
         let active: Vec<_> = self.faults.iter().filter(|injected| injected.until() > self.now).collect();
+        let has_movable = self.movable().next().is_some();
         let mut by_rank: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
         for tenure in self.tenures.open() {
             if let Some(host) = tenure.host
+                && (!has_movable || self.names.can_move(tenure.token))
                 && !active.iter().any(|injected| injected.fault.hits(host, Role::Program))
             {
                 by_rank.entry(self.names.rank(tenure.token)).or_default().insert(host);

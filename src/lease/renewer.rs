@@ -542,12 +542,14 @@ impl Renewer {
     /// Schedules the renewals of a message again, because it has no response.
     fn handle_silence(&self, message: u64, ids: &[LeaseId]) {
         crate::metrics::count_renewals(ids.len(), None);
-        let (mut state, now) = (self.lock(), self.clock.now());
+        let state = &mut *self.lock();
+        let now = self.clock.now();
         for id in ids {
             if let Some(entry) =
                 state.entries.get_mut(id).filter(|entry| entry.next == NextRenewal::Sent(message))
             {
                 entry.handle_failed_renewal(now);
+                state.losses.watch_deadline(id, entry);
                 state.reschedule(*id);
             }
         }

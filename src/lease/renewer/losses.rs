@@ -16,7 +16,7 @@ use crate::{
 /// The losses of one agent or client.
 pub(super) struct Losses {
     log: Arc<SummedLog<(Name, LossReason)>>,
-    /// The deadlines of the leases that have no time for another renewal. No message tells of their end.
+    /// The deadlines of the leases with a failed renewal, or without time for another one. No message tells of their end.
     deadlines: BTreeSet<(Moment, LeaseId)>,
     new_deadline: Arc<Notify>,
 }
@@ -55,7 +55,16 @@ impl Losses {
                 self.log.add((name, reason));
             }
         } else if entry.next == NextRenewal::None {
-            self.deadlines.insert((state.last_deadline(), *id));
+            self.watch_deadline(id, entry);
+        }
+    }
+
+    /// Call this when a renewal has failed. At the deadline, the next one may still wait for its answer.
+    pub(super) fn watch_deadline(&mut self, id: &LeaseId, entry: &RenewalEntry) {
+        if let Subject::Lease { state, unreported: Some(_), .. } = &entry.subject
+            && let Some(state) = state.upgrade()
+            && self.deadlines.insert((state.last_deadline(), *id))
+        {
             self.new_deadline.notify_one();
         }
     }

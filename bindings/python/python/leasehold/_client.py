@@ -170,7 +170,7 @@ def _program(purpose: str) -> str:
     if (program := installed_program()) is None:
         raise Rejected(
             f"{purpose} needs the program `leasehold`, which this installation of the package lacks; "
-            "install the package with pip, on Linux or macOS"
+            "install the package with pip, on Linux or macOS, and keep its `.dist-info` folder; PATH is not searched"
         )
     return program
 

@@ -19,13 +19,12 @@ class Handler(logging.Handler):
 logging.getLogger("leasehold").addHandler(Handler())
 client = leasehold.connect(addresses)
 
-def cause_warnings(group, count):
-    # Each shard that is not released in time gets one.
-    with client.shards(group, count, ttl={LONG}, grace_period=0) as worker:
-        for _ in range(count):
-            next(worker)
+def cause_warning(group):
+    # A shard that is not released in time is lost. It has a client of its own, because one client sums up its losses.
+    with leasehold.connect(addresses) as holder, holder.shards(group, 1, ttl={LONG}, grace_period=0) as worker:
+        next(worker)
 
-cause_warnings(name + "/first", 1)
+cause_warning(name + "/first")
 lease = client.lock(name, ttl={LONG}).acquire()
 is_blocked.wait()
 """
@@ -51,8 +50,13 @@ def test_dropped_messages_are_counted_and_the_latest_ones_are_kept(run: Run) -> 
     program = run(
         BLOCKING_HANDLER
         + """
-cause_warnings(name + "/many", 1020)
-cause_warnings(name + "/last", 1)
+# Warnings are limited, but each opened port is logged.
+for _ in range(10):
+    agent = leasehold.Agent(listen="127.0.0.1:0", discover="127.0.0.1:1", expect=3)
+    for _ in range(102):
+        agent.serve_http("127.0.0.1:0")
+    agent.close()
+cause_warning(name + "/last")
 may_continue.set()
 sys.stdin.read()
 """
@@ -70,7 +74,7 @@ def test_exit_waits_for_the_last_messages(run: Run) -> None:
         BLOCKING_HANDLER
         + """
 import atexit
-cause_warnings(name + "/last", 1)
+cause_warning(name + "/last")
 # `logging` waits only for a message that a handler has got already.
 logging.getLogger("leasehold").addFilter(lambda record: time.sleep(0.1) or True)
 atexit.register(may_continue.set)

@@ -137,6 +137,7 @@ client: leasehold.Client
 lease: leasehold.Lease
 app: Any
 boto3: Any
+connection: Any
 process: Any
 record: Any
 scheduler: Any

@@ -11,23 +11,21 @@ from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-BINDING = ROOT / "bindings/python"
 LICENCE_FILE = re.compile(r"licen[cs]e|copying|copyright|notice|unlicense", re.I)
 
 
-def cargo(workspace: Path, arguments: str) -> str:
-    return subprocess.check_output(["cargo", *arguments.split(), "--locked"], cwd=workspace, text=True)
+def cargo(arguments: str) -> str:
+    return subprocess.check_output(["cargo", *arguments.split(), "--locked"], cwd=ROOT, text=True)
 
 
 def main(target: str) -> None:
     # `cargo metadata` describes the crates, but also has those of tests and of features that are off.
     packages = {
         f"{package['name']} v{package['version']}": package
-        for workspace in (ROOT, BINDING)
-        for package in json.loads(cargo(workspace, "metadata --format-version 1"))["packages"]
+        for package in json.loads(cargo("metadata --format-version 1"))["packages"]
     }
     roots = "--package leasehold-python --package leasehold-cli --features program"
-    tree = cargo(BINDING, f"tree {roots} --target {target} --edges normal,no-proc-macro --prefix none")
+    tree = cargo(f"tree {roots} --target {target} --edges normal,no-proc-macro --prefix none")
     crates_by_text: defaultdict[str, list[str]] = defaultdict(list)
     print("leasehold contains the Rust standard library (MIT OR Apache-2.0), and these crates:\n")
     for crate in sorted({" ".join(line.split()[:2]) for line in tree.splitlines() if line}):

@@ -144,7 +144,7 @@ def _program_in_wheel(settings: Settings) -> Iterator[Settings]:
 
 
 def _build_program(settings: Settings) -> str:
-    """Builds with the profile and the target of the module, and in its workspace. Returns the path."""
+    """Builds with the profile and the target of the module. Returns the path."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--profile", default="release")
     parser.add_argument("--target")
@@ -152,6 +152,8 @@ def _build_program(settings: Settings) -> str:
     command = ["cargo", "build", "--locked", "--package", "leasehold-python", "--package", "leasehold-cli"]
     command += ["--bin", "leasehold", *SHARED_FEATURES, "--message-format", "json-render-diagnostics"]
     command += ["--profile", chosen.profile, *(["--target", chosen.target] if chosen.target else [])]
+    # maturin strips only the module.
+    command += ["--config", f"profile.{chosen.profile}.package.leasehold-cli.strip=true"]
     output = subprocess.check_output(command, cwd=PACKAGE)
     programs: list[str] = [path for line in output.splitlines() if (path := json.loads(line).get("executable"))]
     return programs[-1]

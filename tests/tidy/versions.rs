@@ -12,37 +12,25 @@ fn read(file: &str) -> String {
     fs::read_to_string(repository_root().join(file)).unwrap()
 }
 
-/// The fuzzer and the Python package must use the versions that the library is tested with. They also have packages of
-/// their own.
+/// The fuzzer must use the versions that the library is tested with. It also has packages of its own.
 #[test]
-fn other_workspaces_use_the_same_versions_of_packages() {
+fn fuzzer_uses_the_same_versions_of_packages() {
     const FUZZER_PACKAGES: &[&str] = &["arbitrary", "jobserver", "leasehold-fuzz", "libfuzzer-sys"];
-    const PYTHON_PACKAGES: &[&str] = &[
-        "leasehold-python",
-        "pyo3",
-        "pyo3-build-config",
-        "pyo3-ffi",
-        "pyo3-macros",
-        "pyo3-macros-backend",
-        "target-lexicon",
-    ];
-    let ours = read("Cargo.lock");
     // Compares name, version, source and checksum, but not the dependencies.
     let packages = |lock: &str| -> BTreeSet<String> {
         let blocks = lock.split("[[package]]").skip(1);
         blocks.map(|package| package.split("dependencies = [").next().unwrap().trim().to_owned()).collect()
     };
-    let ours = packages(&ours);
-    for (folder, own_packages) in [("fuzz", FUZZER_PACKAGES), ("bindings/python", PYTHON_PACKAGES)] {
-        let theirs = packages(&read(&format!("{folder}/Cargo.lock")));
-        assert!(theirs.len() > 100, "only {} packages", theirs.len());
-        for package in theirs.difference(&ours) {
-            let name = package.split('"').nth(1).unwrap();
-            assert!(
-                own_packages.contains(&name),
-                "copy Cargo.lock to {folder}/Cargo.lock and build there again: {package}"
-            );
-        }
+    let ours = packages(&read("Cargo.lock"));
+    let theirs = packages(&read("fuzz/Cargo.lock"));
+    assert!(theirs.len() > 100, "only {} packages", theirs.len());
+
+    for package in theirs.difference(&ours) {
+        let name = package.split('"').nth(1).unwrap();
+        assert!(
+            FUZZER_PACKAGES.contains(&name),
+            "copy Cargo.lock to fuzz/Cargo.lock and build there again: {package}"
+        );
     }
 }
 

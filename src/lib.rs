@@ -3,6 +3,12 @@
 #![doc = include_str!("manual_links.md")]
 #![doc = include_str!("../README.md")]
 //!
+//! ## Where to start
+//!
+//! [`AgentBuilder`](settings::AgentBuilder) configures and starts an embedded [`Agent`], and
+//! [`ClientBuilder`](settings::ClientBuilder) connects a [`Client`] to agents that run elsewhere. Both dereference to
+//! [`ClusterHandle`], which acquires a [`Lease`]. The module [`write_leases`] has the interface for one writer.
+//!
 //! ## Files in the repository
 //!
 //! This documentation has the [user guide](guide) and the [operations guide](operations). The other files that they link to are

@@ -85,21 +85,14 @@ class User:
         assert len(set(tokens(output))) == 3 and tokens(output) == sorted(tokens(output)), output
 
     def run_rust_example(self, add_leasehold: str) -> None:
-        """In a new project, which has no lock file: first alone, and then as a cluster."""
+        """In a new project, which has no lock file."""
         add_tokio = next(line for line in block(README, "text", "cargo add").splitlines() if "tokio" in line)
         self.run(f"cargo new replica\ncd replica\n{add_leasehold}\n{add_tokio}")
-        main = self.folder / "replica/src/main.rs"
-        program = block(README, "rust", "fn main")
-        main.write_text(program)
-        output = self.run("cd replica\nLEASEHOLD_LOCAL_DIR=$PWD/local cargo run")
-        assert len(tokens(output)) == 1, output
+        (self.folder / "replica/src/main.rs").write_text(block(README, "rust", "fn main"))
+        self.run("cd replica\ncargo build")
 
-        changes = [line[1:] for line in block(README, "diff", "").splitlines()]
-        for old, new in zip(changes[::2], changes[1::2], strict=True):
-            program = program.replace(old, new)
-        main.write_text(program)
         # The secret only works if the documented command has added TLS.
         secret = "LEASEHOLD_SECRET=$(leasehold secret)\nexport LEASEHOLD_SECRET"
-        script = f"cd replica\n{secret}\n{block(README, 'text', 'cargo run &')}wait"
+        script = f"cd replica\n{secret}\n{block(README, 'text', 'cargo run &')}"
         output = self.run(with_free_ports(script), EXAMPLE_SECONDS)
         assert len(set(tokens(output))) == 3 and tokens(output) == sorted(tokens(output)), output

@@ -17,7 +17,7 @@
 //! | `metrics` | the metrics of the feature `metrics` |
 //! | `partial_effects` | a call that fails halfway says what it has done |
 //! | `power_loss` | acknowledged writes survive a power loss |
-//! | `readme` | the first example of the README, in three processes |
+//! | `readme` | the programs of the README; the first one in three processes |
 //! | `released` | the files that released libraries wrote |
 //! | `secret` | clusters with a secret, tickets, and moving to a secret or to another one |
 //! | `stores` | write leases from files and from servers such as Redis |

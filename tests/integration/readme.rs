@@ -1,6 +1,9 @@
-//! The README's first program, as it is written: alone, and with the README's changes as a cluster.
+//! The programs of the README, as they are written.
 
-use std::{collections::BTreeSet, path::Path, process::Stdio};
+use std::{
+    fs::{self, File},
+    process::Stdio,
+};
 
 use leasehold::Secret;
 use tokio::process::Command;
@@ -8,73 +11,83 @@ use tokio::process::Command;
 use crate::cluster::fixture::{free_addresses, with_timeout};
 
 const README: &str = include_str!("../../README.md");
-const ALONE: &str = include_str!("readme/alone.rs");
 
-/// Declares a test that runs the program in the processes of [`run_three_copies`], and does nothing elsewhere.
-macro_rules! program {
-    ($module:ident, $file:literal) => {
-        mod $module {
-            include!($file);
+mod cluster {
+    include!("readme/cluster.rs");
 
-            #[test]
-            fn copy() {
-                if std::env::var_os("README_COPY").is_some() {
-                    main().unwrap();
-                }
-            }
+    /// Runs the program in the processes of `run_three_copies`, and does nothing elsewhere.
+    #[test]
+    fn copy() {
+        if std::env::var_os("README_COPY").is_some() {
+            main().unwrap();
         }
-    };
+    }
 }
 
-program!(alone, "readme/alone.rs");
-program!(cluster, "readme/cluster.rs");
+mod write_lease {
+    include!("readme/write_lease.rs");
 
-/// Each copy must write, with a token of its own.
-async fn run_three_copies(module: &str, dir: &Path, variables: &[(&str, &str)]) {
+    #[tokio::test]
+    async fn writer_gets_the_lease_and_frees_it() {
+        let cluster = leasehold::test_cluster::TestCluster::start(1).await.unwrap();
+        let agent = cluster.agent(0).unwrap();
+        let before = agent.acquire("orders.db").await.unwrap().token();
+
+        super::with_timeout("the writer", write(&agent)).await.unwrap();
+
+        let after = agent.try_acquire("orders.db").await.unwrap().token();
+        assert!(after.get() > before.get() + 1, "the cluster has granted nothing to the writer");
+        cluster.shutdown().await;
+    }
+}
+
+/// Runs the first program with the README's variables, on free ports. The copies must take turns, and leave no file.
+async fn run_three_copies(secret: Option<&str>) {
+    let exports = README.lines().find_map(|line| line.strip_prefix("export ")).unwrap();
+    let exports =
+        exports.replace("127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103", &free_addresses(3).join(","));
+    let dir = tempfile::tempdir().unwrap();
+    // One file for all copies shows the order of their lines, as a terminal does.
+    let terminal = tempfile::NamedTempFile::new().unwrap();
+
     let mut copy = Command::new(std::env::current_exe().unwrap());
-    copy.args(["--exact", &format!("readme::{module}::copy"), "--nocapture"])
-        .current_dir(dir)
+    copy.args(["--exact", "readme::cluster::copy", "--nocapture"])
+        .current_dir(dir.path())
         .env("README_COPY", "1")
-        .envs(variables.iter().copied())
-        .stdout(Stdio::piped())
+        .envs(exports.split(' ').map(|variable| variable.split_once('=').unwrap()))
+        .envs(secret.map(|secret| ("LEASEHOLD_SECRET", secret)))
+        .stdout(File::options().append(true).open(terminal.path()).unwrap())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let copies = [(); 3].map(|()| copy.spawn().unwrap().wait_with_output());
-    let mut tokens = BTreeSet::new();
     for output in with_timeout("the copies", futures_util::future::join_all(copies)).await {
         let output = output.unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
-        tokens.extend(printed.lines().find_map(|line| Some(line.split_once(" with token ")?.1.to_owned())));
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
-    assert_eq!(tokens.len(), 3, "{tokens:?}");
-    assert_eq!(std::fs::read_to_string(dir.join("report.txt")).unwrap(), "done\n");
+
+    let printed = fs::read_to_string(terminal.path()).unwrap();
+    let mut tokens: Vec<u64> = Vec::new();
+    for turn in printed.split("working with token ").skip(1) {
+        assert!(turn.contains("done\n"), "two copies have worked at once:\n{printed}");
+        tokens.push(turn.lines().next().unwrap().parse().unwrap());
+    }
+    assert!(tokens.len() == 3 && tokens.is_sorted_by(|earlier, later| earlier < later), "{printed}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn tested_programs_are_those_of_the_readme() {
+    let blocks = README.split("```rust,no_run\n").skip(1);
+    let programs: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+    assert_eq!(programs, [include_str!("readme/cluster.rs"), include_str!("readme/write_lease.rs")]);
 }
 
 #[tokio::test]
 async fn copies_of_the_first_program_take_turns() {
-    assert!(README.contains(ALONE), "the README has changed");
-    let dir = tempfile::tempdir().unwrap();
-    // Only so that the test leaves the user's own local cluster alone.
-    let local = dir.path().join("local");
-    run_three_copies("alone", dir.path(), &[("LEASEHOLD_LOCAL_DIR", local.to_str().unwrap())]).await;
+    run_three_copies(None).await;
 }
 
 #[tokio::test]
-async fn changed_program_works_as_a_cluster() {
-    let diff = README.split("```diff\n").nth(1).unwrap().split("```").next().unwrap();
-    let lines: Vec<&str> = diff.lines().map(|line| &line[1..]).collect();
-    let changed = lines.chunks(2).fold(ALONE.to_owned(), |program, pair| program.replace(pair[0], pair[1]));
-    assert_eq!(changed, include_str!("readme/cluster.rs"), "the README has changed");
-    let dir = tempfile::tempdir().unwrap();
-    run_three_copies("cluster", dir.path(), &[("LEASEHOLD_DISCOVER", &free_addresses(3).join(","))]).await;
-}
-
-#[tokio::test]
-async fn changed_program_works_with_a_secret() {
-    let dir = tempfile::tempdir().unwrap();
-    let addresses = free_addresses(3).join(",");
-    let secret = Secret::generate().reveal();
-    let variables = [("LEASEHOLD_DISCOVER", &*addresses), ("LEASEHOLD_SECRET", &*secret)];
-    run_three_copies("cluster", dir.path(), &variables).await;
+async fn first_program_works_with_a_secret() {
+    run_three_copies(Some(&Secret::generate().reveal())).await;
 }

@@ -1,14 +1,15 @@
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let locks = leasehold::settings::AgentBuilder::from_env()?.expect(3).start().await?;
+use leasehold::settings::AgentBuilder;
 
-    let lease = locks.acquire("report").await?; // renewed in the background
-    let fence = leasehold::Fence::in_file("report.fence")?;
-    // Refused if a later holder has written meanwhile.
-    fence.admit_then(lease.token(), || std::fs::write("report.txt", "done\n"))??;
-    println!("wrote with token {}", lease.token());
+#[tokio::main]
+async fn main() -> leasehold::Result<()> {
+    let agent = AgentBuilder::from_env()?.start().await?;
+
+    let lease = agent.acquire("report").await?; // renewed in the background
+    println!("working with token {}", lease.token());
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    println!("done");
     lease.release().await?;
 
-    locks.shutdown().await;
+    agent.shutdown().await;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The names of the release before 0.1.0, commit 5134bc2, so that its programs compile. The documentation hides them.
 //!
-//! Rust has no alias for a field, or for a variant with named fields. The changelog lists those, and the names that
-//! mean something else in 0.1.0.
+//! Rust has no alias for a field, or for a variant with named fields. `src/migration/renames.md` lists those, and the
+//! names that mean something else in 0.1.0.
 
 use crate::{
     agent::{
@@ -39,7 +39,7 @@ pub(super) mod limits {
     };
 
     /// The maximum number of commands in a log entry of format 3.
-    #[deprecated(note = "it limits nothing: a log entry has one command")]
+    #[deprecated(note = "it limits nothing in the current format")]
     pub const BATCH_MAX: usize = 512;
     /// The maximum size of a record in the log of format 3, in bytes.
     #[deprecated(note = "it limits nothing: the log has its own files")]
@@ -67,7 +67,7 @@ macro_rules! variants {
         #[doc(hidden)]
         #[allow(non_upper_case_globals, reason = "they stand for variants")]
         impl $type {
-            $(#[deprecated(note = "the variant has another name: see the changelog of 0.1.1")]
+            $(#[deprecated = concat!("use `", stringify!($new), "`")]
             pub const $old: Self = Self::$new;)+
         }
     };
@@ -79,7 +79,7 @@ macro_rules! functions {
         #[doc(hidden)]
         #[allow(non_snake_case, reason = "some stand for variants")]
         impl $type {
-            $(#[deprecated(note = "it has another name: see the changelog of 0.1.1")]
+            $(#[deprecated = concat!("use `", stringify!($new), "`")]
             pub fn $old($($receiver: $receiver_type,)? $($name: $argument),*) $(-> $result)? {
                 Self::$new($($receiver,)? $($name),*)
             })+

@@ -1,5 +1,5 @@
 //! The spellings of the release before 0.1.0, commit 5134bc2, so that its scripts and configuration files work. The help
-//! doesn't show them. The changelog lists what has no alias, because it means something else in 0.1.0.
+//! doesn't show them. The library's `src/migration/renames.md` lists the spellings without an alias.
 
 use std::ops::Range;
 

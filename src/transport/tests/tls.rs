@@ -137,6 +137,7 @@ async fn both_sides_refuse_a_certificate_of_another_authority() {
         }
     })
     .await;
+    assert!(log.text().contains("keep them different if one side is a rehearsed recovery"), "{}", log.text());
 }
 
 #[tokio::test]

@@ -9,7 +9,9 @@ use super::{
     Certificate,
 };
 
-const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; give both the same secret (AgentBuilder::secret), or a \
+/// A handshake doesn't tell whether the two belong together. With the real secret, a rehearsed recovery could replace the cluster.
+const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; keep them different if one side is a rehearsed \
+                               recovery or another deployment; otherwise give both the same secret (AgentBuilder::secret), or a \
                                ticket that was made from it; with certificates, let each side trust the other's authority";
 
 /// A handshake doesn't tell which certificate of a chain it is.

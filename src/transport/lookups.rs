@@ -175,7 +175,14 @@ impl<H: Clone + Send + 'static> Lookups<H> {
 
     /// The last answer for this address, however old it is.
     pub(crate) fn last_hosts(&self, address: &str) -> Option<Vec<H>> {
-        lock(&self.names).get(address)?.last_hosts.clone()
+        self.last_answer(address).map(|(hosts, _)| hosts)
+    }
+
+    /// The same, and when it arrived.
+    pub(crate) fn last_answer(&self, address: &str) -> Option<(Vec<H>, Stopwatch)> {
+        let names = lock(&self.names);
+        let name = names.get(address)?;
+        name.last_hosts.clone().zip(name.last_time.map(|(_, ended)| ended))
     }
 
     /// The address whose lookups have taken longest lately, and that time. A running one counts with its time so far.

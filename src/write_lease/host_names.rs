@@ -7,18 +7,12 @@
 //! it can't renew or release one. But it could grant a lease that is held on the right server. So a caller that can't verify
 //! the server asks for a [recent](Age::Recent) answer before it acquires.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::net::lookup_host;
 
 use crate::{
-    runtime::{self, BoxFuture, Stopwatch, lock},
+    runtime::{self, BoxFuture, Stopwatch},
     transport::lookups::Lookups,
 };
 
@@ -50,8 +44,6 @@ type LookUp = fn(String, u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>
 #[derive(Debug)]
 pub(super) struct HostNames {
     lookups: Lookups<SocketAddr>,
-    /// When each name had its last answer.
-    answered: Arc<Mutex<BTreeMap<String, Stopwatch>>>,
     look_up: LookUp,
 }
 
@@ -63,7 +55,7 @@ impl Default for HostNames {
 
 impl HostNames {
     pub(super) fn with(look_up: LookUp) -> Self {
-        Self { lookups: Lookups::default(), answered: Arc::default(), look_up }
+        Self { lookups: Lookups::default(), look_up }
     }
 
     /// The answer of a quick lookup, or else the last one if it has at most this age. Otherwise waits for the lookup.
@@ -71,7 +63,7 @@ impl HostNames {
     pub(super) async fn resolve(&self, host: &str, port: u16, age: Age, ttl: Duration) -> io::Result<Answer> {
         let name = format!("{host}:{port}");
         let (wait, began) = (WAIT_MAX.min(ttl / WAITS_PER_TTL), Stopwatch::start());
-        let mut fresh = Box::pin(self.lookups.fresh(&name, || self.start_lookup(&name, host, port)));
+        let mut fresh = Box::pin(self.lookups.fresh(&name, || self.start_lookup(host, port)));
         let early = runtime::timeout(wait, fresh.as_mut()).await;
         let is_usable = |last: &Answer| age == Age::Any || last.age == Age::Recent;
         let result = match (early, self.last_answer(&name).filter(is_usable)) {
@@ -84,30 +76,21 @@ impl HostNames {
         Ok(Answer { addresses, age: Age::Recent, is_prompt: began.elapsed() < wait })
     }
 
-    fn start_lookup(
-        &self,
-        name: &str,
-        host: &str,
-        port: u16,
-    ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        let (lookup, answered, name) =
-            ((self.look_up)(host.to_owned(), port), self.answered.clone(), name.to_owned());
+    fn start_lookup(&self, host: &str, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let lookup = (self.look_up)(host.to_owned(), port);
         Box::pin(async move {
             let addresses = lookup.await?;
             if addresses.is_empty() {
                 return Err(io::Error::other("the name has no address"));
             }
-            let mut answered = lock(&answered);
-            answered.retain(|_, time| time.elapsed() < RECENT);
-            answered.insert(name, Stopwatch::start());
             Ok(addresses)
         })
     }
 
     fn last_answer(&self, name: &str) -> Option<Answer> {
-        let is_recent = lock(&self.answered).get(name).is_some_and(|time| time.elapsed() < RECENT);
-        let age = if is_recent { Age::Recent } else { Age::Any };
-        Some(Answer { addresses: self.lookups.last_hosts(name)?, age, is_prompt: false })
+        let (addresses, answered) = self.lookups.last_answer(name)?;
+        let age = if answered.elapsed() < RECENT { Age::Recent } else { Age::Any };
+        Some(Answer { addresses, age, is_prompt: false })
     }
 }
 

@@ -41,7 +41,8 @@ impl Probe<'_> {
             return Err(self.object.unsupported("it ignores If-None-Match", OTHER_STORE));
         }
 
-        let version = match until_answered(|| self.location.fetch()).await {
+        let read_failed = |error| failed(&self.location.path, "read", error);
+        let version = match self.read().await {
             Ok(Some(found)) if found.body == FIRST_BODY => found.version,
             Ok(_) => return Err(self.object.unsupported("it doesn't return what was written", BYPASS_PROXY)),
             // The fence needs only the refusals, so the permission to read probes is optional.
@@ -51,7 +52,7 @@ impl Probe<'_> {
                 log_limited!(warn, "the store is only partly tested; permit reading keys such as {key}");
                 return Ok(EtagForm::AsGiven);
             }
-            Err(error) => return Err(failed(&self.location.path, "read", error)),
+            Err(error) => return Err(read_failed(error)),
         };
         if version.e_tag.is_none() && version.version.is_none() {
             return Err(self.object.unsupported("it gives no ETag", BYPASS_PROXY));
@@ -64,7 +65,7 @@ impl Probe<'_> {
 
             // A refusal may be the work of our own first copy. Only the content can tell.
             if self.admits(Some(&version), SECOND_BODY).await?
-                || self.read().await?.is_some_and(|found| found.body == SECOND_BODY)
+                || self.read().await.map_err(read_failed)?.is_some_and(|found| found.body == SECOND_BODY)
             {
                 return Ok(form);
             }
@@ -112,10 +113,8 @@ impl Probe<'_> {
         }
     }
 
-    async fn read(&self) -> Result<Option<Found>, ObjectError> {
-        until_answered(|| self.location.fetch())
-            .await
-            .map_err(|error| failed(&self.location.path, "read", error))
+    async fn read(&self) -> Result<Option<Found>, Error> {
+        until_answered(|| self.location.fetch()).await
     }
 
     async fn delete(&self) {

@@ -3,7 +3,10 @@
 use std::{fmt, path::PathBuf};
 
 use super::names::PREFIX;
-use crate::config::{ConfigError, ConfigFault};
+use crate::{
+    config::{ConfigError, ConfigFault},
+    types::{Diagnostic, text},
+};
 
 /// The variables whose values no message may contain.
 const SECRET_VARIABLES: [&str; 2] = ["SECRET", "TICKET"];
@@ -29,11 +32,11 @@ pub fn parse_switch(text: &str) -> Result<bool, String> {
 
 /// The cause and the remedy, if this variable looks empty in an env file, but is set.
 #[must_use]
-pub fn describe_empty_quotes(variable: &str) -> Option<String> {
+pub fn describe_empty_quotes(variable: &str) -> Option<Diagnostic> {
     match std::env::var(variable).ok()?.trim() {
-        "\"\"" | "''" => {
-            Some(format!("{variable} is not empty, because the quotes are a part of its value; remove them"))
-        }
+        "\"\"" | "''" => Some(
+            text!["{variable} is not empty, because the quotes are a part of its value"].help("remove them"),
+        ),
         _ => None,
     }
 }
@@ -106,7 +109,7 @@ impl Variables {
                 [name, other].iter().find_map(|name| describe_empty_quotes(&format!("{PREFIX}{name}")));
             self.refuse(
                 name,
-                quotes.unwrap_or_else(|| format!("{PREFIX}{other} is set, too; unset one of them")),
+                quotes.unwrap_or_else(|| text!["{PREFIX}{other} is set, too"].help("unset one of them")),
             );
         }
     }

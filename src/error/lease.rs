@@ -155,12 +155,14 @@ impl Diagnose for AcquireError {
             Self::Refused { name, detail } => {
                 text!["the request for {name:?} was refused"].because(Diagnostic::new(detail))
             }
-            Self::Stopped { detail } => {
-                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
-            }
+            Self::Stopped { detail } => describe_stop(detail),
             Self::InvalidSet(error) => error.diagnostic(),
         }
     }
+}
+
+pub(super) fn describe_stop(detail: &str) -> Diagnostic {
+    text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
 }
 
 fn describe_held(name: &Name, holder: &HolderInfo) -> Diagnostic {
@@ -382,9 +384,7 @@ impl Diagnose for ReadError {
                 text!["no up-to-date answer"].because(Diagnostic::new(detail)).or_help("try again later")
             }
             Self::Refused { detail } => Diagnostic::new(detail),
-            Self::Stopped { detail } => {
-                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
-            }
+            Self::Stopped { detail } => describe_stop(detail),
         }
     }
 }
@@ -510,9 +510,7 @@ impl Diagnose for RevokeError {
             Self::Unknown { name, detail } => text!["it is unknown whether {name:?} was revoked"]
                 .because(Diagnostic::new(detail))
                 .help("check who holds it, or revoke it again"),
-            Self::Stopped { detail } => {
-                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
-            }
+            Self::Stopped { detail } => describe_stop(detail),
             Self::Partial { name, revoked, remaining, cause } => {
                 let state = if cause.has_unknown_effect() { "Perhaps still valid" } else { "Still valid" };
                 text!["{name:?} was revoked only in part"]

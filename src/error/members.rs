@@ -1,5 +1,6 @@
 //! Errors of changing the cluster.
 
+use super::lease::describe_stop;
 use crate::{
     rpc::{
         Cause, RequestError,
@@ -51,9 +52,7 @@ impl Diagnose for MemberError {
             Self::Unknown { detail } => text!["it is unknown whether the cluster was changed"]
                 .because(Diagnostic::new(detail))
                 .or_help("look at it, or try again"),
-            Self::Stopped { detail } => {
-                text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
-            }
+            Self::Stopped { detail } => describe_stop(detail),
             Self::Partial { detail } => {
                 text!["leaving the cluster has failed halfway"].because(Diagnostic::new(detail))
             }

@@ -121,7 +121,7 @@ impl TestCluster {
             }
             open_files::raise_limit();
             let resources = Resources::new(size).map_err(|error| TestClusterError::Setup {
-                detail: open_files::shortage().unwrap_or_else(|| error.to_string()),
+                detail: open_files::shortage().unwrap_or_else(|| Diagnostic::of(error)).to_string(),
             })?;
             let cluster = Self {
                 agents: Mutex::default(),
@@ -208,7 +208,8 @@ impl TestCluster {
             }
         };
         runtime::timeout(TIMEOUT, search).await.unwrap_or_else(|runtime::TimedOut| {
-            let advice = open_files::shortage().unwrap_or_else(|| "see the log of the agents".to_owned());
+            let advice =
+                open_files::shortage().unwrap_or_else(|| Diagnostic::of("see the log of the agents"));
             let detail = format!("none was elected within {TIMEOUT:?}; {advice}");
             Err(TestClusterError::NoLeader { detail })
         })
@@ -406,9 +407,7 @@ async fn wait_until_ready(started: &Started) -> Result<(), TestClusterError> {
 fn explain(error: impl Into<TestClusterError>) -> TestClusterError {
     let error = error.into();
     match open_files::shortage() {
-        Some(shortage) => {
-            TestClusterError::Setup { detail: Diagnostic::new(shortage).with_cause(error).to_string() }
-        }
+        Some(shortage) => TestClusterError::Setup { detail: shortage.detail(error).to_string() },
         None => error,
     }
 }

@@ -1,5 +1,7 @@
 //! The limit of open files. The agents of all test clusters in a process share it, and a terminal of macOS allows only 256.
 
+use crate::types::Diagnostic;
+
 /// The soft limit that a test cluster asks for. A higher one would break a program that uses `select`.
 #[cfg(unix)]
 const LIMIT_WANTED: u64 = 1_024;
@@ -21,7 +23,7 @@ pub(super) fn raise_limit() {
 /// The problem and its remedy, if more than three quarters of the files are open. From there on, agents refuse clients
 /// (`src/transport/open_files.rs`).
 #[cfg(unix)]
-pub(super) fn shortage() -> Option<String> {
+pub(super) fn shortage() -> Option<Diagnostic> {
     use rustix::{
         io::Errno,
         process::{Resource, getrlimit},
@@ -34,9 +36,8 @@ pub(super) fn shortage() -> Option<String> {
         Err(_) => return None,
     };
     (open > limit - limit / 4).then(|| {
-        format!(
-            "this process uses {open} of its {limit} open files; raise the limit (ulimit -n), or run fewer tests at a time"
-        )
+        Diagnostic::of(format!("this process uses {open} of its {limit} open files"))
+            .help("raise the limit (ulimit -n), or run fewer tests at a time")
     })
 }
 
@@ -44,6 +45,6 @@ pub(super) fn shortage() -> Option<String> {
 pub(super) fn raise_limit() {}
 
 #[cfg(not(unix))]
-pub(super) fn shortage() -> Option<String> {
+pub(super) fn shortage() -> Option<Diagnostic> {
     None
 }

@@ -121,7 +121,7 @@ pub(crate) fn wrong_value(variable: &OsStr, value: &str, why: String) -> CliErro
 pub(crate) fn contradiction(one: &str, other: &str) -> CliError {
     let error = CliError::usage(format!("{one} and {other} can't be used together"));
     match [one, other].into_iter().find_map(describe_empty_quotes) {
-        Some(cause) => error.because(Diagnostic::new(cause)),
+        Some(cause) => error.because(cause),
         None => error.help("remove one of them"),
     }
 }

@@ -103,7 +103,7 @@ impl LeaderHandler {
                             }
                             None => self.transport.connection_failure(&member.address).map(|failure| {
                                 Diagnostic::new(failure)
-                                    .or_remedy("check that the agent runs, and the network to it")
+                                    .or_help("check that the agent runs, and the network to it")
                                     .to_string()
                             }),
                         };

@@ -44,12 +44,12 @@ impl Diagnostic {
         self.detail(Self::new(cause))
     }
 
-    /// [`help`](Self::help) with a text whose settings must be parsed.
+    /// [`help`](Self::help) with a text whose settings must be parsed. Only for the CLI of earlier releases.
     pub fn with_remedy(self, remedy: impl fmt::Display) -> Self {
         self.help(Self::unsplit(remedy))
     }
 
-    /// [`or_help`](Self::or_help) with a text whose settings must be parsed.
+    /// [`or_help`](Self::or_help) with a text whose settings must be parsed. Only for the CLI of earlier releases.
     pub fn or_remedy(self, remedy: impl fmt::Display) -> Self {
         self.or_help(Self::unsplit(remedy))
     }

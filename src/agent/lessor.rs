@@ -11,7 +11,7 @@
 //!    lease table contains all entries that earlier leaders committed. The deadlines start under the table's read lock,
 //!    for everything in the table. Every later change is reported by [`ApplyListener`](crate::raft::ApplyListener),
 //!    under the table's write lock. So the deadlines always match the applied table, and none starts before this
-//!    leadership.
+//!    leadership. A new leader enters them in steps, each under the read lock (`src/expiry/leader/inheritance.rs`).
 //! 2. **Renewals need a quorum.** It must have been in this node's term at some time after the holder read its clock.
 //!    Then any later leader starts to count later than the holder. The lessor asks a quorum after the renewal has arrived
 //!    (`ReadIndex`), unless the leader and the follower that forwarded it are a quorum: then that follower's term in the
@@ -126,44 +126,32 @@ impl Lessor {
     }
 
     /// Starts or removes the deadlines. Call this when the leader changes: with the term if this node leads, otherwise
-    /// with `None`.
-    pub(crate) fn update_leadership(&self, led_term: Option<u64>) {
+    /// with `None`. Returns the removed deadlines, which take a while to drop.
+    pub(crate) fn update_leadership(&self, led_term: Option<u64>) -> Option<LeaderExpiry> {
         let reading = self.replica.read();
         let mut state = lock(&self.deadlines.state);
         // The read lock keeps entries from being applied between this check and the next ones.
         let pending = led_term.filter(|term| reading.term() < *term).unwrap_or(0);
         self.deadlines.pending_term.store(pending, Ordering::Release);
-        match led_term {
-            Some(term) if reading.term() == term => {
-                if term > state.last_ended_term && state.expiry.as_ref().is_none_or(|old| old.term() != term)
-                {
-                    state.end_term();
-                    let table = reading.table();
-                    let counts = table.counts();
-                    tracing::info!(
-                        term,
-                        leases = counts.leases,
-                        waiters = counts.waiters,
-                        "this agent is the leader"
-                    );
-                    let targets = table.expiry_targets();
-                    let targets =
-                        targets.map(|(id, target)| (id, target.token, Duration::from_millis(target.ttl_ms)));
-                    let now = self.clock.now();
-                    let mut expiry = LeaderExpiry::new(term, self.drift, now, targets);
-                    for (id, _) in table.expiry_targets().filter(|(_, target)| !target.renewable) {
-                        expiry.forbid_renewal(&id);
-                    }
-                    state.expiry = Some(expiry);
-                    self.deadlines.wake_timer.notify_one();
-                }
-            }
-            _ => {
-                if let Some(term) = state.end_term() {
-                    tracing::info!(term, "this agent is no longer the leader");
-                }
-            }
+
+        let term = reading.term();
+        if led_term != Some(term) {
+            let ended = state.end_term()?;
+            tracing::info!(term = ended.term(), "this agent is no longer the leader");
+            return Some(ended);
         }
+
+        // Each term gets deadlines once.
+        if term <= state.last_ended_term || state.expiry.as_ref().is_some_and(|old| old.term() == term) {
+            return None;
+        }
+
+        let ended = state.end_term();
+        let counts = reading.table().counts();
+        tracing::info!(term, leases = counts.leases, waiters = counts.waiters, "this agent is the leader");
+        state.expiry = Some(LeaderExpiry::take_over(term, self.drift, self.clock.now(), reading.table()));
+        self.deadlines.wake_timer.notify_one();
+        ended
     }
 
     /// Renews leases and waiters. `arrived` is this node's clock when the request arrived. A `proof` must be from
@@ -198,6 +186,7 @@ impl Lessor {
             _ => return Err(RequestError::NotLeader { leader: None }),
         };
         self.deadlines.note_quorum(expiry);
+        expiry.inherit(reading.table(), leases);
         Ok(leases
             .iter()
             .map(|id| match expiry.renew(id, arrived) {
@@ -269,6 +258,7 @@ impl Lessor {
             *lock(&self.deadlines.next_wake) = Moment::NEVER;
             let mut clock_went_back = false;
             let expired = {
+                let reading = self.replica.read();
                 let mut state = lock(&self.deadlines.state);
                 let Some(expiry) = state.expiry.as_mut() else { continue };
                 // Read under the lock. Otherwise a renewal could be handled first, with a later reading, and this one
@@ -297,6 +287,9 @@ impl Lessor {
                         clock_went_back = true;
                     }
                 }
+                expiry.inherit_next(reading.table());
+                drop(reading);
+
                 let has_quorum = self.consensus.has_recent_quorum_ack();
                 injected!(ExpiriesPauseOnSlowLinks => let has_quorum = has_quorum && self.consensus.round_trip() < self.commit_timeout / 2);
                 if has_quorum {

@@ -34,7 +34,8 @@
 //!   it if the lease id has another token by now. So a waiter that becomes the holder can start a new
 //!   deadline while an `Expire` for the waiter is on its way. Reporting the same grant again changes nothing.
 //!   Otherwise a retried request could make a lease renewable that is being expired.
-//! - **A new leader starts every deadline again**, because it doesn't know the last renewals.
+//! - **A new leader starts every deadline again**, because it doesn't know the last renewals. It enters them step by
+//!   step (`leader/inheritance.rs`).
 //!
 //! # How long a dead holder can block a name
 //!
@@ -59,8 +60,11 @@
 //!   counts. If the clock really went back, leases expire late, and [`TimerStatus::ClockWentBack`] tells the
 //!   leader to transfer its leadership.
 
+mod inheritance;
+
 use std::{mem, time::Duration};
 
+use self::inheritance::{Inheritance, STEP_PAUSE};
 use crate::{
     runtime::injected_bug::injected,
     types::{
@@ -109,6 +113,18 @@ struct Deadline {
 const _: () = assert!(TTL_MAX.as_millis() * 2 < u32::MAX as u128);
 
 impl Deadline {
+    fn new(at: u64, token: Option<Token>, span_ms: u32) -> Self {
+        Self {
+            at,
+            span_ms,
+            token: token.map_or(0, Token::get),
+            has_token: token.is_some(),
+            is_dead_waiter: false,
+            is_renewed: false,
+            state: DeadlineState::Renewable,
+        }
+    }
+
     fn token(&self) -> Option<Token> {
         self.has_token.then(|| Token::new(self.token))
     }
@@ -128,8 +144,8 @@ struct DeadlineKey {
 /// The deadlines of a leader for all holders, waiters and lock delays, in one term.
 ///
 /// Each call takes O(log n), each deadline about 75 bytes. The leader's timer runs this loop: sleep until
-/// [`next_wake`](Self::next_wake), call [`handle_wake`](Self::handle_wake), then propose to expire what
-/// [`take_expired`](Self::take_expired) returns.
+/// [`next_wake`](Self::next_wake), call [`handle_wake`](Self::handle_wake) and [`inherit_next`](Self::inherit_next), then
+/// propose to expire what [`take_expired`](Self::take_expired) returns.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct LeaderExpiry {
@@ -140,6 +156,8 @@ pub(crate) struct LeaderExpiry {
     deadlines: BlockMap<LeaseId, Deadline>,
     /// The same deadlines in the order in which they expire, without those that are being expired.
     by_time: BlockMap<DeadlineKey, ()>,
+    /// `Some` while the lease table may have lease ids from earlier terms that `deadlines` lacks.
+    inheritance: Option<Inheritance>,
     /// Added to every stored deadline, in nanoseconds. It never decreases.
     offset: u64,
     /// The latest reading of the clock so far.
@@ -153,35 +171,23 @@ pub(crate) struct LeaderExpiry {
 }
 
 impl LeaderExpiry {
-    /// Starts a deadline for everything that can expire. A new leader calls this when it has applied an entry
-    /// of its own term. It then has to [forbid the renewal](Self::forbid_renewal) of what the lease table
-    /// lists as not renewable.
-    ///
-    /// The token is that of a holder, or `None` for a waiter.
-    pub(crate) fn new(
-        term: u64,
-        drift: Drift,
-        now: Moment,
-        targets: impl IntoIterator<Item = (LeaseId, Option<Token>, Duration)>,
-    ) -> Self {
+    /// The deadlines of a term that begins now, before any of them is inherited.
+    fn begin(term: u64, drift: Drift, now: Moment) -> Self {
         injected!(StaleDeadlines => let now = now - Duration::from_secs(2));
-        let mut new = Self {
+        Self {
             term,
             drift,
             stall_tick: STALL_TICK,
             stall_tolerance: STALL_TOLERANCE,
             deadlines: BlockMap::default(),
             by_time: BlockMap::default(),
+            inheritance: Some(Inheritance::since(now)),
             offset: 0,
             latest: now,
             last_wake: now,
             paused_since: None,
             counted_delay: Duration::ZERO,
-        };
-        for (id, token, ttl) in targets {
-            new.start(id, token, ttl, now);
         }
-        new
     }
 
     /// Replaces [`STALL_TICK`] and [`STALL_TOLERANCE`].
@@ -231,7 +237,7 @@ impl LeaderExpiry {
     /// A waiter that becomes the holder gets a new deadline, unless its process has [ended](Self::expire_now). Reporting
     /// the same grant again changes nothing.
     pub(crate) fn start(&mut self, id: LeaseId, token: Option<Token>, ttl: Duration, now: Moment) {
-        if self.deadlines.is_empty() {
+        if self.is_idle() {
             // The timer didn't run, because there was nothing to expire. That was no stall.
             self.last_wake = now;
         }
@@ -248,16 +254,7 @@ impl LeaderExpiry {
         let from = self.count_delay_until(now);
         let at = self.stored(from, Duration::from_millis(span_ms.into()));
         self.by_time.insert(DeadlineKey { at, id }, ());
-        let deadline = Deadline {
-            at,
-            span_ms,
-            token: token.map_or(0, Token::get),
-            has_token: token.is_some(),
-            is_dead_waiter: false,
-            is_renewed: false,
-            state: DeadlineState::Renewable,
-        };
-        self.deadlines.insert(id, deadline);
+        self.deadlines.insert(id, Deadline::new(at, token, span_ms));
         if is_dead {
             self.expire_now(&id, now);
         }
@@ -315,13 +312,13 @@ impl LeaderExpiry {
         }
     }
 
-    /// When the timer has to wake up: at the first deadline, and at least every [`STALL_TICK`] to notice
-    /// stalls. This can be in the past. `None` if there are no deadlines.
+    /// When the timer has to wake up: at the first deadline, for the [next step](Self::inherit_next) of a new leader, and at
+    /// least every [`STALL_TICK`] to notice stalls. This can be in the past. `None` if there are no deadlines.
     pub(crate) fn next_wake(&self) -> Option<Moment> {
-        if self.deadlines.is_empty() {
+        if self.is_idle() {
             return None;
         }
-        let tick = self.last_wake + self.stall_tick;
+        let tick = self.last_wake + if self.inheritance.is_some() { STEP_PAUSE } else { self.stall_tick };
         match self.by_time.first() {
             Some((key, ())) if self.paused_since.is_none() => Some(tick.min(self.moment(key.at))),
             _ => Some(tick),
@@ -413,6 +410,11 @@ impl LeaderExpiry {
             let at = self.stored(from, EXPIRE_RETRY_PAUSE).max(deadline.at);
             self.reschedule(*id, Deadline { state: DeadlineState::NotRenewable, ..deadline }, at);
         }
+    }
+
+    /// Whether nothing can expire, so that the timer doesn't run.
+    fn is_idle(&self) -> bool {
+        self.deadlines.is_empty() && self.inheritance.is_none()
     }
 
     /// Replaces a deadline, and moves it to this time.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | When does the holder stop using its lease? | `holder.rs` |
 //! | When does the leader expire a lease, a waiter or a lock delay? | `leader.rs` |
+//! | How does a new leader get its deadlines? | `leader/inheritance.rs` |
 //! | What happens when a lease expires? | `src/state_machine/expire.rs` |
 //! | Which waiter gets the name next? | `src/state_machine/queue.rs` |
 //!

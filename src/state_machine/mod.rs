@@ -123,7 +123,7 @@ pub(crate) use self::{
     listings::LeaseView,
     name_report::{time_of, unix_ms},
     outcome::{CommandError, FinalState, Outcome},
-    queries::LeaseIdState,
+    queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,
     sets::SETS_VERSION,
     snapshot::TableSnapshot,
@@ -165,6 +165,8 @@ pub(crate) struct LeaseTable {
     locations: BlockMap<LeaseId, LeaseLocation>,
     /// The names with a lock delay, by the lease id whose expiry started it.
     lock_delays: BTreeMap<LeaseId, Name>,
+    /// The ids in `locations` and `lock_delays`, each after its ttl or delay in milliseconds. A new leader needs the shortest first.
+    by_ttl: BlockMap<(u64, LeaseId), ()>,
     /// The last run of each job that runs once per period.
     runs: BTreeMap<Name, Run>,
     /// The number of waiters in all queues.

@@ -30,11 +30,11 @@ pub(crate) struct ExpiryTarget {
 }
 
 impl ExpiryTarget {
-    pub(super) fn of_lease(lease: &LeaseRecord) -> Self {
+    fn of_lease(lease: &LeaseRecord) -> Self {
         Self { token: Some(lease.token), ttl_ms: lease.ttl_ms, renewable: lease.revocation.is_none() }
     }
 
-    pub(super) fn of_waiter(waiter: &Waiter) -> Self {
+    fn of_waiter(waiter: &Waiter) -> Self {
         Self { token: None, ttl_ms: waiter.ttl_ms, renewable: true }
     }
 
@@ -134,7 +134,31 @@ impl LeaseTable {
         self.names.values().filter_map(|state| state.lock_delay.as_deref())
     }
 
-    /// Everything that can expire. A new leader starts a deadline for each.
+    /// The holder, waiter or lock delay with this lease id.
+    pub(crate) fn expiry_target(&self, id: &LeaseId) -> Option<ExpiryTarget> {
+        match self.locations.get(id) {
+            Some(LeaseLocation::Holder(name, token)) => {
+                self.names.get(name)?.holders.get(*token).map(ExpiryTarget::of_lease)
+            }
+            Some(LeaseLocation::SetHolder(token)) => {
+                self.sets.leases.get(&token.get()).map(|held| ExpiryTarget::of_lease(&held.lease))
+            }
+            Some(LeaseLocation::Waiter(..) | LeaseLocation::SetWaiter(_)) => {
+                self.waiter(id).map(ExpiryTarget::of_waiter)
+            }
+            None => {
+                let name = self.lock_delays.get(id)?;
+                self.names.get(name)?.lock_delay.as_deref().map(ExpiryTarget::of_lock_delay)
+            }
+        }
+    }
+
+    /// The ttl in milliseconds and the lease id of everything that can expire, in ascending order from this pair on.
+    pub(crate) fn ids_by_ttl(&self, from: (u64, LeaseId)) -> impl Iterator<Item = (u64, LeaseId)> + '_ {
+        self.by_ttl.iter_from(from).map(|(key, ())| *key)
+    }
+
+    /// Everything that can expire.
     pub(crate) fn expiry_targets(&self) -> impl Iterator<Item = (LeaseId, ExpiryTarget)> + '_ {
         let leases = self.all_leases().map(|lease| (lease.lease_id, ExpiryTarget::of_lease(lease)));
         let delays = self.all_lock_delays().map(|delay| (delay.lease_id, ExpiryTarget::of_lock_delay(delay)));

@@ -2,6 +2,7 @@
 
 use std::{panic::catch_unwind, time::Duration};
 
+use futures_util::future::try_join_all;
 use leasehold::{
     MemberRole,
     chaos::{DiskFault, InjectedBug, NemesisOp, Sim},
@@ -102,6 +103,45 @@ fn leader_that_is_elected_again_expires_nothing_by_its_old_deadlines() {
     lead_again(0, None);
     let is_found = |seed| catch_unwind(|| lead_again(seed, Some(InjectedBug::ExpiryInAnyTerm))).is_err();
     assert!((0..5).any(is_found), "the old leader is never elected in time");
+}
+
+/// A new leader enters its deadlines in steps, and those with the longest ttls last.
+#[test]
+fn new_leader_of_many_leases_renews_at_once_and_expires_in_time() {
+    let script = async |sim: Sim| {
+        let [old, one, other] = roles(&sim).await;
+        sim.nemesis(NemesisOp::LinkConditions(links(MS / 5)));
+        let agent = sim.ready(old).await;
+        let names: Vec<String> = (0..1_600).map(|n| format!("crowd/{n}")).collect();
+        let crowd = names.iter().map(|name| agent.lease(name).ttl(2 * S).acquire());
+        let _crowd = try_join_all(crowd).await.unwrap();
+        let _dead = agent.lease("dead").ttl(3 * S).acquire().await.unwrap();
+
+        let mut survivors = Vec::new();
+        for at in [one, other] {
+            let agent = sim.ready(at).await;
+            let lease = agent.lease(&format!("live/{at}")).ttl(9 * S).acquire().await.unwrap();
+            survivors.push((agent, lease));
+        }
+
+        sim.nemesis(NemesisOp::Crash(old));
+        let leader = || survivors.iter().find(|(agent, _)| agent.status().role == MemberRole::Leader);
+        assert!(soon(&sim, || leader().is_some()).await);
+        let elected = sim.now();
+        let (agent, lease) = leader().unwrap();
+
+        // Some of these arrive between the first step and the last.
+        let renew_after = async |ms: u32| {
+            sim.sleep(ms * MS).await;
+            lease.renew().await
+        };
+        try_join_all((0..30).map(renew_after)).await.unwrap();
+
+        let _next = agent.lease("dead").wait_at_most(5 * S).acquire().await.unwrap();
+        let waited = sim.now() - elected;
+        assert!((3_030 * MS..3_130 * MS).contains(&waited), "{waited:?}");
+    };
+    cluster(0, None).run(script).unwrap();
 }
 
 /// A rolling upgrade, in which the last agent hands over to one whose disk then stalls. Returns that leader when it can't apply the

@@ -6,7 +6,7 @@
 use std::{
     cell::LazyCell,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use crate::{
     expiry::leader::LeaderExpiry,
+    raft::Replica,
     rpc::RequestError,
     runtime::{clock::Clock, injected_bug::injected, lock},
     state_machine::Event,
@@ -25,6 +26,8 @@ use crate::{
 /// See the module's documentation.
 pub(crate) struct Deadlines {
     clock: Arc<dyn Clock>,
+    replica: Arc<Replica>,
+    /// Locked after the replica's table, never before it.
     pub(super) state: Mutex<LeaderState>,
     /// Wakes the timer, because a deadline is earlier than its planned wake-up, the leadership changed, or a pause may end.
     pub(super) wake_timer: Notify,
@@ -46,24 +49,35 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
-    /// Removes the deadlines, and returns their term.
-    pub(super) fn end_term(&mut self) -> Option<u64> {
-        let term = self.expiry.take()?.term();
-        self.last_ended_term = self.last_ended_term.max(term);
-        Some(term)
+    /// Removes the deadlines, and returns them.
+    pub(super) fn end_term(&mut self) -> Option<LeaderExpiry> {
+        let ended = self.expiry.take()?;
+        self.last_ended_term = self.last_ended_term.max(ended.term());
+        Some(ended)
     }
 }
 
 impl Deadlines {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub(crate) fn new(clock: Arc<dyn Clock>, replica: Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             clock,
+            replica,
             state: Mutex::default(),
             wake_timer: Notify::new(),
             pending_term_applied: Notify::new(),
             pending_term: AtomicU64::new(0),
             next_wake: Mutex::new(Moment::NEVER),
         })
+    }
+
+    /// Locks the state for a request that names these lease ids. The caller must not have locked the table.
+    fn state_for(&self, leases: &[LeaseId]) -> MutexGuard<'_, LeaderState> {
+        let reading = self.replica.read();
+        let mut state = lock(&self.state);
+        if let Some(expiry) = &mut state.expiry {
+            expiry.inherit(reading.table(), leases);
+        }
+        state
     }
 
     /// The term that this node leads, if it has applied an entry of this term.
@@ -79,7 +93,7 @@ impl Deadlines {
 
     /// The time until each of these leases expires, if it is not renewed. Only for display: no quorum confirms it.
     pub(crate) fn time_left(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, RequestError> {
-        let state = lock(&self.state);
+        let state = self.state_for(leases);
         let expiry = state.expiry.as_ref().ok_or(RequestError::NotLeader { leader: None })?;
         let now = self.clock.now();
         Ok(leases.iter().map(|id| Some(expiry.deadline(id)?.since(now))).collect())
@@ -88,7 +102,7 @@ impl Deadlines {
     /// The time until a lease expires that nobody has renewed in this term. `None` after a renewal, after the end of the lease, and
     /// if this node doesn't lead this term.
     pub(crate) fn time_to_first_deadline(&self, term: u64, lease: &LeaseId) -> Option<Duration> {
-        let state = lock(&self.state);
+        let state = self.state_for(&[*lease]);
         let expiry = state.expiry.as_ref()?;
         if expiry.term() != term {
             return None;
@@ -166,7 +180,7 @@ impl Deadlines {
     /// # Errors
     /// [`RequestError::NotLeader`] if this node is not the leader, or not ready yet.
     pub(crate) fn expire_now(&self, leases: &[LeaseId]) -> Result<(), RequestError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state_for(leases);
         let expiry = state.expiry.as_mut().ok_or(RequestError::NotLeader { leader: None })?;
         let now = self.clock.now();
         for id in leases {

@@ -44,7 +44,10 @@ pub(crate) async fn follow(lessor: &Lessor, live: &LiveState, first_grant: Optio
                 "the leadership changed"
             );
         }
-        lessor.update_leadership(now.is_leader.then_some(now.term));
+        if let Some(ended) = lessor.update_leadership(now.is_leader.then_some(now.term)) {
+            // The next leader may need this node's answers, and there can be a million deadlines.
+            drop(runtime::spawn_blocking(move || drop(ended)));
+        }
         // A second bootstrap entry would have no effect.
         if lessor.deadlines.ready_term() == Some(now.term)
             && !lessor.is_bootstrapped()

@@ -20,7 +20,8 @@ pub(super) struct RecoveredRaft {
 
 pub(super) async fn run(startup: &mut Startup) -> Result<RecoveredRaft, StartError> {
     let settings = &startup.settings;
-    let (replica, deadlines) = (Replica::new(), Deadlines::new(settings.clock.clone()));
+    let replica = Replica::new();
+    let deadlines = Deadlines::new(settings.clock.clone(), replica.clone());
     let notifier = ApplyNotifier::new(
         settings.backends.listener.clone(),
         deadlines.clone(),

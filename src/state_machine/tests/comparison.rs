@@ -433,12 +433,14 @@ impl Comparison {
         assert_eq!((table.memory_used(), table.memory_budget()), (model.memory_used(), model.memory_budget));
         assert_eq!(counts.ended_ids, model.ended.len() - model.forgotten());
         assert_eq!(table.expiry_targets().count(), model.leases.len() + model.lock_delays.len());
+        let by_ttl: BTreeSet<_> = table.expiry_targets().map(|(id, target)| (target.ttl_ms, id)).collect();
+        assert!(table.ids_by_ttl((0, LeaseId::from_bits(0))).eq(by_ttl));
         for (id, target) in table.expiry_targets() {
             let Some(lease) = model.find(id) else {
                 let (_, delay) = model.lock_delays.iter().find(|(_, delay)| delay.lease_id == id).unwrap();
                 let expected =
                     ExpiryTarget { token: Some(delay.key), ttl_ms: delay.delay_ms, renewable: false };
-                assert_eq!((target, table.expiry_target(&id)), (expected, None));
+                assert_eq!((target, table.expiry_target(&id)), (expected, Some(expected)));
                 continue;
             };
             assert_eq!((target.token, target.ttl_ms), (lease.token, lease.ttl_ms));

@@ -1,11 +1,10 @@
 //! Methods of the lease table that only tests and the fuzzer use.
 
-use super::{LeaseTable, TableLimits, Tombstones, queries::ExpiryTarget, snapshot::SnapshotError};
+use super::{LeaseTable, TableLimits, Tombstones, snapshot::SnapshotError};
 #[cfg(test)]
 use super::{Owner, command::Acquire};
-use crate::types::LeaseId;
 #[cfg(test)]
-use crate::types::{AgentName, Mode, Name, NodeId};
+use crate::types::{AgentName, LeaseId, Mode, Name, NodeId};
 
 #[cfg(test)]
 impl Acquire {
@@ -56,11 +55,5 @@ impl LeaseTable {
     /// The table refuses an acquire with a smaller `seen` index, unless it knows the lease id.
     pub(crate) fn horizon(&self) -> u64 {
         self.tombstones.horizon()
-    }
-
-    /// The holder or waiter with this lease id.
-    pub(crate) fn expiry_target(&self, id: &LeaseId) -> Option<ExpiryTarget> {
-        let of_lease = self.lease(id).map(|view| ExpiryTarget::of_lease(view.lease));
-        of_lease.or_else(|| self.waiter(id).map(ExpiryTarget::of_waiter))
     }
 }

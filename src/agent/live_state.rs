@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, atomic::AtomicBool};
 
 use super::{
     fleet::{discovery::Resolver, first_token::SeenToken, older_leases::OlderLeaseWait},
-    forming::shared::SharedBelonging,
+    forming::{belonging::reasons::Hindrance, shared::SharedBelonging},
     settings::{AgentSettings, StartMode},
 };
 use crate::{
@@ -58,8 +58,8 @@ impl LiveState {
     }
 
     /// For the message of a wait: that mDNS has found no other agent, if that is so.
-    pub(super) fn lan_failure(&self) -> Option<(String, String)> {
-        Some((crate::error::THE_LAN.to_owned(), self.lan.as_ref()?.trouble(false)?))
+    pub(super) fn lan_failure(&self) -> Option<(String, Hindrance)> {
+        Some((crate::error::THE_LAN.to_owned(), Hindrance::Failed(self.lan.as_ref()?.trouble(false)?)))
     }
 
     /// The entry of this agent in a membership, without a start number.

@@ -6,29 +6,26 @@ use crate::{
     error::THE_LAN,
     raft::JournalSummary,
     runtime::{LogLimit, clock::Clock, lock},
-    types::{Diagnostic, Moment, text, user},
+    types::{Diagnose, Diagnostic, Moment, text, user},
 };
 
 /// A shorter wait is not logged, because agents often start one after the other.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 /// When nothing changes, a wait is logged again after this time. From then on, an ordinary wait is a warning, too.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// No step of a healthy start takes this long, so a wait that does is evidence for its [suspicion](Wait::suspicion).
+/// No step of a healthy start takes this long, so a wait that does is evidence for its [suspicion](Advice::suspicion).
 const SUSPICION_TIME: Duration = Duration::from_secs(10);
 
 /// The longest description in a [summary](ProgressLog::summary).
 const SUMMARY_CHARS_MAX: usize = 640;
 
-/// Agents that are needed, and why each of them doesn't help. A reason may have a remedy.
-pub(crate) type Failures = BTreeMap<String, String>;
-
-/// Why an agent waits.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Wait {
-    pub(crate) what: String,
-    /// It counts if none of the failures has a particular one.
-    remedy: String,
-    pub(crate) failures: Failures,
+/// What an agent waits for, why, and what an operator can do. `forming/advice.rs` has the words.
+pub(crate) struct Advice {
+    pub(crate) what: Diagnostic,
+    /// Agents that are needed, and why each of them doesn't help. A reason may have a remedy.
+    hosts: BTreeMap<String, Diagnostic>,
+    /// It counts if none of the hosts has a particular one.
+    remedy: Diagnostic,
     /// Whether a healthy start can have this wait.
     is_ordinary: bool,
     /// Whether the settings decide its length, so that a long wait is healthy, too.
@@ -37,12 +34,12 @@ pub(crate) struct Wait {
     suspicion: Option<&'static str>,
 }
 
-impl Wait {
-    pub(crate) fn new(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
+impl Advice {
+    pub(crate) fn new(what: impl Diagnose, remedy: impl Diagnose) -> Self {
         Self {
-            what: what.into(),
-            remedy: remedy.into(),
-            failures,
+            what: what.diagnostic(),
+            hosts: BTreeMap::new(),
+            remedy: remedy.diagnostic(),
             is_ordinary: false,
             is_timed: false,
             suspicion: None,
@@ -50,20 +47,16 @@ impl Wait {
     }
 
     /// A wait that needs no operator.
-    pub(crate) fn passing(what: impl Into<String>, failures: Failures) -> Self {
-        Self::new(what, "this ends by itself", failures).ordinary()
+    pub(crate) fn passing(what: impl Diagnose) -> Self {
+        Self::new(what, "this ends by itself").ordinary()
     }
 
-    /// A wait for agents that may just start later, or that a cache of DNS hides. It is ordinary, unless a failure has a remedy.
-    pub(crate) fn for_starts(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
-        let is_ordinary = failures.values().all(|reason| Diagnostic::new(reason).remedy.is_none());
-        Self { is_ordinary, ..Self::new(what, remedy, failures) }
+    pub(crate) fn with_hosts(self, hosts: BTreeMap<String, Diagnostic>) -> Self {
+        Self { hosts, ..self }
     }
 
-    /// The bootstrap wait of another agent's cluster.
-    pub(crate) fn for_bootstrap(members: Failures) -> Self {
-        let what = "a new cluster waits until the leases of an earlier one have ended";
-        Self { is_timed: true, ..Self::passing(what, members) }
+    pub(crate) fn timed(self) -> Self {
+        Self { is_timed: true, ..self }
     }
 
     pub(crate) fn ordinary(self) -> Self {
@@ -75,25 +68,24 @@ impl Wait {
     }
 
     /// One detail for each reason, and one remedy.
-    fn describe(&self, has_lasted: Duration) -> Diagnostic {
+    pub(super) fn describe(&self, has_lasted: Duration) -> Diagnostic {
         let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         let mut particular = None;
-        for (agent, reason) in &self.failures {
-            let Diagnostic { summary, remedy, .. } = Diagnostic::new(reason);
+        for (agent, Diagnostic { summary, remedy, .. }) in &self.hosts {
             by_reason.entry(summary.to_string()).or_default().push(agent);
             // mDNS also finds nobody if the missing agents don't run.
-            particular = particular.or(remedy.filter(|_| self.is_ordinary || agent != THE_LAN));
+            particular = particular.or(remedy.as_ref().filter(|_| self.is_ordinary || agent != THE_LAN));
         }
 
-        let mut described = Diagnostic::unsplit(&self.what);
+        let mut described = self.what.clone();
         for (reason, agents) in by_reason {
-            described = described.detail(user(agents.join(", ")).because(Diagnostic::unsplit(reason)));
+            described = described.detail(user(agents.join(", ")).because(reason));
         }
 
         match (self.suspicion, particular) {
-            (Some(suspicion), _) if has_lasted >= SUSPICION_TIME => described.with_remedy(suspicion),
+            (Some(suspicion), _) if has_lasted >= SUSPICION_TIME => described.help(suspicion),
             (_, Some(particular)) => described.help(particular),
-            _ => described.with_remedy(&self.remedy),
+            _ => described.help(&self.remedy),
         }
     }
 }
@@ -123,7 +115,7 @@ struct Progress {
 
 impl Progress {
     /// Whether this is a wait of the kind that a healthy start has for a moment, between its long ordinary ones.
-    fn note_brief_wait(&mut self, wait: &Wait, now: Moment) -> bool {
+    fn note_brief_wait(&mut self, wait: &Advice, now: Moment) -> bool {
         let last_unusual = self.last_unusual.take();
         if wait.is_ordinary {
             return false;
@@ -159,12 +151,12 @@ impl ProgressLog {
 
     /// Reports the present wait. Call it again and again: it logs a line after a few seconds, when other agents are missing or the
     /// remedy changes, and otherwise rarely.
-    pub(crate) fn report(&self, clock: &dyn Clock, wait: &Wait) {
+    pub(crate) fn report(&self, clock: &dyn Clock, wait: &Advice) {
         let now = clock.now();
         let mut progress = lock(&self.0);
         // If the clock goes back, the lost time doesn't count.
         progress.last = progress.last.min(now);
-        let is_same = progress.wait.summary.to_string() == wait.what && progress.suspicion == wait.suspicion;
+        let is_same = progress.wait.summary == wait.what.summary && progress.suspicion == wait.suspicion;
         progress.since = if is_same { progress.since.min(now) } else { now };
         let has_lasted = now.since(progress.since);
         let mut described = wait.describe(has_lasted);
@@ -173,10 +165,8 @@ impl ProgressLog {
             described =
                 described.detail(text!["a majority of the last known voters must run: ", user(voters)]);
         }
-        let line = Some((
-            wait.failures.keys().cloned().collect(),
-            described.remedy.as_ref().map(ToString::to_string),
-        ));
+        let line =
+            Some((wait.hosts.keys().cloned().collect(), described.remedy.as_ref().map(ToString::to_string)));
         let interval = if progress.logged == line { REPEAT_INTERVAL } else { QUIET_TIME };
         let is_brief = progress.note_brief_wait(wait, now);
         if now.since(progress.last) >= interval && !is_brief {
@@ -197,7 +187,7 @@ impl ProgressLog {
     /// Notes the present wait without logging it, because it is ordinary.
     pub(crate) fn note(&self, wait: String) {
         let mut progress = lock(&self.0);
-        progress.wait = Diagnostic::new(wait);
+        progress.wait = Diagnostic::of(wait);
         progress.last_unusual = None;
     }
 
@@ -227,19 +217,15 @@ mod tests {
     use super::*;
     use crate::runtime::clock::ManualClock;
 
-    fn failures(reasons: &[(&str, &str)]) -> Failures {
-        reasons.iter().map(|(agent, reason)| ((*agent).to_owned(), (*reason).to_owned())).collect()
-    }
-
     #[test]
     fn remedy_of_a_failure_replaces_the_general_one() {
-        let silent = [("a", "no connection"), ("b", "no connection")];
-        let describe =
-            |reasons| Wait::new("waiting", "start them", failures(reasons)).describe(Duration::ZERO);
-        assert_eq!(describe(&silent).to_string(), "waiting | a, b: no connection; start them");
-        let other_secret = [silent[0], ("c", "another secret; give all the same")];
+        let describe = |other: &str, reason| {
+            let hosts = [("a".to_owned(), text!["no connection"]), (other.to_owned(), reason)];
+            Advice::new("waiting", "start them").with_hosts(hosts.into()).describe(Duration::ZERO).to_string()
+        };
+        assert_eq!(describe("b", text!["no connection"]), "waiting | a, b: no connection; start them");
         assert_eq!(
-            describe(&other_secret).to_string(),
+            describe("c", text!["another secret"].help("give all the same")),
             "waiting | c: another secret | a: no connection; give all the same"
         );
     }
@@ -249,7 +235,7 @@ mod tests {
         let clock = ManualClock::default();
         let log = ProgressLog::new(&clock);
         let report = |what, suspicion| {
-            log.report(&clock, &Wait::new(what, "wait", Failures::new()).with_suspicion(suspicion));
+            log.report(&clock, &Advice::new(what, "wait").with_suspicion(suspicion));
             clock.advance(SUSPICION_TIME);
             log.description()
         };

@@ -31,9 +31,8 @@ pub(crate) struct Introduction {
     pub(crate) discover: Vec<String>,
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
-    /// The hosts that discovery lists for it. Without a cluster, only if it is one of them and is looking for one. With a cluster,
-    /// release 0.1.1 sends none. An agent with only hints sends a list when it is ready to form a cluster. In a large fleet,
-    /// that list has the hosts at which it has just met a peer without a cluster; otherwise it is empty.
+    /// Its listed hosts, whether it is ready to form a cluster, or the newcomers that it has met. Read it only through
+    /// `agent/forming/belonging/listed.rs`, which names each meaning. With a cluster, release 0.1.1 sends none.
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,

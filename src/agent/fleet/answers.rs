@@ -3,13 +3,13 @@
 //! One answer proves that its hosts were listed, and nothing about the others: it may be old, or cut off after a few addresses. So a
 //! host counts as listed from its first answer on, until it has been missing for long enough. How long depends on the answers.
 //!
-//! - **Samples** all have the same length, and hosts go and come back. A host is gone when it is unlikely that so many samples would
+//! - **Capped answers** all have the same length, and hosts go and come back. A host is gone when it is unlikely that so many of them would
 //!   miss it. An answer that equals the one before counts for nothing, because it may come from a cache.
 //! - **Any other answer** is taken for the whole list. A host is gone when it has been missing from all of them for some seconds.
 //!
 //! A host that no answer has had is never gone: its absence says nothing.
 //!
-//! A cache can repeat one sample for so long that it looks like the whole list. So with samples, all of this is only probable.
+//! A cache can repeat one capped answer for so long that it looks like the whole list. So with a cap, all of this is only probable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,18 +24,18 @@ use crate::{
 /// A host is gone when whole lists have lacked it for this time, and there were [`LISTS_MIN`] of them.
 pub(crate) const MISSING_FROM_LISTS: Duration = Duration::from_secs(5);
 const LISTS_MIN: u32 = 3;
-/// A host is gone when samples have lacked it for this time, and the chance of that is below [`CHANCE_PPM_MAX`]. Caches keep an
+/// A host is gone when capped answers have lacked it for this time, and the chance of that is below [`CHANCE_PPM_MAX`]. Caches keep an
 /// answer for so long.
-const MISSING_FROM_SAMPLES: Duration = Duration::from_secs(30);
+const MISSING_FROM_CAPPED_ANSWERS: Duration = Duration::from_secs(30);
 const CHANCE_PPM_MAX: u64 = 100;
 /// A host is gone after this time, whatever the answers were like. After twice that time, it returns as a new one.
 const MISSING_MAX: Duration = Duration::from_secs(300);
-/// Answers are samples from this many swaps on. A single one also happens when a replica returns while another one stops.
+/// Answers are capped from this many swaps on. A single one also happens when a replica returns while another one stops.
 const SWAPS_MIN: u32 = 2;
-/// Answers are no samples any more when they stay the same for this many times as long as before, within these limits.
+/// Answers are not capped any more when they stay the same for this many times as long as before, within these limits.
 const STEADY_FACTOR: u32 = 3;
 const STEADY_TIME: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(90));
-/// Caches that disagree about a rollout look like samples, for less than this time after its last new host.
+/// Caches that disagree about a rollout look like capped answers, for less than this time after its last new host.
 const DISAGREEMENT_MAX: Duration = Duration::from_secs(60);
 /// The most hosts that are remembered.
 const HOSTS_MAX: usize = 4 * MEMBERS_MAX;
@@ -49,7 +49,7 @@ pub(crate) struct Answers {
     /// When it came. The time since then says nothing about a cache, because the lookups may have failed.
     last_at: Option<Moment>,
     swaps: Option<Swaps>,
-    is_sample: bool,
+    is_capped: bool,
 }
 
 #[derive(Debug, Default)]
@@ -62,9 +62,9 @@ struct Host {
 #[derive(Debug)]
 struct Missing {
     since: Moment,
-    /// The whole lists since the last sample: the time of the first, and their number.
+    /// The whole lists since the last capped answer: the time of the first, and their number.
     lists: Option<(Moment, u32)>,
-    /// The chance that the samples lack a host that is listed.
+    /// The chance that the capped answers lack a host that is listed.
     chance_ppm: u64,
 }
 
@@ -108,20 +108,21 @@ impl Answers {
         }
 
         self.last_at = Some(now);
-        let is_sample = |it: &Swaps| it.count >= SWAPS_MIN && it.length == answer.len() && now < it.until;
-        self.is_sample = self.swaps.as_ref().is_some_and(is_sample);
+        let is_capped = |it: &Swaps| it.count >= SWAPS_MIN && it.length == answer.len() && now < it.until;
+        self.is_capped = self.swaps.as_ref().is_some_and(is_capped);
         self.add_part(answer);
         let (listed, length) = (self.listed().count().max(1) as u64, answer.len() as u64);
         for (_, host) in self.hosts.iter_mut().filter(|(host, _)| !answer.contains(*host)) {
             let missing =
                 host.missing.get_or_insert(Missing { since: now, lists: None, chance_ppm: 1_000_000 });
             let time = now.since(missing.since);
-            host.is_gone |= if self.is_sample {
+            host.is_gone |= if self.is_capped {
                 missing.lists = None;
                 if has_changed {
                     missing.chance_ppm = missing.chance_ppm * listed.saturating_sub(length) / listed;
                 }
-                time >= MISSING_MAX || time >= MISSING_FROM_SAMPLES && missing.chance_ppm < CHANCE_PPM_MAX
+                time >= MISSING_MAX
+                    || time >= MISSING_FROM_CAPPED_ANSWERS && missing.chance_ppm < CHANCE_PPM_MAX
             } else {
                 let (since, count) = missing.lists.get_or_insert((now, 0));
                 *count = count.saturating_add(1);
@@ -156,15 +157,15 @@ impl Answers {
         self.hosts.iter().filter(|(_, host)| !host.is_gone).map(|(name, _)| name)
     }
 
-    /// Whether the last answer was a sample.
-    pub(crate) fn is_sample(&self) -> bool {
-        self.is_sample
+    /// Whether the last answer was capped.
+    pub(crate) fn is_capped(&self) -> bool {
+        self.is_capped
     }
 
-    /// Whether the samples have changed for longer than caches can disagree. Only for the log: decisions don't wait for this.
-    pub(crate) fn has_lasting_samples(&self) -> bool {
+    /// Whether the capped answers have changed for longer than caches can disagree. Only for the log: decisions don't wait for this.
+    pub(crate) fn has_lasting_capped_answers(&self) -> bool {
         let (Some(swaps), Some((_, last_change))) = (&self.swaps, &self.last) else { return false };
-        self.is_sample && last_change.since(swaps.since) >= DISAGREEMENT_MAX
+        self.is_capped && last_change.since(swaps.since) >= DISAGREEMENT_MAX
     }
 
     /// Whether any answer has had this host.
@@ -180,7 +181,7 @@ impl Answers {
     /// Whether this host is gone, or was listed and is missing from an answer that looks like the whole list.
     pub(crate) fn is_missing(&self, host: &str) -> bool {
         self.is_gone(host)
-            || !self.is_sample
+            || !self.is_capped
                 && self.has_had(host)
                 && self.last.as_ref().is_some_and(|(last, _)| !last.contains(host))
     }

@@ -15,9 +15,9 @@ use tokio::sync::Notify;
 
 use super::{answers::Answers, loopback};
 use crate::{
-    agent::{
-        forming::belonging::round::{ListKind, Listing},
-        progress_log::Failures,
+    agent::forming::belonging::{
+        reasons::Failures,
+        round::{ListKind, Listing},
     },
     config::{AddressKind, Peers},
     runtime::{self, clock::Clock, injected_bug::injected, lock},
@@ -62,7 +62,7 @@ pub(crate) struct Resolver {
     pub(crate) discovery: Arc<Discovery>,
     clock: Arc<dyn Clock>,
     answers: Mutex<Answers>,
-    has_warned_of_samples: AtomicBool,
+    has_warned_of_capped_answers: AtomicBool,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
     /// The addresses of agents that have answered at another listed host, each with that host. The latest comes first. Such an
@@ -75,7 +75,7 @@ pub(crate) struct Resolver {
 /// How much a decision needs to know that a host is not listed any more.
 #[derive(Clone, Copy)]
 pub(crate) enum Certainty {
-    /// One answer is enough, unless it is a sample. For decisions that cost nothing if they are wrong.
+    /// One answer is enough, unless it is capped. For decisions that cost nothing if they are wrong.
     LastAnswer,
     ManyAnswers,
 }
@@ -132,7 +132,7 @@ impl Resolver {
             discovery,
             clock,
             answers: Mutex::default(),
-            has_warned_of_samples: AtomicBool::new(false),
+            has_warned_of_capped_answers: AtomicBool::new(false),
             last_hosts: Mutex::default(),
             answered_at: Mutex::default(),
             unlisted_caller: Notify::new(),
@@ -164,26 +164,26 @@ impl Resolver {
             };
             failures.insert(name.clone(), failure);
         }
-        let (hosts, is_sample) = {
+        let (hosts, is_capped) = {
             let mut answers = lock(&self.answers);
             if failures.is_empty() {
                 answers.add(self.clock.now(), &answer);
             } else {
                 answers.add_part(&answer);
             }
-            (answers.listed().cloned().collect::<Vec<_>>(), answers.is_sample())
+            (answers.listed().cloned().collect::<Vec<_>>(), answers.is_capped())
         };
-        self.warn_of_samples(answer.len());
+        self.warn_of_capped_answers(answer.len());
         let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
         let answers = lock(&self.answers);
         let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
-        Listing { hosts, remembered, failures, is_sample, list: self.discovery.list_kind(), kind }
+        Listing { hosts, remembered, failures, is_capped, list: self.discovery.list_kind(), kind }
     }
 
-    fn warn_of_samples(&self, addresses: usize) {
-        let is_hazard = self.discovery.expect.is_some() && lock(&self.answers).has_lasting_samples();
-        if is_hazard && !self.has_warned_of_samples.swap(true, Ordering::Relaxed) {
+    fn warn_of_capped_answers(&self, addresses: usize) {
+        let is_hazard = self.discovery.expect.is_some() && lock(&self.answers).has_lasting_capped_answers();
+        if is_hazard && !self.has_warned_of_capped_answers.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 names = ?self.discovery.names,
                 addresses,

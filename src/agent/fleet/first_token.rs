@@ -22,7 +22,10 @@ use futures_util::future::join_all;
 
 use super::wall_clocks::{self, ClockReport, Comparison};
 use crate::{
-    agent::{forming::bootstrap::BootstrapPlan, live_state::LiveState, progress_log::Failures},
+    agent::{
+        forming::{belonging::reasons::Failures, bootstrap::BootstrapPlan},
+        live_state::LiveState,
+    },
     raft::Member,
     runtime::{
         clock::{self, Clock},

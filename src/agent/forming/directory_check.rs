@@ -39,7 +39,7 @@ use std::{
 use super::{
     belonging::{
         copy_check::{CheckAnswers, Directory},
-        succession::OF_LATER_GENERATION,
+        reasons::Hindrance,
     },
     bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT},
 };
@@ -247,10 +247,10 @@ impl DirectoryCheck {
                             voters: BTreeSet::new(),
                         });
                     }
-                    answers.failures.insert(address, OF_LATER_GENERATION.to_owned());
+                    answers.failures.insert(address, Hindrance::LaterGeneration);
                 }
-                Ok(Err(reason)) => drop(answers.failures.insert(address, reason)),
-                Err(error) => drop(answers.failures.insert(address, error.reason())),
+                Ok(Err(reason)) => drop(answers.failures.insert(address, Hindrance::Failed(reason))),
+                Err(error) => drop(answers.failures.insert(address, Hindrance::Failed(error.reason()))),
             }
         };
         let mut all = pin!(futures_util::future::join_all(addresses.clone().into_iter().map(ask)));

@@ -23,7 +23,7 @@ use crate::{
     },
     runtime::{self, clock, watch},
     transport::{Caller, LocalIdentity, Role, Transport},
-    types::{ClusterId, NodeId, Token, user},
+    types::{ClusterId, NodeId, Token},
 };
 
 /// The shortest time that an agent has for its answer.
@@ -90,7 +90,7 @@ impl Meetings {
             Some(_) => {
                 self.live.resolver.as_ref().map(Resolver::last_hosts).filter(|hosts| !hosts.is_empty())
             }
-            None => stance.listed,
+            None => stance.readiness.to_wire(),
         };
         Introduction {
             node: self.node_id,
@@ -143,10 +143,13 @@ impl Meetings {
         if let (Role::Member, Some(cluster)) = (caller.role, cluster)
             && caller.agent != *self.settings.name
         {
-            let description =
-                format!("{}, a member of cluster {cluster}, calls from there", user(&caller.agent));
             let now = self.settings.clock.now();
-            self.live.belonging.lock().handle_call_of_member(now, &caller.remote, description);
+            self.live.belonging.lock().handle_call_of_member(
+                now,
+                &caller.remote,
+                caller.agent.to_string(),
+                cluster,
+            );
         }
     }
 

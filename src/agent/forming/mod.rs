@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `belonging/` | the pure state machine, which decides, and chooses whom to ask |
 //! | `driver/` | asks its questions, and carries out its actions |
+//! | `advice.rs` | the words for its reasons: what an agent waits for, why, and what an operator can do |
 //! | `shared.rs` | what the rest of the agent may tell the machine, and read of it |
 //! | `meetings.rs` | asks other agents who they are, and answers them |
 //! | `bootstrap.rs` | the plan of a new cluster, and the promises to join it |
@@ -17,6 +18,7 @@
 //! | fleet | the agents that are meant to be in one cluster; it can have several clusters, one after the other |
 //! | host | an address at which an agent is asked; the agent may advertise another one |
 //! | listing | the hosts of the complete lists, such as DNS names |
+//! | capped answer | an answer of a name service that has only some of its hosts |
 //! | hint | a host from a list that may lack any agent |
 //! | contact | a host beyond the listing: a hint, a former member, or an agent that has called |
 //! | meeting | one agent asks another who it is, whichever clusters they have; the answer is an *introduction* |
@@ -36,6 +38,7 @@
 //! | provisional | a new cluster of founders in memory that has no token yet, and would still give way to an older one |
 //! | generation | a cluster between two disaster recoveries; two generations that both have a leader are *rivals* |
 
+mod advice;
 pub(super) mod belonging;
 pub(super) mod bootstrap;
 pub(super) mod directory_check;

@@ -16,21 +16,18 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    address_check::suspect_nat,
-    registrars::{Prospect, Registrars},
-};
+use super::registrars::{Prospect, Registrars};
 use crate::{
     agent::{
         context::NodeContext,
         forming::{
-            belonging::succession::OF_LATER_GENERATION,
-            bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, agreement::START_PROMISED, sleep_between},
+            belonging::reasons::{Hindrance, Hindrances, Wait, WaitFor},
+            bootstrap::{REQUEST_TIMEOUT, RETRY_PAUSE, sleep_between},
             directory_check::START_NUMBER_INTERVAL,
         },
         lifecycle::Lifecycle,
         live_state::LiveState,
-        progress_log::{Failures, ProgressLog, Wait},
+        progress_log::ProgressLog,
         settings::{AgentSettings, StartMode},
     },
     lease::{Requester, call_once, try_call_once},
@@ -64,7 +61,7 @@ pub(crate) enum RegistrationError {
 /// Why the agents of one pass have not registered this one.
 #[derive(Default)]
 struct FailedPass {
-    failures: Failures,
+    failures: Hindrances,
     /// Whether the leader has answered that its cluster is too new.
     is_bootstrap_wait: bool,
 }
@@ -197,25 +194,19 @@ impl Registration {
                     }
                 }
 
-                let (wait, remedy) = if is_registered {
-                    (
-                        "waiting for a message of the leader",
-                        "check that a majority of the voters runs, and that they can reach the address of this agent",
-                    )
-                } else if can_wait {
-                    ("waiting for the founder that forms the cluster", START_PROMISED)
-                } else {
-                    ("waiting to become a member of the cluster", "check that a majority of the voters runs")
-                };
                 // The others say it if they have tried to call a new member. They never try for a founder.
-                let suspicion = suspect_nat(&wanted.addr).filter(|_| can_wait && has_answer);
+                let uncalled_address = if has_answer { Some(wanted.addr) } else { None };
                 pass.failures.extend(self.live.lan_failure());
                 let wait = if pass.is_bootstrap_wait {
-                    Wait::for_bootstrap(Failures::new())
+                    WaitFor::EndOfOlderLeases.into()
+                } else if is_registered {
+                    WaitFor::MessageOfLeader { uncalled_address }.at(pass.failures)
+                } else if can_wait {
+                    WaitFor::FirstLogEntry { uncalled_address }.at(pass.failures)
                 } else {
-                    Wait::new(wait, remedy, pass.failures).with_suspicion(suspicion)
+                    WaitFor::Registration.at(pass.failures)
                 };
-                progress.report(self.settings.clock.as_ref(), &wait);
+                progress.report(self.settings.clock.as_ref(), &wait.advice());
             }
             sleep_between(pause).await;
         }
@@ -241,13 +232,9 @@ impl Registration {
             if former.is_none() && !is_needed && membership.is_committed && !membership.is_joint {
                 return;
             }
-            let former = former.map(|(node, seat)| (seat.member.addr.clone(), format!("it was node {node}")));
-            let wait = Wait::new(
-                "waiting for the vote of this agent's former self",
-                "check that a majority of the voters runs, and that no other agent has the same name",
-                former.into_iter().collect(),
-            );
-            progress.report(self.settings.clock.as_ref(), &wait);
+            let former = former.map(|(node, seat)| (seat.member.addr.clone(), Hindrance::FormerSelf(*node)));
+            let wait = WaitFor::VoteOfFormerSelf.at(former.into_iter().collect());
+            progress.report(self.settings.clock.as_ref(), &wait.advice());
             sleep_between(RETRY_PAUSE).await;
         }
     }
@@ -309,7 +296,7 @@ impl Registration {
                     return Err(RegistrationError::Refused(detail));
                 }
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    OF_LATER_GENERATION.to_owned()
+                    Hindrance::LaterGeneration
                 }
                 Ok(Err(error)) if seeks_members => {
                     for member in self.members_known_at(&address).await {
@@ -317,15 +304,15 @@ impl Registration {
                         let prospect = if member.voter { Prospect::Votes } else { Prospect::Unknown };
                         self.add_registrar(registrars, member.address, prospect);
                     }
-                    error.to_string()
+                    Hindrance::Failed(error.to_string())
                 }
-                Ok(Err(error)) => error.to_string(),
+                Ok(Err(error)) => Hindrance::Failed(error.to_string()),
                 Err(error) => {
                     // A refusal comes from an agent that is still starting.
                     if !error.is_refusal() {
                         self.live.belonging.handle_silence(&address);
                     }
-                    error.reason()
+                    Hindrance::Failed(error.reason())
                 }
             };
             let is_member = membership.members.values().any(|seat| seat.member.addr == address);
@@ -437,8 +424,8 @@ impl Registration {
                 Ok(()) => {}
                 Err(RegistrationError::Superseded) => return,
                 Err(RegistrationError::Refused(detail)) => {
-                    let wait = "this agent is not a member any more, and the leader refuses to register it";
-                    refusals.report(self.settings.clock.as_ref(), &Wait::new(wait, detail, Failures::new()));
+                    let wait = Wait::from(WaitFor::Readmission { refusal: detail });
+                    refusals.report(self.settings.clock.as_ref(), &wait.advice());
                 }
             }
         }

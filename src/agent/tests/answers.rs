@@ -1,4 +1,4 @@
-//! What the answers of a name service prove: whole lists, samples, and caches.
+//! What the answers of a name service prove: whole lists, capped answers, and caches.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,7 +19,7 @@ fn listed(answers: &Answers) -> String {
     answers.listed().map(String::as_str).collect()
 }
 
-fn sample(rng: &mut SeededRng, all: &str, length: usize) -> BTreeSet<String> {
+fn capped_answer(rng: &mut SeededRng, all: &str, length: usize) -> BTreeSet<String> {
     let mut all: Vec<String> = hosts(all).into_iter().collect();
     all.sort_by_cached_key(|_| rng.next_u64());
     all.into_iter().take(length).collect()
@@ -65,22 +65,22 @@ fn part_of_the_names_proves_nothing_about_other_hosts() {
 }
 
 #[test]
-fn samples_from_a_cache_keep_their_hosts() {
+fn capped_answers_from_a_cache_keep_their_hosts() {
     let mut answers = Answers::default();
-    let samples = ["abc", "abd", "acd", "bcd", "abc", "abd"];
+    let capped = ["abc", "abd", "acd", "bcd", "abc", "abd"];
     for second in 0..180 {
-        answers.add(at(1_000 * second), &hosts(samples[second as usize / 30]));
-        assert!(second < 90 || answers.is_sample() && listed(&answers) == "abcd", "at {second} s");
+        answers.add(at(1_000 * second), &hosts(capped[second as usize / 30]));
+        assert!(second < 90 || answers.is_capped() && listed(&answers) == "abcd", "at {second} s");
     }
 }
 
 #[test]
 fn answers_that_stay_the_same_are_whole_lists_again() {
     let (mut answers, mut rng) = (Answers::default(), SeededRng::new(1));
-    (0..30).for_each(|second| answers.add(at(1_000 * second), &sample(&mut rng, "abcdef", 3)));
-    assert!(answers.is_sample());
+    (0..30).for_each(|second| answers.add(at(1_000 * second), &capped_answer(&mut rng, "abcdef", 3)));
+    assert!(answers.is_capped());
     (30..50).for_each(|second| answers.add(at(1_000 * second), &hosts("abc")));
-    assert_eq!((answers.is_sample(), listed(&answers).as_str()), (false, "abc"));
+    assert_eq!((answers.is_capped(), listed(&answers).as_str()), (false, "abc"));
 }
 
 #[test]
@@ -89,13 +89,13 @@ fn time_without_answers_is_no_sign_of_a_cache() {
     for (second, answer) in [(0, "ab"), (1, "ac"), (2, "ab"), (3, "ac"), (12, "ab")] {
         answers.add(at(1_000 * second), &hosts(answer));
     }
-    assert!(answers.is_sample());
+    assert!(answers.is_capped());
     (13..30).for_each(|second| answers.add(at(1_000 * second), &hosts("ab")));
     assert_eq!(listed(&answers), "ab");
 }
 
 #[test]
-fn caches_that_disagree_about_a_long_rollout_are_no_lasting_samples() {
+fn caches_that_disagree_about_a_long_rollout_are_no_lasting_capped_answers() {
     let mut answers = Answers::default();
     let mut ms = 0;
     let mut alternate = |lists: [&str; 2], seconds| {
@@ -103,8 +103,8 @@ fn caches_that_disagree_about_a_long_rollout_are_no_lasting_samples() {
             ms += 1_000;
             answers.add(at(ms), &hosts(list));
         }
-        assert!(answers.is_sample());
-        answers.has_lasting_samples()
+        assert!(answers.is_capped());
+        answers.has_lasting_capped_answers()
     };
 
     for lists in [["abc", "bcd"], ["bcd", "cde"], ["cde", "def"]] {
@@ -127,11 +127,11 @@ proptest! {
 
     /// Half of the hosts of a fleet end after a minute.
     #[test]
-    fn samples_keep_a_majority_of_the_listed_hosts_and_lose_the_others(seed: u64, length in 2_usize..6) {
+    fn capped_answers_keep_a_majority_of_the_listed_hosts_and_lose_the_others(seed: u64, length in 2_usize..6) {
         let (mut answers, mut rng) = (Answers::default(), SeededRng::new(seed));
         for round in 0..600 {
             let all = if round < 200 { "abcdefghijkl" } else { "abcdef" };
-            answers.add(at(300 * round), &sample(&mut rng, all, length));
+            answers.add(at(300 * round), &capped_answer(&mut rng, all, length));
             let gone = hosts(all).iter().filter(|host| answers.is_gone(host) || answers.is_missing(host)).count();
             prop_assert!(round < 30 || gone < 3, "{gone} listed hosts are gone in round {round}");
         }

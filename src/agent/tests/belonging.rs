@@ -16,6 +16,7 @@ use crate::{
         protocol::{
             Action, Commitment, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster,
         },
+        reasons::{Hindrance, Wait},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
         voters::{Sightings, Voters},
@@ -172,9 +173,15 @@ fn actions(machine: &mut Belonging, now: Moment, event: Event) -> Vec<Action> {
     actions
 }
 
+/// The line for a wait that has lasted.
+fn advice(wait: &Wait) -> String {
+    wait.advice().describe(LONG).to_string()
+}
+
 pub(super) fn describe_actions(machine: &mut Belonging, now: Moment, event: Event) -> String {
     let describe = |action| match action {
         Action::Ask(_, question) => format!("{question:?}"),
+        Action::Wait(wait) => advice(&wait),
         Action::Proceed => "proceed".to_owned(),
         Action::GiveUp(loss) => format!("give up: {loss:?}"),
         action => format!("{action:?}"),
@@ -189,7 +196,7 @@ fn number(id: ClusterId) -> u8 {
 /// What becomes of the cluster that an agent has.
 fn outcome(machine: &mut Belonging, event: Event) -> String {
     let describe = |action| match action {
-        Action::Wait(wait) => Some(wait.what),
+        Action::Wait(wait) => Some(advice(&wait)),
         Action::GiveUp(Loss::Replaced(newer)) => Some(format!("give up for {}", number(newer))),
         Action::GiveUp(loss) => Some(format!("give up: {loss:?}")),
         _ => None,
@@ -203,8 +210,10 @@ fn outcome(machine: &mut Belonging, event: Event) -> String {
 fn step(newcomer: Newcomer<'_>) -> String {
     match newcomer.decide() {
         Decision::Found => "continue".to_owned(),
-        Decision::Wait(wait) => format!("{} {:?}", wait.what, wait.failures),
-        Decision::Form(founders) => format!("form {} of {}", founders.voters.len(), founders.members.len()),
+        Decision::Wait(wait) => advice(&wait),
+        Decision::Form(founders) => {
+            format!("form {} of {}", founders.voters().len(), founders.members().len())
+        }
         Decision::Join { cluster, .. } => format!("join {}", number(cluster)),
     }
 }
@@ -271,7 +280,7 @@ fn data_directories_get_the_first_votes() {
     let mut scene = Scene::drawn("k k k");
     scene.round.agents.get_mut("d").unwrap().member.in_memory = false;
     let Decision::Form(founders) = scene.newcomer().decide() else { panic!("{scene:?}") };
-    assert!(founders.voters.iter().map(|node| founders.members[node].addr.as_str()).eq(["a", "b", "d"]));
+    assert!(founders.voters().iter().map(|node| founders.members()[node].addr.as_str()).eq(["a", "b", "d"]));
 }
 
 #[test]
@@ -462,7 +471,8 @@ fn unlisted_member_without_a_leader_stands_in_the_way_only_if_it_can_forget() {
 
 #[test]
 fn nothing_advises_init_while_a_member_calls() {
-    let caller = Some(("x".to_owned(), "a member calls".to_owned()));
+    let caller =
+        Some(("x".to_owned(), Hindrance::CallingMember { name: "x".to_owned(), cluster: cluster(1) }));
     let mut by_command = Scene::drawn("k");
     by_command.own.expect = None;
     for (scene, is_commanded) in [
@@ -474,7 +484,7 @@ fn nothing_advises_init_while_a_member_calls() {
     ] {
         let newcomer = Newcomer { caller: caller.clone(), is_commanded, ..scene.newcomer() };
         let Decision::Wait(wait) = newcomer.decide() else { panic!("{scene:?}") };
-        assert!(wait.failures.contains_key("x") && !format!("{wait:?}").contains("init"), "{wait:?}");
+        assert!(wait.hosts.contains_key("x") && !advice(&wait).contains("init"), "{wait:?}");
     }
     assert_eq!(step(Newcomer { caller, ..Scene::drawn("k k").newcomer() }), "form 3 of 3");
 }
@@ -512,8 +522,8 @@ proptest! {
         match newcomer.decide() {
             Decision::Form(founders) => {
                 prop_assert!(may_form && seconds > 0);
-                prop_assert_eq!(founders.members.len(), scene.round.hosts.len());
-                prop_assert!(founders.voters.len() % 2 == 1 && founders.voters.contains(&scene.own.node));
+                prop_assert_eq!(founders.members().len(), scene.round.hosts.len());
+                prop_assert!(founders.voters().len() % 2 == 1 && founders.voters().contains(&scene.own.node));
             }
             _ => prop_assert!(!may_form || seconds == 0),
         }

@@ -155,7 +155,7 @@ impl Script {
             timing: Timing::default(),
             discover: vec!["cluster-name=chat".to_owned()],
             expect: None,
-            listed: stance.listed.clone(),
+            listed: stance.readiness.to_wire(),
             cluster: cluster.map(|it| KnownCluster {
                 id: it.id,
                 has_leader: *has_leader && !is_provisional,
@@ -355,7 +355,7 @@ fn advice_names_the_stray_agent_of_a_later_cluster() {
     script.restart('x', granting(cluster(2), 20));
     script.restart('a', old());
     script.start('n', Founding::WithoutFounders);
-    let advice = r#"stop \"agent-x\" at \"x\"; only if"#;
+    let advice = r#"stop "agent-x" at "x"; only if"#;
     script.meet('a', "x", advice);
     script.meet('n', "ax", advice);
 }

@@ -12,8 +12,8 @@ use crate::{
         contacts::{Contacts, Hints},
         protocol::{Commitment, Event, LeaderContact, Meeting, RollCall, RunningNode},
         round::{ListKind, Listing},
+        round_calls::{Members, Situation},
         succession::OwnCluster,
-        turn::{Members, Situation},
     },
     config::{AddressKind, Timing},
     raft::Member,
@@ -104,7 +104,7 @@ impl Fleet {
             timing: Timing::default(),
             discover: vec!["cluster-name=shop".to_owned()],
             expect: if self.list == ListKind::Complete { Some(3) } else { None },
-            listed: peer.machine.stance().listed.clone(),
+            listed: peer.machine.stance().readiness.to_wire(),
             cluster: peer.cluster.map(|age| KnownCluster {
                 id: cluster(age),
                 has_leader: age > 1 || self.leader == Leader::Heard,
@@ -145,15 +145,15 @@ impl Fleet {
             self.peer(number).machine.handle_command();
         }
 
-        let turn = self.peer(number).machine.begin_round(now, situation);
-        let mut asked: Vec<u64> = turn.hosts.iter().map(|host| host.parse().unwrap()).collect();
+        let calls = self.peer(number).machine.begin_round(now, situation);
+        let mut asked: Vec<u64> = calls.hosts.iter().map(|host| host.parse().unwrap()).collect();
         let answers = asked.iter().map(|other| self.introduction(*other)).collect();
         asked.retain(|other| *other != number);
         self.pairs.extend(asked.iter().map(|other| (number, *other)));
 
         let own = self.introduction(number).unwrap();
         let machine = &mut self.peer(number).machine;
-        let round = machine.handle_answers(&own, turn, answers);
+        let round = machine.handle_answers(&own, calls, answers);
         let node = RunningNode { last_token: Some(Token::new(1)), ..RunningNode::default() };
         let meeting = Meeting { own, round, is_commanded, node };
         Outcome { asked, actions: describe_actions(machine, now, Event::Met(Box::new(meeting))) }
@@ -188,7 +188,7 @@ fn one_silent_host_prevents_the_cluster_although_most_samples_lack_it() {
     let mut fleet = Fleet::new(ListKind::Complete, 0);
     fleet.peers.remove(&7);
     assert_eq!(fleet.run(8), None);
-    assert!(fleet.round(0).actions.contains(r#""007": "silent""#));
+    assert!(fleet.round(0).actions.contains("007: silent"));
     assert!(fleet.round(50).actions.contains("probably waits for a listed agent"));
 }
 
@@ -216,7 +216,7 @@ fn peer_asks_a_hint_itself_that_its_guide_does_not_reach() {
     let mut fleet = Fleet::new(ListKind::Hints, 0);
     fleet.peers.remove(&70);
     fleet.run(9);
-    assert!(fleet.peer(50).machine.stance().listed.is_some());
+    assert!(fleet.peer(50).machine.stance().readiness.to_wire().is_some());
     assert!(fleet.pairs.contains(&(50, 70)));
     assert!(!fleet.pairs.contains(&(50, 71)));
 }

@@ -1,30 +1,28 @@
-//! Sorts the answers to the calls of a [`Turn`] into its [`Round`], and notes which contacts lead to this fleet.
+//! Sorts the answers to the calls of a [`Round`] into it, and notes which contacts lead to this fleet.
 
 use std::collections::BTreeSet;
 
 use super::{
     contacts::Contacts,
     kinship::{View, share_a_name},
+    reasons::Hindrance,
     round::Round,
-    turn::Turn,
+    round_calls::RoundCalls,
 };
 use crate::{rpc::Introduction, types::limits::MEMBERS_MAX};
 
-/// Why an agent among the hints is of no use.
-const OTHER_NAME: &str = "it doesn't have the cluster name of this agent";
-
 /// Who an agent is, or why it didn't say so.
-pub(crate) type Answer = Result<Introduction, String>;
+pub(crate) type MeetResult = Result<Introduction, String>;
 
 pub(super) fn with_fixed_list(
     contacts: &mut Contacts,
     own: &Introduction,
-    turn: Turn,
-    answers: Vec<Answer>,
+    calls: RoundCalls,
+    answers: Vec<MeetResult>,
 ) -> Round {
-    let mut round = turn.round;
-    for (host, answer) in turn.hosts.into_iter().zip(answers) {
-        if turn.callers.contains(&host) {
+    let mut round = calls.round;
+    for (host, answer) in calls.hosts.into_iter().zip(answers) {
+        if calls.callers.contains(&host) {
             contacts.note_answer(&host, false);
         }
         if !answer.as_ref().is_ok_and(|agent| is_same_member(own, agent)) {
@@ -37,11 +35,11 @@ pub(super) fn with_fixed_list(
 pub(super) fn with_discovery(
     contacts: &mut Contacts,
     own: &Introduction,
-    turn: Turn,
-    answers: Vec<Answer>,
+    calls: RoundCalls,
+    answers: Vec<MeetResult>,
 ) -> Round {
-    let mut round = turn.round;
-    for (host, answer) in turn.hosts.into_iter().zip(answers) {
+    let mut round = calls.round;
+    for (host, answer) in calls.hosts.into_iter().zip(answers) {
         match answer {
             Ok(agent) if is_same_member(own, &agent) => {
                 contacts.note_answer(&host, false);
@@ -72,14 +70,20 @@ fn add_same_member(own: &Introduction, round: &mut Round, host: String, agent: &
     }
 }
 
-fn add_listed(round: &mut Round, host: String, answer: Answer) {
+fn add_listed(round: &mut Round, host: String, answer: MeetResult) {
     match answer {
         Ok(agent) => drop(round.agents.insert(host, agent)),
         Err(reason) => drop(round.silent.insert(host, reason)),
     }
 }
 
-fn add_contact(contacts: &mut Contacts, own: &Introduction, round: &mut Round, host: String, answer: Answer) {
+fn add_contact(
+    contacts: &mut Contacts,
+    own: &Introduction,
+    round: &mut Round,
+    host: String,
+    answer: MeetResult,
+) {
     let view = View { own, round };
     let is_kin = answer.as_ref().is_ok_and(|agent| view.is_kin(agent));
     contacts.note_answer(&host, is_kin);
@@ -90,9 +94,9 @@ fn add_contact(contacts: &mut Contacts, own: &Introduction, round: &mut Round, h
         }
         // Beside a complete list, no decision waits for a contact.
         _ if round.listing.is_complete() => {}
-        Ok(_) => drop(round.useless_hints.insert(host, OTHER_NAME.to_owned())),
+        Ok(_) => drop(round.useless_hints.insert(host, Hindrance::OtherClusterName)),
         Err(reason) if contacts.was_member(&host) => drop(round.silent.insert(host, reason)),
-        Err(reason) => drop(round.useless_hints.insert(host, reason)),
+        Err(reason) => drop(round.useless_hints.insert(host, Hindrance::Failed(reason))),
     }
 }
 
@@ -102,6 +106,6 @@ fn listed_by_others(own: &Introduction, round: &Round) -> BTreeSet<String> {
     let is_looking = |agent: &&Introduction| {
         own.cluster.is_none() && agent.cluster.is_none() && share_a_name(&own.discover, &agent.discover)
     };
-    let hosts = round.agents.values().filter(is_looking).flat_map(|agent| agent.listed.iter().flatten());
+    let hosts = round.agents.values().filter(is_looking).filter_map(Introduction::listed_hosts).flatten();
     hosts.collect::<BTreeSet<_>>().into_iter().take(MEMBERS_MAX).cloned().collect()
 }

@@ -17,6 +17,7 @@ use std::{
 
 use super::{
     Streak,
+    reasons::Hindrance,
     round::{ListKind, Settling},
     sampling::SAMPLE_SIZE,
 };
@@ -66,7 +67,7 @@ pub(crate) struct Contacts {
     /// The agents of this fleet that have answered.
     kin: BTreeSet<String>,
     /// The last call of a member of any cluster: when, from where, and by whom.
-    last_call: Option<(Moment, String, String)>,
+    last_call: Option<(Moment, String, Hindrance)>,
     /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
     pub(crate) listed_by_others: BTreeSet<String>,
     /// Whether no guide will ask further hints for this agent: its guide is ready to form a cluster, or it has a stored one.
@@ -282,12 +283,12 @@ impl Contacts {
     }
 
     /// Notes any call of a member, also one that names no address to call back.
-    pub(crate) fn note_call(&mut self, now: Moment, remote: &str, description: String) {
+    pub(crate) fn note_call(&mut self, now: Moment, remote: &str, description: Hindrance) {
         self.last_call = Some((now, remote.to_owned(), description));
     }
 
     /// From where a member of a cluster has called a moment ago, and its description.
-    pub(super) fn calling_member(&self, now: Moment) -> Option<(String, String)> {
+    pub(super) fn calling_member(&self, now: Moment) -> Option<(String, Hindrance)> {
         let (at, remote, description) = self.last_call.clone()?;
         (at <= now && now.since(at) < CALL_MEMORY).then_some((remote, description))
     }

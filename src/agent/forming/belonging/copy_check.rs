@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 
 use super::{
     Context, Streak,
-    protocol::{Question, StoredCluster, Wait},
+    protocol::{Question, StoredCluster},
+    reasons::{Hindrances, Wait, WaitFor},
 };
-use crate::{
-    agent::progress_log::Failures, error::StartError, rpc::DirectoryEvidence,
-    runtime::injected_bug::injected, types::NodeId,
-};
+use crate::{error::StartError, rpc::DirectoryEvidence, runtime::injected_bug::injected, types::NodeId};
 
 /// An agent waits for a majority for this many of the longest election timeouts.
 const PATIENCE_ELECTIONS: u32 = 20;
@@ -43,7 +41,7 @@ pub(crate) struct Directory {
 #[derive(Default)]
 pub(crate) struct CheckAnswers {
     pub(crate) evidence: Vec<DirectoryEvidence>,
-    pub(crate) failures: Failures,
+    pub(crate) failures: Hindrances,
     /// The addresses of members that have become known meanwhile.
     pub(crate) unasked: BTreeSet<String>,
     /// Whether a later generation of the cluster has refused the question.
@@ -122,11 +120,7 @@ impl CopyCheck {
         } else if self.has_enough(&evidence) || has_waited && !evidence.is_empty() {
             return if unasked.is_empty() { Judgement::Usable } else { Judgement::Ask };
         }
-        Judgement::Wait(Wait::new(
-            "waiting for other members, to check that the data directory is not an old copy",
-            "start them with their data directories",
-            failures,
-        ))
+        Judgement::Wait(WaitFor::DirectoryCheck.at(failures))
     }
 
     fn is_doubtful(&self) -> bool {

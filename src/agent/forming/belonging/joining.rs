@@ -17,14 +17,16 @@ use std::time::Duration;
 
 use super::{
     Context, State, Transition,
+    listed::Readiness,
     member::SILENT_ELECTIONS,
     newcomer::Founding,
-    protocol::{Action, Commitment, Event, Loss, Notice, Pause, Question, Wait},
+    protocol::{Action, Commitment, Event, Loss, Notice, Pause, Question},
+    reasons::{Hindrance, Hindrances, WaitFor},
     round::ListKind,
     seeking::Seeking,
 };
 use crate::{
-    agent::{membership::manager::timing_difference, progress_log::Failures},
+    agent::membership::manager::timing_difference,
     error::StartError,
     rpc::{Introduction, StatusReport},
     types::ClusterId,
@@ -33,16 +35,12 @@ use crate::{
 /// The pause before each question to the contacts. The agents in the settings usually answer before the first one.
 const CONTACTS_PAUSE: Pause = Pause::For(Duration::from_secs(1));
 
-/// The suspicion of a founder without data that finds no member of the cluster which the others have promised to join.
-const MAYBE_NEVER_FORMED: &str = "start the others with their data directories; only if the cluster was never formed, stop all \
-                                  founders, delete their data directories and start them again";
-
 #[derive(Default)]
 pub(super) struct Joining {
     /// If it is given, only this cluster counts.
     expected: Option<ClusterId>,
     /// Why the agents that were asked in this pass over the list don't help.
-    failures: Failures,
+    failures: Hindrances,
 }
 
 impl Joining {
@@ -70,14 +68,14 @@ impl Joining {
 
     /// Joins this cluster.
     pub(super) fn store(context: &mut Context, cluster: ClusterId) -> Transition {
-        context.stance.listed = None;
+        context.stance.readiness = Readiness::NotReady;
         context.ask_only(Question::Join(cluster));
         Some(State::Joining(Self::default()))
     }
 
     /// Asks the agents in the settings in turn, until one of them belongs to a cluster.
     fn search(context: &mut Context, expected: Option<ClusterId>) -> Transition {
-        let mut state = Self { expected, failures: Failures::new() };
+        let mut state = Self { expected, failures: Hindrances::new() };
         context.act(Action::CancelQuestions);
         state.ask_next(context);
         ask_contacts(context);
@@ -111,10 +109,10 @@ impl Joining {
             Event::NotAgreed {
                 error: StartError::AlreadyBootstrapped { .. } | StartError::FounderChanged { .. },
                 has_promised: true,
-            } if can_start_over => context.give_up(Loss::NeverFormed, Vec::new()),
+            } if can_start_over => context.start_over(Loss::NeverFormed),
             // It has promised to join a plan during the search.
             Event::Joined(Err(StartError::AlreadyBootstrapped { .. })) if can_start_over => {
-                context.give_up(Loss::NeverFormed, Vec::new())
+                context.start_over(Loss::NeverFormed)
             }
             Event::NotAgreed { error, .. } | Event::Joined(Err(error)) | Event::Failed(error) => {
                 context.fail(error)
@@ -122,7 +120,7 @@ impl Joining {
             Event::Joined(Ok(())) => context.proceed(),
             Event::Status(status) => self.handle_status(context, status),
             Event::ContactStatuses(own, statuses) => handle_contacts(context, &own, &statuses),
-            Event::TimedOut => context.give_up(Loss::NoMemberFound, Vec::new()),
+            Event::TimedOut => context.start_over(Loss::NoMemberFound),
             _ => None,
         }
     }
@@ -147,8 +145,8 @@ impl Joining {
                     None => Self::store(context, status.cluster),
                 };
             }
-            Ok(_) => "it is not a member of the cluster to join".to_owned(),
-            Err(reason) => reason,
+            Ok(_) => Hindrance::NoMember,
+            Err(reason) => Hindrance::Failed(reason),
         };
         self.failures.insert(address, failure);
         self.ask_next(context);
@@ -159,16 +157,13 @@ impl Joining {
         if let Some(address) = self.next_address(context) {
             return context.ask(Pause::None, Question::Status(address));
         }
-        let (what, remedy) = match self.expected {
-            None if context.rules.founding == Founding::ByOthers => (
-                "this agent is not among the founders, and waits to join their cluster",
-                "start them; if it is meant to be a founder, advertise the address that their list has for it",
-            ),
-            None => ("waiting for a member of the cluster to join", "start one of these agents"),
-            Some(_) => ("waiting for a member of the existing cluster", "start the others"),
+
+        let reason = match self.expected {
+            None if context.rules.founding == Founding::ByOthers => WaitFor::FoundersToJoin,
+            None => WaitFor::MemberToJoin,
+            Some(_) => WaitFor::MemberOfExistingCluster,
         };
-        let wait = Wait::new(what, remedy, std::mem::take(&mut self.failures));
-        context.act(Action::Wait(wait.with_suspicion(self.expected.map(|_| MAYBE_NEVER_FORMED))));
+        context.act(Action::Wait(reason.at(std::mem::take(&mut self.failures))));
         if let Some(address) = self.next_address(context) {
             context.ask(Pause::Backoff(1), Question::Status(address));
         }

@@ -48,7 +48,7 @@ fn cluster_name(agent: &Introduction) -> Option<&str> {
 
 /// Whether this member has a complete list, and tells its hosts. An older release may tell none although it has some.
 pub(super) fn has_complete_list(member: &Introduction) -> bool {
-    let tells_hosts = member.listed.is_some() || member.standing.is_some();
+    let tells_hosts = member.listed_hosts().is_some() || member.standing.is_some();
     tells_hosts && member.discover.iter().any(|name| !name.starts_with(CLUSTER_NAME_PREFIX))
 }
 
@@ -89,6 +89,11 @@ pub(crate) struct SeenCluster<'a> {
 }
 
 impl SeenCluster<'_> {
+    /// Whether an agent may give up its own cluster for this one: it is of this fleet, and has a leader.
+    pub(super) fn can_take_over(&self) -> bool {
+        self.verdict == Verdict::Ours && self.known.has_leader
+    }
+
     pub(super) fn addresses(&self) -> Vec<String> {
         self.hosts.iter().copied().cloned().collect()
     }
@@ -106,7 +111,7 @@ impl<'a> View<'a> {
         injected!(JoinsStranger => return Kinship::Same);
         let own = self.own;
         let is_own = |host: &String| *host == own.member.addr || self.round.own_hosts.contains(host);
-        let lists_this_agent = other.listed.as_ref().map(|hosts| hosts.iter().any(is_own));
+        let lists_this_agent = other.listed_hosts().map(|hosts| hosts.iter().any(is_own));
         match (cluster_name(own), cluster_name(other)) {
             (Some(ours), Some(theirs)) if ours == theirs => Kinship::Same,
             (Some(_), Some(_)) => Kinship::Stranger,
@@ -135,13 +140,13 @@ impl<'a> View<'a> {
         other.cluster.is_some_and(|it| is_known(it.id))
             || cluster_name(own).is_some_and(|name| cluster_name(other) == Some(name))
             || self.kinship(other) == Kinship::Same
-                && other.listed.as_ref().is_none_or(|it| it.iter().any(is_ours))
+                && other.listed_hosts().is_none_or(|it| it.iter().any(is_ours))
     }
 
     /// Whether such an agent counts for decisions. Beside a complete list it helps to form no cluster. And it stands in the way only if
     /// its cluster can go on, or if its own list lets it find out that the cluster has ended.
     pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
-        let lists_itself = other.listed.iter().flatten().any(|host| *host == other.member.addr);
+        let lists_itself = other.lists(&other.member.addr);
         !self.round.listing.is_complete() || other.cluster.is_some_and(|it| it.has_leader || lists_itself)
     }
 
@@ -222,10 +227,7 @@ impl<'a> View<'a> {
         clusters.retain(|it| {
             let lacks_voter =
                 own.is_none() && !self.round.listing.is_complete() && it.hosts.iter().all(never_votes);
-            (ids.len() > 1 || lacks_voter)
-                && Some(it.known.id) != own
-                && it.known.has_leader
-                && it.verdict == Verdict::Ours
+            (ids.len() > 1 || lacks_voter) && Some(it.known.id) != own && it.can_take_over()
         });
         clusters
     }

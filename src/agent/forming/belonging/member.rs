@@ -1,4 +1,4 @@
-//! [`Membership`]: the state of an agent whose node runs. It keeps its cluster until that one is replaced or lost.
+//! [`MemberState`]: the state of an agent whose node runs. It keeps its cluster until that one is replaced or lost.
 //!
 //! **Replaced.** It keeps meeting the agents that may have another cluster, and `succession.rs` says which one goes on. If its own is the
 //! older one, it tells the newer one how long its leases are (`fleet/older_leases.rs`).
@@ -18,10 +18,11 @@ use super::{
         Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
     },
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
+    whole_round::WholeRound,
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{ClusterId, Moment, Token},
+    types::{ClusterId, Moment},
 };
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
@@ -40,7 +41,7 @@ struct Conflict {
     unlogged: Streak,
 }
 
-pub(super) struct Membership {
+pub(super) struct MemberState {
     cluster: ClusterId,
     pub(super) has_proposed_bootstrap: bool,
     last_message: Option<Moment>,
@@ -52,7 +53,7 @@ pub(super) struct Membership {
     conflict: Option<Conflict>,
 }
 
-impl Membership {
+impl MemberState {
     pub(super) fn enter(context: &mut Context, cluster: ClusterId) -> Transition {
         context.contacts.asks_remaining_hints = false;
         begin_questions(context);
@@ -94,6 +95,14 @@ impl Membership {
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
         self.note_conflict(context, view, &node);
 
+        // A sample that shows another cluster is repeated as a whole round, and never comes here.
+        let Some(whole) = WholeRound::of(view) else {
+            // The voters that were not asked may be running.
+            self.recovery = RecoveryWatch::default();
+            meet_later(context);
+            return None;
+        };
+
         // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
         // A fixed list gives an agent no name in common with another cluster, so no answer makes that one its own (`kinship.rs`).
         let newer = newer_clusters(view, cluster, &node);
@@ -109,13 +118,9 @@ impl Membership {
             reports.extend(reports_to_later_generations(context, view, cluster));
         }
 
-        // The voters that were not asked may be running.
-        if round.is_partial() {
-            self.recovery = RecoveryWatch::default();
-        }
-
         // A recovery comes last, because it replaces only a cluster that has long had no leader.
-        if let Recovery::Follow(recovered, report) = self.recovery.judge(context, view, cluster, &node.voters)
+        if let Recovery::Follow(recovered, report) =
+            self.recovery.judge(context, whole, cluster, &node.voters)
             && !context.rules.fixed_membership
         {
             loss = loss.or(Some(recovered));
@@ -124,7 +129,7 @@ impl Membership {
 
         if let Some(loss) = loss {
             context.contacts.remember(None, node.members);
-            return context.give_up(loss, reports);
+            return context.give_up(whole, loss, reports);
         }
         if reports.is_empty() {
             meet_later(context);
@@ -146,7 +151,7 @@ impl Membership {
             return None;
         }
 
-        let (tokens_above, cluster) = newest_working_cluster(view, self.cluster)?;
+        let (tokens_above, cluster) = succession::newest_working_cluster(view, self.cluster)?;
 
         // Storage may have seen the same token as this agent, and would refuse the other cluster's. Then only this one is of use.
         let has_seen_later_token =
@@ -240,28 +245,14 @@ impl Membership {
         }
 
         if !node.has_commands {
-            return context.give_up(Loss::NeverFormed, Vec::new());
+            return context.start_over(Loss::NeverFormed);
         }
 
         // Only an agent in memory can forget a cluster that has commands.
         context.survived = Some(voters);
         context.contacts.remember(Some(self.cluster), node.members);
-        context.give_up(Loss::MajorityEnded, Vec::new())
+        context.start_over(Loss::MajorityEnded)
     }
-}
-
-/// Of this fleet's other clusters with a leader, the one with the largest tokens: a token below its next one, and its id.
-fn newest_working_cluster(view: View<'_>, own: ClusterId) -> Option<(Token, ClusterId)> {
-    let mut working = Vec::new();
-    for other in succession::other_clusters(view, own) {
-        if other.verdict == Verdict::Ours
-            && other.known.has_leader
-            && let Some(tokens_above) = other.known.tokens_above
-        {
-            working.push((tokens_above, other.known.id));
-        }
-    }
-    working.into_iter().max()
 }
 
 /// A cluster that is in use and has no token yet will start above the present time, so none is newer.

@@ -5,14 +5,16 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `protocol.rs` | the events and actions |
+//! | `protocol.rs`, `reasons.rs` | the events and actions; why an agent waits |
 //! | `opening.rs`, `copy_check.rs` | the state before a node exists: may the data directory go on? |
-//! | `seeking.rs`, `newcomer.rs` | the state without a cluster, with discovery: join one, form one, or wait |
+//! | `seeking.rs`, `newcomer.rs`, `founders.rs` | the state without a cluster, with discovery: join one, form one, or wait |
 //! | `joining.rs` | the same with fixed addresses; the agreement of founders |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
-//! | `turn.rs`, `contacts.rs`, `sampling.rs` | whom to ask |
+//! | `round_calls.rs`, `contacts.rs`, `sampling.rs` | whom to ask |
 //! | `answers.rs`, `round.rs`, `kinship.rs`, `twins.rs` | the evidence: what a list proves, and who is of this fleet |
+//! | `whole_round.rs` | the evidence that forming and giving up require |
+//! | `listed.rs` | the meanings of the hosts in an introduction |
 //! | `rollout.rs` | what the evidence means for a rollout; no decision depends on it |
 //!
 //! For the old cluster, giving up is the same as a crash with the loss of the disk. So a wrong decision costs leases, and never gives a
@@ -21,39 +23,46 @@
 mod answers;
 pub(in crate::agent) mod contacts;
 pub(in crate::agent) mod copy_check;
+pub(in crate::agent) mod founders;
 mod joining;
 pub(in crate::agent) mod kinship;
+mod listed;
 mod member;
 pub(in crate::agent) mod newcomer;
 mod opening;
 pub(in crate::agent) mod protocol;
+pub(in crate::agent) mod reasons;
 pub(in crate::agent) mod rollout;
 pub(in crate::agent) mod round;
+pub(in crate::agent) mod round_calls;
 pub(in crate::agent) mod sampling;
 mod seeking;
 pub(in crate::agent) mod succession;
-pub(in crate::agent) mod turn;
 mod twins;
 pub(in crate::agent) mod voters;
+mod whole_round;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use self::{
-    answers::Answer,
+    answers::MeetResult,
     contacts::Contacts,
     joining::Joining,
     kinship::View,
-    member::Membership,
+    listed::Readiness,
+    member::MemberState,
     newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Meeting, Pause, Question, Report},
+    reasons::{Hindrance, StartRefusal},
     rollout::RolloutGate,
     round::{ListKind, Round},
+    round_calls::{Members, RoundCalls, Situation},
     sampling::{Asker, SAMPLE_SIZE, Sampler},
     seeking::Seeking,
-    turn::{Members, Situation, Turn},
     twins::TwinWatch,
     voters::Voters,
+    whole_round::WholeRound,
 };
 use crate::{
     config::Timing,
@@ -104,8 +113,8 @@ impl Rules {
 /// What the present node tells other agents about its decisions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stance {
-    /// [`Introduction::listed`](crate::rpc::Introduction::listed), while the agent has no cluster.
-    pub(crate) listed: Option<Vec<String>>,
+    /// It counts while the agent has no cluster.
+    pub(crate) readiness: Readiness,
     /// The last token in the data directory, for the time before the replica has it.
     pub(crate) stored_token: Option<Token>,
     /// Whether it may forget its cluster, because it hears no leader, and has nothing of it on a disk.
@@ -124,7 +133,7 @@ enum State {
     Opening(Opening),
     Seeking(Seeking),
     Joining(Joining),
-    Member(Membership),
+    Member(MemberState),
     /// Until the next node.
     GivenUp(Loss),
 }
@@ -198,12 +207,11 @@ impl Belonging {
                 None
             }
             (_, Event::Superseded(cluster)) if context.rules.fixed_membership => {
-                let detail = "it knows a later start of this member".to_owned();
-                context.fail(StartError::MembershipRefused { cluster, detail })
+                context.fail(StartRefusal::Superseded.into_error(cluster))
             }
-            (_, Event::Superseded(_)) => context.give_up(Loss::OldCopy, Vec::new()),
+            (_, Event::Superseded(_)) => context.start_over(Loss::OldCopy),
             (State::Idle, Event::Recovered(commitment)) => Joining::enter(context, commitment),
-            (State::Idle, Event::Running(cluster)) => Membership::enter(context, cluster),
+            (State::Idle, Event::Running(cluster)) => MemberState::enter(context, cluster),
             (State::Idle, _) => None,
             (State::Opening(state), event) => state.handle(context, event),
             (State::Seeking(state), event) => state.handle(context, event),
@@ -266,11 +274,11 @@ impl Belonging {
     }
 
     /// Chooses the calls for [`Question::Meet`].
-    pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> Turn {
+    pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> RoundCalls {
         self.context.now = now;
         let asker = self.asker(situation.members.as_ref());
         let has_conflict = self.conflict().is_some();
-        turn::choose(&mut self.context, situation, asker, has_conflict)
+        round_calls::choose(&mut self.context, situation, asker, has_conflict)
     }
 
     /// `None` if the round must be whole. `sampling.rs` has the reasons.
@@ -294,13 +302,18 @@ impl Belonging {
     }
 
     /// Takes the answers to these calls, in the order of their hosts.
-    pub(crate) fn handle_answers(&mut self, own: &Introduction, turn: Turn, answers: Vec<Answer>) -> Round {
+    pub(crate) fn handle_answers(
+        &mut self,
+        own: &Introduction,
+        calls: RoundCalls,
+        answers: Vec<MeetResult>,
+    ) -> Round {
         let Context { rules, contacts, sampler, now, .. } = &mut self.context;
-        sampler.note_answers(*now, &turn.hosts, &answers);
+        sampler.note_answers(*now, &calls.hosts, &answers);
         let round = if rules.has_discovery() {
-            answers::with_discovery(contacts, own, turn, answers)
+            answers::with_discovery(contacts, own, calls, answers)
         } else {
-            answers::with_fixed_list(contacts, own, turn, answers)
+            answers::with_fixed_list(contacts, own, calls, answers)
         };
         sampler.note_round(&round);
         round
@@ -316,13 +329,15 @@ impl Belonging {
         }
         self.last_doubt = Some(self.context.now);
 
-        // The repeated round must find them again, also those that were only asked because they had called.
-        if round.is_partial() {
-            for host in doubtful {
-                self.context.contacts.note_caller(host);
-            }
+        if !round.is_partial() {
+            return false;
         }
-        round.is_partial()
+
+        // The repeated round must find them again, also those that were only asked because they had called.
+        for host in doubtful {
+            self.context.contacts.note_caller(host);
+        }
+        true
     }
 
     /// Chooses the hosts that [`Question::RollCall`] asks beside the voters, if it needn't be whole.
@@ -369,8 +384,14 @@ impl Belonging {
     }
 
     /// A member of any cluster has made any call.
-    pub(crate) fn handle_call_of_member(&mut self, now: Moment, remote: &str, description: String) {
-        self.context.contacts.note_call(now, remote, description);
+    pub(crate) fn handle_call_of_member(
+        &mut self,
+        now: Moment,
+        remote: &str,
+        name: String,
+        cluster: ClusterId,
+    ) {
+        self.context.contacts.note_call(now, remote, Hindrance::CallingMember { name, cluster });
     }
 
     /// The agent has another address. It may be on another network, with other hints.
@@ -405,8 +426,16 @@ impl Context {
         Some(State::Idle)
     }
 
-    /// Gives the cluster up, after other clusters have got these reports of its leases.
-    fn give_up(&mut self, loss: Loss, reports: Vec<Report>) -> Transition {
+    /// Gives the cluster up on other evidence than a round: the data directory, a plan, or a roll call. None of them shows a successor.
+    fn start_over(&mut self, loss: Loss) -> Transition {
+        debug_assert_eq!(loss.successor(), None);
+        self.successor = None;
+        self.act(Action::GiveUp(loss));
+        Some(State::GivenUp(loss))
+    }
+
+    /// Gives the cluster up because of a round, after other clusters have got these reports of its leases.
+    fn give_up(&mut self, _evidence: WholeRound<'_>, loss: Loss, reports: Vec<Report>) -> Transition {
         self.successor = loss.successor();
         if let Some(successor) = self.successor {
             self.contacts.remember_cluster(successor);

@@ -37,52 +37,30 @@
 //! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
 //! older one's holders, and the older one stops when they meet (`member.rs`).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
+    founders::Founders,
     kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
-    protocol::Wait,
-    succession::{OwnCluster, is_newer, members_of, stop_strays, wait_for_provisional, wait_for_rivals},
-    voters::{Sightings, Voters},
+    reasons::{Hindrance, Hindrances, Wait, WaitFor, failed},
+    succession::{OwnCluster, is_newer, members_of, strays, wait_for_provisional},
+    voters::Voters,
+    whole_round::WholeRound,
 };
 use crate::{
-    agent::{
-        fleet::loopback::is_loopback,
-        membership::{address_check::suspect_nat, manager::timing_difference},
-        progress_log::Failures,
-    },
+    agent::{fleet::loopback::is_loopback, membership::manager::timing_difference},
     config::AddressKind,
-    raft::Member,
     rpc::Introduction,
     runtime::injected_bug::injected,
-    types::{ClusterId, NodeId, map_of, user},
+    types::{ClusterId, NodeId, map_of},
 };
 
 /// A cluster forms by itself when no host has been added for this long. That gives each agent several answers.
 pub(crate) const STEADY_TIME: Duration = Duration::from_secs(1);
 /// The same if the answers have only some of the hosts.
-pub(crate) const STEADY_TIME_WITH_SAMPLES: Duration = Duration::from_secs(5);
+pub(crate) const STEADY_TIME_WITH_CAPPED_ANSWERS: Duration = Duration::from_secs(5);
 /// Survivors don't know of each other. So each waits this long for every agent with an earlier address.
 const SURVIVOR_TURN: Duration = Duration::from_secs(1);
-
-const OTHER_FLEET: &str = "it is of another fleet, whose discovery doesn't list this agent; if it is the same fleet, give all \
-                           agents the same AgentBuilder::discover or AgentBuilder::cluster_name";
-/// The suspicion if the coordinator forms no cluster, and a sample doesn't show why.
-const OTHER_AGENT_IS_MISSING: &str =
-    "it probably waits for a listed agent that it can't reach; its log and `leasehold status` name that one";
-/// The suspicion if every listed agent answers, and those with the cluster's data elect no leader.
-const DATA_IS_LOST: &str = "all listed agents run, and too few of them have the cluster's data; start a majority of its voters with their \
-                            data directories; if those are lost, see `leasehold disaster-recovery --help`";
-
-/// The agents that form a cluster.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Founders {
-    pub(crate) members: BTreeMap<NodeId, Member>,
-    pub(crate) voters: BTreeSet<NodeId>,
-}
 
 /// What a newcomer does after a round.
 #[derive(Debug, PartialEq)]
@@ -97,12 +75,6 @@ pub(crate) enum Decision {
         host: String,
         cluster: ClusterId,
     },
-}
-
-impl Decision {
-    fn wait(what: impl Into<String>, remedy: impl Into<String>, failures: Failures) -> Self {
-        Self::Wait(Wait::new(what, remedy, failures))
-    }
 }
 
 /// Whether the settings name founders.
@@ -126,7 +98,7 @@ pub(crate) struct Newcomer<'a> {
     pub(crate) survived: Option<&'a Voters>,
     pub(crate) founding: Founding,
     /// From where a member of any cluster calls this agent, and its description.
-    pub(crate) caller: Option<(String, String)>,
+    pub(crate) caller: Option<(String, Hindrance)>,
 }
 
 impl Newcomer<'_> {
@@ -134,175 +106,201 @@ impl Newcomer<'_> {
         if let Some(decision) = self.existing_cluster() {
             return decision;
         }
-        let decision = match self.founding {
-            Founding::WithoutFounders if self.is_commanded => self.by_command(),
-            Founding::WithoutFounders => self.by_itself(),
-            Founding::AsFounder => self.wait_for_hints().unwrap_or(Decision::Found),
-            Founding::ByOthers => {
-                Decision::wait("waiting for the cluster of the founders", "start them", self.missing_agents())
-            }
-        };
 
-        // A host that was not asked may know a cluster.
-        if self.view.round.is_partial() && matches!(decision, Decision::Form(_) | Decision::Found) {
-            return Decision::Wait(Wait::passing(
-                "asking the remaining agents for a cluster",
-                Failures::new(),
-            ));
+        let wait = match self.founding {
+            Founding::WithoutFounders if self.is_commanded => self.wait_to_form_by_command(),
+            Founding::WithoutFounders => self.wait_to_form_by_itself(),
+            // A hint that is still on its way may lead to a cluster.
+            Founding::AsFounder => self.view.round.wait_for_hints(),
+            Founding::ByOthers => Some(WaitFor::ClusterOfFounders.at(self.missing_agents())),
+        };
+        if let Some(wait) = wait {
+            let wait = if self.caller.is_some() { self.wait_for_caller(Some(wait)) } else { wait };
+            return Decision::Wait(wait);
         }
 
-        let Some(caller) = self.caller.clone() else { return decision };
-        let (what, mut failures) = match decision {
-            Decision::Wait(Wait { what, failures, .. }) if self.view.own.expect.is_some() => (what, failures),
-            // A complete list may have an address that a member of another fleet had, and that fleet calls it for minutes.
-            Decision::Form(_) if self.view.round.listing.is_complete() => return decision,
-            _ => ("waiting for a cluster to join".to_owned(), self.missing_agents()),
+        // A host that was not asked may know a cluster.
+        match WholeRound::of(self.view) {
+            Some(whole) => self.form(whole),
+            None => Decision::Wait(WaitFor::WholeRound.into()),
+        }
+    }
+
+    /// The only way to a new cluster. No answer of the round speaks against one.
+    fn form(&self, whole: WholeRound<'_>) -> Decision {
+        let is_founder = self.founding == Founding::AsFounder;
+
+        // A complete list may have an address that a member of another fleet had, and that fleet calls it for minutes.
+        let ignores_caller = !is_founder && self.view.round.listing.is_complete();
+        if self.caller.is_some() && !ignores_caller {
+            return Decision::Wait(self.wait_for_caller(None));
+        }
+
+        if is_founder {
+            return Decision::Found;
+        }
+        Decision::Form(Founders::choose(whole, self.voters_max, |host, agent| {
+            self.obstacle(host, agent).is_none()
+        }))
+    }
+
+    /// While a member calls, no wait may advise a command. Only an agent that needs none still tells its `other` wait.
+    fn wait_for_caller(&self, other: Option<Wait>) -> Wait {
+        let mut wait = match other {
+            Some(Wait { reason, hosts }) if self.view.own.expect.is_some() => {
+                WaitFor::ClusterOfCaller { beside: Some(Box::new(reason)) }.at(hosts)
+            }
+            _ => WaitFor::ClusterOfCaller { beside: None }.at(self.missing_agents()),
         };
-        failures.extend([caller]);
-        let remedy = "a member of an existing cluster calls this agent, so form no new one; if that is this fleet's cluster, let this \
-                      agent reach its members, list them, and give all the same AgentBuilder::cluster_name";
-        Decision::wait(what, remedy, failures)
+        wait.hosts.extend(self.caller.clone());
+        wait
     }
 
     /// The addresses at which no agent of this fleet has answered, and why.
-    fn missing_agents(&self) -> Failures {
+    fn missing_agents(&self) -> Hindrances {
         let round = self.view.round;
-        map_of(round.useless_hints.clone().into_iter().chain(round.silent.clone()))
-    }
-
-    /// A hint that is still on its way may lead to a cluster.
-    fn wait_for_hints(&self) -> Option<Decision> {
-        self.view.round.wait_for_hints().map(Decision::Wait)
+        map_of(round.useless_hints.clone().into_iter().chain(failed(&round.silent)))
     }
 
     /// Whether this agent may take part in a new cluster, as far as its contacts show. With only hints, the others wait for that.
     pub(crate) fn is_ready_to_form(&self) -> bool {
-        self.existing_cluster().is_none() && self.caller.is_none() && self.wait_for_hints().is_none()
+        self.existing_cluster().is_none()
+            && self.caller.is_none()
+            && self.view.round.wait_for_hints().is_none()
     }
 
     /// Why this agent can't join this cluster: that one relies on a complete list, which lacks this agent.
-    fn wait_for_listing(&self, cluster: ClusterId) -> Option<Decision> {
+    fn wait_for_listing(&self, cluster: ClusterId) -> Option<Wait> {
         let View { own, round } = self.view;
         let relies_on_list =
             |it: &&Introduction| it.expect.is_some() && it.cluster.is_some_and(|it| it.id == cluster);
         let mut members = round.agents.values().chain(&round.witnesses).filter(relies_on_list);
-        let is_listed =
-            members.clone().flat_map(|it| it.listed.iter().flatten()).any(|it| *it == own.member.addr);
-        let host = &members.next()?.member.addr;
-        (!round.listing.is_complete() && !is_listed && !own.member.learner_only).then(|| {
-            Decision::wait(
-                "waiting until the list of the cluster has this agent",
-                "a cluster that forms by itself has only voters that its list has; give this agent that list, or AgentBuilder::learner_only",
-                map_of([(host.to_owned(), "its list lacks this agent".to_owned())]),
-            )
-        })
+        let is_listed = members.clone().any(|member| member.lists(&own.member.addr));
+        if round.listing.is_complete() || is_listed || own.member.learner_only {
+            return None;
+        }
+
+        let host = members.next()?.member.addr.clone();
+        Some(WaitFor::PlaceInClustersList.at(map_of([(host, Hindrance::ListLacksThisAgent)])))
     }
 
     /// Joins the newest cluster of this fleet that has a leader. Waits for one that has none.
     fn existing_cluster(&self) -> Option<Decision> {
-        let (all, silent) = (self.view.clusters(), self.view.round.silent.len());
-        let hosts: usize = all.iter().map(|it| it.hosts.len()).sum();
-        let (vouched, mut others): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|it| matches!(it.verdict, Verdict::Ours | Verdict::Unconfirmed));
-        others.retain(|it| it.verdict == Verdict::Plausible);
-        let mut clusters = if vouched.is_empty() { others } else { vouched };
-        // The rehearsal of a recovery may only have called this agent.
-        let in_source: Vec<ClusterId> =
-            clusters.iter().filter(|it| it.is_in_source).map(|it| it.known.id).collect();
-        clusters.retain(|it| {
-            it.is_in_source
-                || self.view.round.former_cluster == Some(it.known.id)
-                || !in_source.iter().any(|other| other.has_same_origin(it.known.id))
-        });
+        let clusters = self.possible_clusters();
+        if clusters.is_empty() {
+            return None;
+        }
+
+        // Only an operator can choose between rivals, and a provisional cluster may still give way.
         if has_rivals(&clusters) {
-            return Some(Decision::Wait(wait_for_rivals(&clusters)));
+            return Some(Decision::Wait(WaitFor::EndOfRivals.at(members_of(&clusters))));
         }
         if let Some(wait) = wait_for_provisional(&clusters) {
             return Some(Decision::Wait(wait));
         }
-        let is_certain = |it: &SeenCluster<'_>| match it.verdict {
+
+        Some(match self.cluster_to_join(&clusters) {
+            Some((host, cluster)) => {
+                self.wait_for_listing(cluster).map_or(Decision::Join { host, cluster }, Decision::Wait)
+            }
+            None => Decision::Wait(self.wait_for_leader(clusters)),
+        })
+    }
+
+    /// The clusters that may be that of this fleet.
+    fn possible_clusters(&self) -> Vec<SeenCluster<'_>> {
+        // A plausible cluster counts only if agents of this fleet vouch for no other.
+        let mut clusters = self.view.clusters();
+        let is_vouched =
+            |seen: &SeenCluster<'_>| matches!(seen.verdict, Verdict::Ours | Verdict::Unconfirmed);
+        if clusters.iter().any(is_vouched) {
+            clusters.retain(is_vouched);
+        } else {
+            clusters.retain(|seen| seen.verdict == Verdict::Plausible);
+        }
+
+        // The rehearsal of a recovery may only have called this agent.
+        let in_source: Vec<ClusterId> =
+            clusters.iter().filter(|seen| seen.is_in_source).map(|seen| seen.known.id).collect();
+        clusters.retain(|seen| {
+            seen.is_in_source
+                || self.view.round.former_cluster == Some(seen.known.id)
+                || !in_source.iter().any(|other| other.has_same_origin(seen.known.id))
+        });
+        clusters
+    }
+
+    /// The newest of these clusters that has a leader and is certainly of this fleet, with one of its hosts.
+    fn cluster_to_join(&self, clusters: &[SeenCluster<'_>]) -> Option<(String, ClusterId)> {
+        let round = self.view.round;
+        let with_cluster = round.agents.values().filter(|agent| agent.cluster.is_some()).count();
+        let is_certain = |seen: &SeenCluster<'_>| match seen.verdict {
             // The cluster of this fleet may be at the other hosts.
-            Verdict::Plausible => 2 * it.hosts.len() >= hosts + silent,
+            Verdict::Plausible => 2 * seen.hosts.len() >= with_cluster + round.silent.len(),
             verdict => verdict == Verdict::Ours,
         };
-        let newest =
-            clusters.iter().filter(|it| it.known.has_leader && is_certain(it)).reduce(|newest, it| {
-                let than = OwnCluster { id: newest.known.id, last_token: newest.known.tokens_above };
-                if is_newer(&it.known, than) { it } else { newest }
-            });
-        if let Some((host, cluster)) = newest.and_then(|it| Some((*it.hosts.first()?, it.known.id))) {
-            return self
-                .wait_for_listing(cluster)
-                .or_else(|| Some(Decision::Join { host: host.clone(), cluster }));
+
+        let working = clusters.iter().filter(|seen| seen.known.has_leader && is_certain(seen));
+        let newest = working.reduce(|newest, seen| {
+            let than = OwnCluster { id: newest.known.id, last_token: newest.known.tokens_above };
+            if is_newer(&seen.known, than) { seen } else { newest }
+        })?;
+        Some(((*newest.hosts.first()?).clone(), newest.known.id))
+    }
+
+    /// Why the agent joins none of these clusters.
+    fn wait_for_leader(&self, mut clusters: Vec<SeenCluster<'_>>) -> Wait {
+        let round = self.view.round;
+        let mut hosts = members_of(&clusters);
+        if clusters.iter().any(|seen| seen.known.has_leader) {
+            hosts.extend(failed(&round.silent));
+            return WaitFor::Witnesses.at(hosts);
         }
-        let mut failures = members_of(&clusters);
-        if clusters.iter().any(|it| it.known.has_leader) {
-            failures.extend(self.view.round.silent.clone());
-            let remedy = "start the silent agents, or take them out of the name; with the same AgentBuilder::cluster_name, agents need no witnesses";
-            return Some(Decision::wait(
-                "waiting for more agents to show which cluster is that of this fleet",
-                remedy,
-                failures,
-            ));
-        }
+
         // Beside another cluster, the newest one may be that of a stray agent.
         clusters.sort_by_key(|seen| seen.known.tokens_above);
         if let [.., older, newest] = &clusters[..]
             && older.known.tokens_above.is_some()
             && !older.known.id.has_same_origin(newest.known.id)
         {
-            let remedy = stop_strays(self.view, std::slice::from_ref(newest));
-            return Some(Decision::wait("waiting for a leader of one of several clusters", remedy, failures));
+            return WaitFor::LeaderOfOneOfSeveral(strays(self.view, std::slice::from_ref(newest))).at(hosts);
         }
-        let View { own, round } = self.view;
-        let is_in_memory = |agent: &Introduction| agent.member.in_memory;
-        let remedy = if !round.listing.is_complete() {
-            "start or connect a majority of its voters, which `leasehold status` names; if they have ended for good, see \"Without a \
-             quorum\" in the manual's page \"Peer-to-peer\""
-        } else if round.agents.values().all(is_in_memory) {
-            "start a majority of its voters; in memory they forget it when discovery no longer lists that majority, or else at a restart"
+
+        if !round.listing.is_complete() {
+            WaitFor::LeaderAmongHints.at(hosts)
+        } else if round.agents.values().all(|agent| agent.member.in_memory) {
+            WaitFor::LeaderInMemory.at(hosts)
         } else {
-            "start a majority of its voters with their data directories"
-        };
-        let have_all_answered = round.listing.is_complete() && round.silent.is_empty() && !round.is_partial();
-        let has_data = round.agents.values().any(|agent| agent.cluster.is_some() && !is_in_memory(agent));
-        let suspicion = (have_all_answered && has_data && !own.member.learner_only).then_some(DATA_IS_LOST);
-        (!failures.is_empty()).then(|| {
-            let wait = Wait::new("waiting for a leader of the existing cluster", remedy, failures);
-            Decision::Wait(wait.with_suspicion(suspicion))
-        })
+            WaitFor::LeaderWithData { may_be_lost: WholeRound::of(self.view).is_some_and(may_have_lost_data) }
+                .at(hosts)
+        }
     }
 
-    fn by_command(&self) -> Decision {
+    /// `None` if no answer speaks against the operator's command.
+    fn wait_to_form_by_command(&self) -> Option<Wait> {
         let View { own, round } = self.view;
-        if own.listed.is_none() || own.member.learner_only {
-            let remedy = "give the command to an agent that may vote, and that discovery lists";
-            return Decision::wait("this agent can't form a cluster", remedy, Failures::new());
+        if round.is_unlisted() || own.member.learner_only {
+            return Some(WaitFor::CommandAtOtherAgent.into());
         }
-        let hesitating =
-            round.agents.iter().filter(|(_, agent)| !round.listing.is_complete() && agent.listed.is_none());
-        let reason = "it has new hints, or knows of a cluster that this agent doesn't reach";
-        let failures: Failures = map_of(hesitating.map(|(host, _)| (host.clone(), reason.to_owned())));
-        if !failures.is_empty() {
-            return Decision::wait("waiting for other peers", "if this lasts, see their logs", failures);
+
+        // The hints of another peer may lead to a cluster, and so may those that are still on their way.
+        let hesitating = round.agents.iter().filter(|(_, agent)| !agent.is_ready_to_form());
+        let hesitating = map_of(hesitating.map(|(host, _)| (host.clone(), Hindrance::NotReadyToForm)));
+        if !round.listing.is_complete() && !hesitating.is_empty() {
+            return Some(WaitFor::ReadyPeers.at(hesitating));
         }
-        let others = round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
-        self.wait_for_hints().unwrap_or_else(|| Decision::Form(self.founders(others.map(|(_, agent)| agent))))
+        round.wait_for_hints()
     }
 
-    fn by_itself(&self) -> Decision {
+    /// `None` if no answer speaks against a new cluster, with this agent as its coordinator.
+    fn wait_to_form_by_itself(&self) -> Option<Wait> {
         let View { own, round } = self.view;
-        let Some(expect) = own.expect else { return Decision::Wait(self.wait_for_command()) };
-        let failures = self.hosts_in_the_way();
-        if !failures.is_empty() {
-            let remedy = "start them, or take them out of the list (AgentBuilder::discover): a cluster forms only with all of them; \
-                          a listed pod or host may have no agent, such as a job with the same label";
-            return Decision::Wait(Wait::for_starts(
-                "waiting for the agents that discovery lists",
-                remedy,
-                failures,
-            ));
+        let Some(expect) = own.expect else { return Some(self.wait_for_command()) };
+        let in_the_way = self.hosts_in_the_way();
+        if !in_the_way.is_empty() {
+            return Some(WaitFor::ListedAgents.at(in_the_way));
         }
+
         let everybody = || round.agents.values().chain([own]);
         let expect = everybody().filter_map(|agent| agent.expect).fold(expect, u64::max);
         let voting = everybody().filter(|agent| !agent.member.learner_only);
@@ -313,79 +311,58 @@ impl Newcomer<'_> {
         let found = (voting.len() + round.unasked) as u64;
 
         // A host that only others list shows that an answer is not the whole list.
-        let lacks_hosts = round.listing.is_sample || !round.hosts.is_subset(&round.listing.hosts);
-        let steady_time = if lacks_hosts { STEADY_TIME_WITH_SAMPLES } else { STEADY_TIME };
+        let lacks_hosts = round.listing.is_capped || !round.hosts.is_subset(&round.listing.hosts);
+        let steady_time = if lacks_hosts { STEADY_TIME_WITH_CAPPED_ANSWERS } else { STEADY_TIME };
         let steady_time = match (place, voting.first()) {
             (Some(0), _) if found >= expect => steady_time,
             (_, Some((first, _))) if found >= expect => {
-                let failures = map_of([((*first).clone(), "it has not asked for a promise yet".to_owned())]);
-                let wait = Wait::new(
-                    "waiting for the agent that forms the cluster",
-                    "if this lasts, see its log",
-                    failures,
-                );
-                let suspicion = if round.is_partial() {
-                    Some(OTHER_AGENT_IS_MISSING)
-                } else {
-                    suspect_nat(&own.member.addr)
+                let reason = WaitFor::Coordinator {
+                    own_address: own.member.addr.clone(),
+                    has_asked_all: !round.is_partial(),
                 };
-                return Decision::Wait(wait.ordinary().with_suspicion(suspicion));
+                return Some(reason.at(map_of([((*first).clone(), Hindrance::NoPlanYet)])));
             }
             (Some(place), _) if found > expect / 2 && self.has_seen_voters_replaced() => {
                 steady_time + SURVIVOR_TURN.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX))
             }
             _ => {
-                let present = voting.iter().map(|(address, _)| ((*address).clone(), "running".to_owned()));
-                let what = format!(
-                    "waiting for more agents: discovery lists {found} of the {expect} that are expected"
-                );
-                let remedy = "start more of them, or expect fewer (AgentBuilder::expect)";
-                return Decision::Wait(Wait::for_starts(what, remedy, map_of(present)));
+                let present = voting.iter().map(|(address, _)| ((*address).clone(), Hindrance::Running));
+                return Some(WaitFor::ExpectedAgents { found, expect }.at(map_of(present)));
             }
         };
+
         if self.steady_for < steady_time {
-            let what = format!("waiting until discovery has listed no new agent for {steady_time:?}");
-            return Decision::Wait(Wait::passing(what, Failures::new()));
+            return Some(WaitFor::SteadyListing(steady_time).into());
         }
-        Decision::Form(self.founders(round.agents.values()))
+        None
     }
 
     /// A command would form a second cluster if a silent agent has one. Hints are often silent, so they show nothing.
     fn wait_for_command(&self) -> Wait {
         let round = self.view.round;
-        let remedy = if !round.listing.is_complete() {
-            "at the very first start, run that command once, or call the agent's `init`; don't if there is a cluster that this peer can't reach"
+        let reason = if !round.listing.is_complete() {
+            WaitFor::CommandWithHints
         } else if round.silent.is_empty() {
-            "if there is no cluster yet, run that command once, or start the agents with AgentBuilder::expect"
+            WaitFor::Command
         } else {
-            // A list of ports may have spare ones, which never answer.
-            let remedy = "start the agents that don't answer, because they may know a cluster; only if none of them has ever run, form the first one with `leasehold init`";
-            return match round.former_cluster {
-                Some(_) => Wait::new(
-                    "waiting for a cluster to join",
-                    "start the agents that don't answer",
-                    self.missing_agents(),
-                ),
-                None => Wait::new("waiting for a cluster to join", remedy, self.missing_agents()).ordinary(),
-            };
+            WaitFor::SilentAgents { has_had_cluster: round.former_cluster.is_some() }
         };
-        Wait::new("waiting for a cluster to join, or for `leasehold init`", remedy, self.missing_agents())
-            .ordinary()
+        reason.at(self.missing_agents())
     }
 
     /// The names and hosts that keep a cluster from forming by itself, and why.
-    fn hosts_in_the_way(&self) -> Failures {
+    fn hosts_in_the_way(&self) -> Hindrances {
         let View { own, round } = self.view;
-        let mut failures = round.listing.failures.clone();
-        let silent = round.silent.clone();
-        injected!(FormsWithoutListedAgent => let silent = if silent.len() == 1 { Failures::new() } else { silent });
+        let mut failures = failed(&round.listing.failures);
+        let silent = failed(&round.silent);
+        injected!(FormsWithoutListedAgent => let silent = if silent.len() == 1 { Hindrances::new() } else { silent });
         failures.extend(silent);
         for (host, agent) in &round.agents {
             let reason = self.obstacle(host, agent).or_else(|| self.disagreement(agent));
             failures.extend(reason.map(|reason| (host.clone(), reason)));
         }
-        if own.listed.is_none() {
-            failures.insert(own.member.addr.clone(), "discovery doesn't list this agent".to_owned());
+        if round.is_unlisted() {
+            failures.insert(own.member.addr.clone(), Hindrance::ThisAgentIsUnlisted);
         }
         failures
     }
@@ -394,90 +371,62 @@ impl Newcomer<'_> {
     fn has_seen_voters_replaced(&self) -> bool {
         injected!(FormsWithoutEvidence => return true);
         let View { own, round } = self.view;
-        let everybody = || round.agents.values().chain([own]);
-        let sightings = Sightings {
-            running: map_of(everybody().map(|agent| (agent.member.agent.clone(), agent.node))),
-            taken: everybody().map(|agent| agent.member.addr.clone()).collect(),
-            unlisted: BTreeSet::new(),
-        };
-        self.survived.is_some_and(|voters| voters.are_replaced(&sightings))
+        let everybody = round.agents.values().chain([own]);
+        let running = everybody.map(|agent| (&agent.member.agent, &agent.member.addr, agent.node));
+        self.survived.is_some_and(|voters| voters.are_replaced_by(running))
     }
 
     /// Why the agent at this host can't be in a new cluster with this one.
-    fn obstacle(&self, host: &str, agent: &Introduction) -> Option<String> {
+    fn obstacle(&self, host: &str, agent: &Introduction) -> Option<Hindrance> {
         let View { own, round } = self.view;
         let name = &agent.member.agent;
         let mut everybody = round.agents.values().chain([own]);
         if agent.cluster.is_some() || self.view.kinship(agent) == Kinship::Stranger {
-            Some(OTHER_FLEET.to_owned())
+            Some(Hindrance::OtherFleet)
         } else if agent.discover.is_empty() {
-            Some("it has founders or members to join; start it with AgentBuilder::discover, too".to_owned())
-        } else if agent.listed.is_none() {
-            Some("it is starting, or discovery doesn't show it its own address yet".to_owned())
+            Some(Hindrance::NoDiscovery)
+        } else if !agent.is_ready_to_form() {
+            Some(Hindrance::Starting)
         } else if round.listing.kind == AddressKind::HostAndPort
             && is_loopback(&agent.member.addr)
             && !is_loopback(host)
         {
-            let address = &agent.member.addr;
-            Some(format!(
-                "it has the address {address}, which only its own machine can reach; give it AgentBuilder::advertise"
-            ))
+            Some(Hindrance::LoopbackAddress(agent.member.addr.clone()))
         } else if everybody.any(|other| other.member.agent == *name && other.node != agent.node) {
-            Some(format!("another agent has its name {}, too; give each one its own", user(name)))
+            Some(Hindrance::DuplicateName(name.clone()))
         } else {
             let difference = timing_difference(&own.timing, &agent.timing)?;
-            Some(format!(
-                "it has another timing ({difference}); give all agents the same (AgentBuilder::timing)"
-            ))
+            Some(Hindrance::OtherTiming { difference })
         }
     }
 
     /// Why another agent doesn't agree that a cluster forms by itself now.
-    fn disagreement(&self, agent: &Introduction) -> Option<String> {
+    fn disagreement(&self, agent: &Introduction) -> Option<Hindrance> {
         injected!(FormsWithoutListedAgent => return None);
         let View { own, round } = self.view;
         if agent.expect.is_none() && !agent.member.learner_only {
-            return Some(
-                "it expects no number of agents; start it with AgentBuilder::expect, too".to_owned(),
-            );
+            return Some(Hindrance::NoExpectedNumber);
         }
+
         // With other names, only the same hosts show that it is the same fleet.
+        let theirs = agent.listed_hosts().unwrap_or_default();
         let agrees = match share_a_name(&own.discover, &agent.discover) {
-            true => agent.listed.iter().flatten().all(|host| round.hosts.contains(host)),
-            false => agent.listed == own.listed,
+            true => theirs.iter().all(|host| round.hosts.contains(host)),
+            false => !round.is_unlisted() && theirs.iter().eq(&round.listing.hosts),
         };
-        (!agrees).then(|| "discovery lists other agents for it than for this one".to_owned())
+        if agrees { None } else { Some(Hindrance::OtherListing) }
     }
+}
 
-    /// This agent and these others. An odd number of them votes, and this agent is one of those.
-    fn founders<'a>(&'a self, others: impl Iterator<Item = &'a Introduction>) -> Founders {
-        let members: BTreeMap<NodeId, Member> =
-            map_of(others.chain([self.view.own]).map(|agent| (agent.node, agent.member.clone())));
-        let mut candidates: Vec<_> = members
-            .iter()
-            .filter(|(node, member)| **node != self.view.own.node && !member.learner_only)
-            .collect();
-        // Only a vote with a data directory survives a power cut.
-        candidates.sort_by_key(|(_, member)| member.in_memory);
-
-        let mut voters = vec![self.view.own.node];
-        voters.extend(candidates.into_iter().map(|(node, _)| *node));
-        let count = voters.len().min(self.voters_max);
-        voters.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
-        Founders { members, voters: voters.into_iter().collect() }
-    }
+/// Whether a lasting lack of a leader would show that most voters have lost their data directories.
+fn may_have_lost_data(whole: WholeRound<'_>) -> bool {
+    let View { own, round } = whole.view();
+    let has_data = round.agents.values().any(|agent| agent.cluster.is_some() && !agent.member.in_memory);
+    round.silent.is_empty() && has_data && !own.member.learner_only
 }
 
 /// Whether two generations of one cluster have a leader.
 pub(super) fn has_rivals(clusters: &[SeenCluster<'_>]) -> bool {
     let working = || clusters.iter().filter(|it| it.known.has_leader).map(|it| it.known.id);
     working().any(|one| working().any(|other| one != other && one.has_same_origin(other)))
-}
-
-impl Founders {
-    /// The longest ttl that one of them allows. The cluster before may have had that setting.
-    pub(crate) fn longest_ttl(&self) -> Duration {
-        let voting = self.members.values().filter(|member| !member.learner_only);
-        Duration::from_millis(voting.map(|member| member.ttl_max_ms).max().unwrap_or(0))
-    }
 }

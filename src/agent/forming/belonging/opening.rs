@@ -18,12 +18,14 @@ use super::{
     kinship::{SeenCluster, Verdict, View},
     member::SILENT_ELECTIONS,
     newcomer::Founding,
-    protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster, Wait},
+    protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster},
+    reasons::{Hindrance, StartRefusal, Wait, WaitFor, failed},
     round::{ListKind, Round, backoff_for},
     sampling::Sampler,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
+    whole_round::WholeRound,
 };
-use crate::{error::StartError, runtime::injected_bug::injected, types::user};
+use crate::{error::StartError, runtime::injected_bug::injected};
 
 /// A data directory goes on after this time, also if new hints keep coming.
 const SETTLING_MAX: Duration = Duration::from_secs(30);
@@ -89,7 +91,7 @@ impl Opening {
         if let Some(empty) = directory.as_ref().filter(|it| !it.has_log) {
             // The cluster may never have been formed, and no majority counts on this member.
             if has_discovery && empty.has_cluster {
-                return context.give_up(Loss::NeverFormed, Vec::new());
+                return context.start_over(Loss::NeverFormed);
             }
             // The original may be running or starting. Without a promise to other founders, nothing is lost with this member.
             if empty.is_copy && !empty.has_promised && !context.rules.fixed_membership {
@@ -141,22 +143,16 @@ impl Opening {
             return None;
         }
 
-        // A partial round only shows whether the hints have settled. It never judges a stored cluster.
-        if let Some(stored) = self.stored
-            && view.round.is_partial()
-        {
-            context.contacts.asks_remaining_hints = true;
-            let is_settled = self.wait_for_hints(context, view, stored).is_none();
-            context.ask(if is_settled { Pause::None } else { pause_after(view.round) }, Question::Meet);
-            return None;
-        }
-
         // A directory that can't go on needs no address.
         let mut wait = None;
         if let Some(stored) = self.stored {
-            match self.find_obstacle(context, view, stored) {
+            let Some(whole) = WholeRound::of(view) else {
+                self.handle_partial_round(context, view, stored);
+                return None;
+            };
+            match self.find_obstacle(context, whole, stored) {
                 Some(Obstacle::Refused(error)) => return context.fail(error),
-                Some(Obstacle::Lost(loss, reports)) => return context.give_up(loss, reports),
+                Some(Obstacle::Lost(loss, reports)) => return context.give_up(whole, loss, reports),
                 Some(Obstacle::Wait(for_cluster)) => wait = Some(for_cluster),
                 None => {}
             }
@@ -191,16 +187,29 @@ impl Opening {
         if self.step == Step::Looking { self.begin_check(context) } else { None }
     }
 
+    /// A partial round only shows whether the hints have settled.
+    fn handle_partial_round(&mut self, context: &mut Context, view: View<'_>, stored: OwnCluster) {
+        context.contacts.asks_remaining_hints = true;
+        let is_settled = self.wait_for_hints(context, view, stored).is_none();
+        context.ask(if is_settled { Pause::None } else { pause_after(view.round) }, Question::Meet);
+    }
+
     /// The first rule that applies decides.
-    fn find_obstacle(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Obstacle> {
+    fn find_obstacle(
+        &mut self,
+        context: &Context,
+        whole: WholeRound<'_>,
+        stored: OwnCluster,
+    ) -> Option<Obstacle> {
         injected!(OlderClusterGoesOn => return None);
+        let view = whole.view();
 
         // Only a data directory has a stored cluster.
         let voters = self.check.as_ref()?.directory.voters.clone();
 
         // These measure time, so they see every round.
         let wait_for_hints = self.wait_for_hints(context, view, stored);
-        let recovery = self.recovery.judge(context, view, stored, &voters);
+        let recovery = self.recovery.judge(context, whole, stored, &voters);
         let newer = possible_successors(view, stored);
         if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|seen| !seen.is_provisional) {
             self.successor_silence = Some(Streak::since(context.now));
@@ -252,24 +261,16 @@ impl Opening {
         let earlier = succession::earlier_generations(view, stored.id);
 
         if let Some(working) = earlier.iter().find(|seen| seen.known.has_leader) {
-            let detail = format!(
-                "its data directory is a disaster recovery of that cluster, which still has a leader | that cluster answers at {:?}; \
-                 rehearse a recovery only with another secret; if the recovery is meant, stop all agents of the earlier generation and \
-                 the holders of its leases, and then start this agent again",
-                working.hosts
-            );
-            return Some(Obstacle::Refused(StartError::MembershipRefused {
-                cluster: working.known.id,
-                detail,
-            }));
+            let refusal = StartRefusal::Rehearsal { hosts: working.addresses() };
+            return Some(Obstacle::Refused(refusal.into_error(working.known.id)));
         }
 
         // A service manager repeats a refused start, until one falls into an election.
         let may_be_electing = earlier.iter().any(|seen| succession::has_running_member(view, seen.known.id));
         let election_time = context.rules.timing.election_timeout_max * SILENT_ELECTIONS;
         if may_be_electing && self.earlier_election.length(context.now) < election_time {
-            let what = "waiting whether the generation from before the disaster recovery elects a leader";
-            return Some(Obstacle::Wait(Wait::passing(what, succession::members_of(&earlier))));
+            let members = succession::members_of(&earlier);
+            return Some(Obstacle::Wait(WaitFor::ElectionOfEarlierGeneration.at(members)));
         }
         None
     }
@@ -302,9 +303,7 @@ impl Opening {
         if has_ended || succession::has_leader(view, stored.id) {
             return None;
         }
-        let what =
-            "waiting for another answer of a cluster that may have replaced the one in this data directory";
-        Some(Wait::passing(what, view.round.silent.clone()))
+        Some(WaitFor::SilentSuccessor.at(failed(&view.round.silent)))
     }
 
     fn begin_check(&mut self, context: &mut Context) -> Transition {
@@ -379,8 +378,7 @@ fn possible_successors(view: View<'_>, stored: OwnCluster) -> Vec<SeenCluster<'_
 fn follow_recovery(context: &Context, recovery: Recovery) -> Option<Obstacle> {
     match recovery {
         Recovery::Follow(loss @ Loss::Recovered { cluster, .. }, _) if context.rules.fixed_membership => {
-            let detail = format!("{loss}, and an agent with a fixed membership can't join that one");
-            Some(Obstacle::Refused(StartError::MembershipRefused { cluster, detail }))
+            Some(Obstacle::Refused(StartRefusal::FixedMembership(loss).into_error(cluster)))
         }
         Recovery::Follow(loss, report) => Some(Obstacle::Lost(loss, vec![report])),
         Recovery::Undecided(wait) => Some(Obstacle::Wait(wait)),
@@ -391,20 +389,15 @@ fn follow_recovery(context: &Context, recovery: Recovery) -> Option<Obstacle> {
 fn wait_for_newer(view: View<'_>, newer: &[SeenCluster<'_>]) -> Wait {
     let members = succession::members_of(newer);
     if newer.iter().all(|seen| view.round.possible_twins.contains(&seen.known.id)) {
-        return Wait::passing("waiting whether a newer cluster is that of another fleet", members);
+        return WaitFor::VerdictOnTwin.at(members);
     }
-    succession::wait_for_provisional(newer).unwrap_or_else(|| {
-        Wait::new(
-            "waiting for a leader of a cluster that is newer than the one in this data directory",
-            succession::stop_strays(view, newer),
-            members,
-        )
-    })
+    succession::wait_for_provisional(newer)
+        .unwrap_or_else(|| WaitFor::LeaderOfNewerCluster(succession::strays(view, newer)).at(members))
 }
 
 fn give_up_copy(context: &mut Context, reason: String) -> Transition {
     context.act(Action::Log(Notice::OldCopy(reason)));
-    context.give_up(Loss::OldCopy, Vec::new())
+    context.start_over(Loss::OldCopy)
 }
 
 fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<Wait> {
@@ -412,33 +405,20 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
     if round.has_met_itself() || !needs_listing && !round.lacks_address {
         return None;
     }
-    let listen = &context.rules.listen;
+
+    let listen = context.rules.listen.clone();
     if !round.listing.is_complete() {
-        return Some(Wait::new(
-            format!(
-                "waiting for a route to a peer, which shows the address of this agent; it listens on {listen}"
-            ),
-            "connect this machine to a network, or give the agent its address (AgentBuilder::advertise)",
-            round.useless_hints.clone(),
-        ));
+        return Some(WaitFor::RouteToPeer { listen }.at(round.useless_hints.clone()));
     }
-    let others = round
-        .agents
-        .iter()
-        .map(|(host, agent)| (host.clone(), format!("it is {}", user(&agent.member.agent))));
-    let mut failures = round.listing.failures.clone();
-    failures.extend(others.chain(round.silent.clone()));
-    let what =
-        format!("waiting until {} lists this agent, which listens on {listen}", context.rules.list_name);
-    let remedy = "add its address to the list (AgentBuilder::discover); a name must list agents that aren't ready yet, each with its own \
-                  address (in Kubernetes: a headless service with publishNotReadyAddresses); an agent that is never listed needs \
-                  AgentBuilder::learner_only and AgentBuilder::advertise";
+
+    let mut hosts = failed(&round.listing.failures);
+    for (host, agent) in &round.agents {
+        hosts.insert(host.clone(), Hindrance::OtherAgent { name: agent.member.agent.clone() });
+    }
+    hosts.extend(failed(&round.silent));
 
     // Addresses in the settings never change, so waiting doesn't help.
     let has_only_addresses = round.listing.hosts.iter().all(|host| own.discover.contains(host));
-    if has_only_addresses && round.listing.failures.is_empty() {
-        return Some(Wait::new(what, remedy, failures));
-    }
-    let remedy = format!("a cache may repeat an old list, often for 30 s; if this lasts longer, {remedy}");
-    Some(Wait::new(what, remedy, failures).ordinary())
+    let may_be_cached = !has_only_addresses || !round.listing.failures.is_empty();
+    Some(WaitFor::OwnAddressInList { list: context.rules.list_name.clone(), listen, may_be_cached }.at(hosts))
 }

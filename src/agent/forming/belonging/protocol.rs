@@ -1,15 +1,15 @@
 //! What the machine and its driver tell each other. Each [`Question`] is answered by one [`Event`].
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     copy_check::{CheckAnswers, Directory},
-    newcomer::Founders,
+    founders::Founders,
+    reasons::Wait,
     round::Round,
     succession::OwnCluster,
     voters::{Sightings, Voters},
 };
-pub(crate) use crate::agent::progress_log::Wait;
 use crate::{
     error::StartError,
     rpc::{InitReply, Introduction, StatusReport},
@@ -263,33 +263,6 @@ impl Loss {
                 Some(cluster)
             }
             Self::MajorityEnded | Self::NeverFormed | Self::NoMemberFound | Self::OldCopy => None,
-        }
-    }
-}
-
-impl fmt::Display for Loss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MajorityEnded => {
-                f.write_str("a majority of the voters has ended, and they had no data directories")
-            }
-            Self::NeverFormed => f.write_str("its founders have changed before its first grant"),
-            Self::NoMemberFound => f.write_str("none of its members answers any more"),
-            Self::OldCopy => f.write_str("the data directory is an old copy"),
-            Self::Replaced(newer) => {
-                write!(f, "other agents have formed a newer cluster, whose tokens are larger ({newer})")
-            }
-            Self::Recovered { cluster: later, .. } => {
-                write!(
-                    f,
-                    "a disaster recovery has replaced the cluster by generation {} ({later})",
-                    later.generation()
-                )
-            }
-            Self::GaveWay(working) => write!(
-                f,
-                "the new cluster has granted nothing, and other peers have one that works ({working})"
-            ),
         }
     }
 }

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::protocol::{Pause, Wait};
-use crate::{agent::progress_log::Failures, config::AddressKind, rpc::Introduction, types::ClusterId};
+use super::{
+    protocol::Pause,
+    reasons::{Failures, Hindrances, Wait, WaitFor},
+};
+use crate::{config::AddressKind, rpc::Introduction, types::ClusterId};
 
 /// One agent asks all others, and all ask it. So the pause between two rounds grows with each of this many hosts.
 const HOSTS_PER_PAUSE: usize = 8;
@@ -31,7 +34,7 @@ pub(crate) struct Listing {
     /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
     pub(crate) failures: Failures,
     /// Whether each answer has only some of the hosts.
-    pub(crate) is_sample: bool,
+    pub(crate) is_capped: bool,
     /// Only a complete list has hosts.
     pub(crate) list: ListKind,
     pub(crate) kind: AddressKind,
@@ -80,7 +83,7 @@ pub(crate) struct Round {
     /// The asked hosts at which an agent has refused this one, as for another secret. For decisions, they are silent.
     pub(crate) refusing: BTreeSet<String>,
     /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.
-    pub(crate) useless_hints: Failures,
+    pub(crate) useless_hints: Hindrances,
     pub(crate) settling: Settling,
     /// Whether the agent knows no address yet at which others can call it.
     pub(crate) lacks_address: bool,
@@ -105,7 +108,13 @@ impl Round {
         !self.own_hosts.is_empty()
     }
 
-    pub(crate) fn is_partial(&self) -> bool {
+    /// Whether a complete list lacks this agent. An agent with only hints needs no listing.
+    pub(super) fn is_unlisted(&self) -> bool {
+        self.listing.is_complete() && !self.has_met_itself()
+    }
+
+    /// For the choice of the next calls, and of the advice. A decision takes a [`WholeRound`](super::whole_round::WholeRound).
+    pub(super) fn is_partial(&self) -> bool {
         self.unasked > 0
     }
 
@@ -116,13 +125,10 @@ impl Round {
 
     /// `None` if the hints have settled.
     pub(super) fn wait_for_hints(&self) -> Option<Wait> {
-        let what = match self.settling {
-            Settling::Settled => return None,
-            Settling::NewHints => "waiting until the hints have had no new address for some seconds",
-            Settling::Offline => "waiting some seconds for a network, on which there may be a cluster",
-        };
-        let failures =
-            if self.settling == Settling::Offline { self.useless_hints.clone() } else { Failures::new() };
-        Some(Wait::passing(what, failures))
+        match self.settling {
+            Settling::Settled => None,
+            Settling::NewHints => Some(WaitFor::SettledHints.into()),
+            Settling::Offline => Some(WaitFor::Network.at(self.useless_hints.clone())),
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! [`Sampler`]: in a large fleet, most agents ask only a few hosts in a round. Otherwise the calls would grow with the square of the fleet.
 //!
 //! Such a *partial* round proves nothing about the other hosts. It lets an agent wait, go on, or join the only cluster that it shows.
-//! Every other decision gets a whole round, and only a few agents make one:
+//! Every other decision gets a whole round (`whole_round.rs`), and only a few agents make one:
 //!
 //! | who asks all | why |
 //! | --- | --- |
@@ -28,10 +28,10 @@ use std::{
 };
 
 use super::{
-    answers::Answer,
+    answers::MeetResult,
     kinship::{Verdict, View},
     round::Round,
-    voters::{Sightings, Voters},
+    voters::Voters,
 };
 use crate::{
     config,
@@ -238,7 +238,7 @@ impl Sampler {
     }
 
     /// Notes the answers of these hosts, in their order.
-    pub(super) fn note_answers(&mut self, now: Moment, hosts: &BTreeSet<String>, answers: &[Answer]) {
+    pub(super) fn note_answers(&mut self, now: Moment, hosts: &BTreeSet<String>, answers: &[MeetResult]) {
         // Most of so many hosts are those of agents that have ended.
         if self.hosts.len() > HOSTS_MAX {
             self.hosts.clear();
@@ -295,7 +295,9 @@ impl Sampler {
     /// Sets the size of a newcomer's next sample. Returns whether it has grown.
     pub(super) fn resize(&mut self, now: Moment, view: View<'_>, survived: Option<&Voters>) -> bool {
         // With fewer agents than expected, any survivor may be the coordinator.
-        let may_coordinate = survived.is_some_and(|voters| self.shows_replaced(view.own, voters))
+        let own = (&view.own.member.agent, &view.own.member.addr, view.own.node);
+        let running = self.agents().map(|(_, agent)| (&agent.name, &agent.rank.address, agent.node));
+        let may_coordinate = survived.is_some_and(|voters| voters.are_replaced_by(running.chain([own])))
             && !self.may_have_expected_agents(view);
         self.guide = if may_coordinate { None } else { self.find_guide(now, view) };
         if self.guide.is_some() {
@@ -325,18 +327,6 @@ impl Sampler {
         let newcomers = newcomers.filter(|(_, agent)| !config::is_unspecified(&agent.rank.address));
         let (host, first) = newcomers.min_by(|(_, one), (_, other)| one.rank.cmp(&other.rank))?;
         if first.rank < Rank::of(own) { Some(host.clone()) } else { None }
-    }
-
-    /// Whether the last answers suggest that other agents have replaced most of these voters.
-    fn shows_replaced(&self, own: &Introduction, voters: &Voters) -> bool {
-        let mut sightings = Sightings::default();
-        for (_, agent) in self.agents() {
-            sightings.running.insert(agent.name.clone(), agent.node);
-            sightings.taken.insert(agent.rank.address.clone());
-        }
-        sightings.running.insert(own.member.agent.clone(), own.node);
-        sightings.taken.insert(own.member.addr.clone());
-        voters.are_replaced(&sightings)
     }
 
     /// Each host counts as one that may vote, until its answer says otherwise.

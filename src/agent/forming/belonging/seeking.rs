@@ -11,17 +11,20 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, State, Streak, Transition,
+    founders::Founders,
     joining::Joining,
     kinship::{Kinship, Verdict, View, has_complete_list},
-    newcomer::{Decision, Founders, Founding, Newcomer, has_rivals},
-    protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question, Wait},
+    listed::Readiness,
+    newcomer::{Decision, Founding, Newcomer, has_rivals},
+    protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question},
+    reasons::{Hindrance, Wait, WaitFor},
     sampling::SAMPLE_SIZE,
     succession::LEADERLESS_ELECTIONS,
 };
 use crate::{
-    agent::{membership::manager::timing_difference, progress_log::Failures},
+    agent::membership::manager::timing_difference,
     error::StartError,
-    rpc::InitReply,
+    rpc::{InitReply, Introduction},
     runtime::injected_bug::injected,
     types::{ClusterId, limits::MEMBERS_MAX, map_of},
 };
@@ -81,21 +84,18 @@ impl Seeking {
                 None
             }
             // Only this node could form that cluster. So the others give up their promises when they see that it is gone.
-            Event::Formed(Formation::Abandoned) => context.give_up(Loss::NeverFormed, Vec::new()),
+            Event::Formed(Formation::Abandoned) => context.start_over(Loss::NeverFormed),
             _ => None,
         }
     }
 
     fn handle_round(&mut self, context: &mut Context, meeting: Meeting) -> Transition {
-        let Meeting { mut own, round, is_commanded, .. } = meeting;
+        let Meeting { own, round, is_commanded, .. } = meeting;
         // It has just promised, which the next event says.
         if own.cluster.is_some() {
             return None;
         }
 
-        // An agent with only hints needs no listing.
-        let is_listed = round.has_met_itself() || !round.listing.is_complete();
-        own.listed = is_listed.then(|| round.listing.hosts.iter().cloned().collect());
         let view = View { own: &own, round: &round };
         let decision = self.judge(context, view, is_commanded);
 
@@ -149,7 +149,7 @@ impl Seeking {
             founding: context.rules.founding,
             caller: context.contacts.calling_member(context.now),
         };
-        context.stance.listed = listed_for_others(&newcomer);
+        context.stance.readiness = readiness(&newcomer);
         let decision = newcomer.decide();
         self.outlast_rivals(context, view, decision)
     }
@@ -165,8 +165,7 @@ impl Seeking {
 
         match decision {
             Decision::Join { cluster, .. } if self.doubt.is_some() && self.successor != Some(cluster) => {
-                let what = "waiting whether another cluster, which had a leader a moment ago, has ended";
-                Decision::Wait(Wait::passing(what, Failures::new()))
+                Decision::Wait(WaitFor::SilentRival.into())
             }
             decision => decision,
         }
@@ -180,16 +179,12 @@ impl Seeking {
         let has_announced = context.stance.is_forming || !is_commanded;
         self.steps_back = forming.clone().any(|(_, agent)| agent.node < view.own.node);
         context.stance.is_forming &= is_commanded && !self.steps_back;
-        let failures: Failures =
-            map_of(forming.map(|(host, _)| (host.clone(), "it is about to form a cluster".to_owned())));
-        (!failures.is_empty() || !has_announced).then(|| {
-            Wait::new(
-                "waiting for another agent that forms the cluster",
-                "if this lasts, see its log",
-                failures,
-            )
-            .ordinary()
-        })
+
+        let others = map_of(forming.map(|(host, _)| (host.clone(), Hindrance::Forming)));
+        if others.is_empty() && has_announced {
+            return None;
+        }
+        Some(WaitFor::OtherCoordinator.at(others))
     }
 }
 
@@ -215,13 +210,10 @@ fn ask_again(context: &mut Context, view: View<'_>) {
     let round = view.round;
     let has_grown = context.sampler.resize(context.now, view, context.survived.as_ref());
 
-    // The list of a guide that has a complete one says nothing about answers.
     let guide = context.sampler.guide().and_then(|host| round.agents.get(host));
-    context.contacts.asks_remaining_hints = guide.is_some_and(|guide| guide.listed.is_some());
-    if let Some(guide) = guide
-        && !has_complete_list(guide)
-    {
-        context.contacts.note_met_by_guide(guide.listed.as_deref().unwrap_or_default());
+    context.contacts.asks_remaining_hints = guide.is_some_and(Introduction::is_ready_to_form);
+    if let Some(hosts) = guide.and_then(Introduction::met_newcomers) {
+        context.contacts.note_met_by_guide(hosts);
     }
 
     // The whole fleet may be waiting for this agent to find out that it is the coordinator.
@@ -229,22 +221,25 @@ fn ask_again(context: &mut Context, view: View<'_>) {
     context.ask(if is_urgent { Pause::Backoff(1) } else { round.backoff() }, Question::Meet);
 }
 
-/// See [`Introduction::listed`](crate::rpc::Introduction::listed).
-fn listed_for_others(newcomer: &Newcomer<'_>) -> Option<Vec<String>> {
-    let View { own, round } = newcomer.view;
+fn readiness(newcomer: &Newcomer<'_>) -> Readiness {
+    let round = newcomer.view.round;
+    if round.is_unlisted() {
+        return Readiness::NotReady;
+    }
     if round.listing.is_complete() {
-        return own.listed.clone();
+        return Readiness::Listed { hosts: round.listing.hosts.iter().cloned().collect() };
     }
     if !newcomer.is_ready_to_form() {
-        return None;
+        return Readiness::NotReady;
     }
 
     // In a small fleet, each peer asks all of its hints itself. And an agent with a complete list would take these hosts for listed ones.
     if round.due <= SAMPLE_SIZE || round.agents.values().any(has_complete_list) {
-        return Some(Vec::new());
+        return Readiness::HintsSettled { met_newcomers: Vec::new() };
     }
     let without_cluster = round.agents.iter().filter(|(_, agent)| agent.cluster.is_none());
-    Some(without_cluster.map(|(host, _)| host.clone()).take(MEMBERS_MAX).collect())
+    let met_newcomers = without_cluster.map(|(host, _)| host.clone()).take(MEMBERS_MAX).collect();
+    Readiness::HintsSettled { met_newcomers }
 }
 
 /// A founder with hints talks to the other founders only while no peer knows a cluster.

@@ -35,30 +35,20 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{
     Context, Streak,
     kinship::{SeenCluster, Verdict, View},
-    protocol::{Loss, Report, Wait},
+    protocol::{Loss, Report},
+    reasons::{Hindrance, Hindrances, Stray, Wait, WaitFor},
+    whole_round::WholeRound,
 };
 use crate::{
-    agent::progress_log::Failures,
     rpc::{Introduction, KnownCluster},
     runtime::injected_bug::injected,
-    types::{ClusterId, NodeId, Token, map_of},
+    types::{ClusterId, NodeId, Token},
 };
 
 /// In multiples of the longest election timeout.
 pub(super) const LEADERLESS_ELECTIONS: u32 = 10;
 /// A working cluster reports its leases within this many pauses between two rounds.
 const REPORT_ROUNDS: u32 = 5;
-/// The most stray agents that a remedy names. The details of the wait have all of their hosts.
-const NAMED_STRAYS_MAX: usize = 3;
-
-/// Why an agent of a later generation doesn't help a member of the earlier one. Only the machine decides whether that one follows.
-pub(crate) const OF_LATER_GENERATION: &str = "it belongs to a later generation of this cluster, which a disaster recovery has made; if that was \
-    a rehearsal or a mistake, stop it, and start a majority of the real voters; otherwise add its address to this agent's \
-    AgentBuilder::join or AgentBuilder::discover";
-
-/// What an operator does about rivals.
-pub(crate) const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of the earlier \
-                                      generation, and then start them again";
 
 /// The cluster that an agent has.
 #[derive(Debug, Clone, Copy)]
@@ -107,8 +97,14 @@ pub(super) fn earlier_generations(view: View<'_>, own: ClusterId) -> Vec<SeenClu
 /// The loss of the own cluster, if one of these newer ones replaces it.
 pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
     injected!(OlderClusterGoesOn => return None);
-    let successor = newer.iter().find(|it| it.verdict == Verdict::Ours && it.known.has_leader)?;
+    let successor = newer.iter().find(|seen| seen.can_take_over())?;
     Some(Loss::Replaced(successor.known.id))
+}
+
+/// The cluster to which a provisional one gives way: the one with the largest tokens. Returns a token below its next one, and its id.
+pub(super) fn newest_working_cluster(view: View<'_>, own: ClusterId) -> Option<(Token, ClusterId)> {
+    let working = other_clusters(view, own).into_iter().filter(SeenCluster::can_take_over);
+    working.filter_map(|seen| Some((seen.known.tokens_above?, seen.known.id))).max()
 }
 
 /// The agents of this cluster that have answered, and this one.
@@ -148,16 +144,19 @@ impl RecoveryWatch {
     pub(super) fn judge(
         &mut self,
         context: &Context,
-        view: View<'_>,
+        whole: WholeRound<'_>,
         own: OwnCluster,
         voters: &BTreeSet<NodeId>,
     ) -> Recovery {
+        let view = whole.view();
         let mut later = later_generations(view, own);
         later.retain(|it| it.is_in_source && !has_leader(view, own.id));
+
         // An older release doesn't say whether it runs.
         let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
         let may_elect = 2 * voters.intersection(&running).count() > voters.len();
+
         // One missed answer of the later generation doesn't restart the time.
         let has_seen_it = !later.is_empty() || self.leaderless.0.is_some();
         let leaderless_for =
@@ -165,24 +164,21 @@ impl RecoveryWatch {
         if later.is_empty() {
             return Recovery::Irrelevant;
         }
+
         let works = |it: &&SeenCluster<'_>| {
             it.known.has_leader && it.known.tokens_above.is_some() && it.verdict != Verdict::Unconfirmed
         };
-        let wait = |what, remedy| Recovery::Undecided(Wait::new(what, remedy, members_of(&later)));
+        let wait = |reason: WaitFor| Recovery::Undecided(reason.at(members_of(&later)));
         match later.iter().filter(works).collect::<Vec<_>>()[..] {
-            [] => wait(
-                "waiting for a leader of the generation that a disaster recovery has made of this cluster",
-                "start a majority of its voters; if the recovery was a rehearsal or a mistake, stop its agents",
-            ),
+            [] => wait(WaitFor::LeaderOfLaterGeneration),
             [_] if leaderless_for < context.rules.timing.election_timeout_max * LEADERLESS_ELECTIONS => {
-                let what = "a disaster recovery has made a later generation of this cluster: waiting whether the earlier one still has a leader";
-                Recovery::Undecided(Wait::passing(what, members_of(&later)))
+                wait(WaitFor::LeaderOfEarlierGeneration)
             }
             [successor] => Recovery::Follow(
                 Loss::Recovered { cluster: successor.known.id, at_unix_ms: recovered_at(successor) },
                 report_to_generation(successor),
             ),
-            _ => Recovery::Undecided(wait_for_rivals(&later)),
+            _ => wait(WaitFor::EndOfRivals),
         }
     }
 }
@@ -213,42 +209,26 @@ pub(super) fn report_interval(context: &Context) -> Duration {
     context.rules.timing.reachable_within() * REPORT_ROUNDS
 }
 
-/// The remedy for newer clusters without a leader. Starting their voters would end the older cluster, which may be the real one.
-pub(super) fn stop_strays(view: View<'_>, newer: &[SeenCluster<'_>]) -> String {
+/// The agents of these newer clusters without a leader.
+pub(super) fn strays(view: View<'_>, newer: &[SeenCluster<'_>]) -> Vec<Stray> {
     let hosts = newer.iter().flat_map(|seen| &seen.hosts);
-    let strays: Vec<String> = hosts
-        .filter_map(|host| Some(format!("{:?} at {host:?}", view.round.agents.get(*host)?.member.agent)))
-        .collect();
-
-    let mut named = strays[..strays.len().min(NAMED_STRAYS_MAX)].join(", ");
-    if strays.len() > NAMED_STRAYS_MAX {
-        named.push_str(" and its other agents");
-    }
-    format!(
-        "if the newer cluster is left over from a trial, stop {named}; only if it is meant to replace the older cluster with all of its \
-         leases, start a majority of its voters"
-    )
-}
-
-pub(super) fn wait_for_rivals(rivals: &[SeenCluster<'_>]) -> Wait {
-    Wait::new(
-        "waiting until only one of the rival generations of a disaster recovery is left",
-        END_A_RIVAL,
-        members_of(rivals),
-    )
+    let agents = hosts.filter_map(|host| view.round.agents.get_key_value(*host));
+    agents.map(|(host, agent)| Stray { name: agent.member.agent.clone(), host: host.clone() }).collect()
 }
 
 /// The wait for these clusters, if they are all provisional.
 pub(super) fn wait_for_provisional(clusters: &[SeenCluster<'_>]) -> Option<Wait> {
     let are_provisional = !clusters.is_empty() && clusters.iter().all(|it| it.is_provisional);
-    are_provisional.then(|| Wait::for_bootstrap(members_of(clusters)))
+    are_provisional.then(|| WaitFor::EndOfOlderLeases.at(members_of(clusters)))
 }
 
 /// The hosts of these clusters, for a [`Wait`].
-pub(super) fn members_of(clusters: &[SeenCluster<'_>]) -> Failures {
-    let describe = |cluster: &SeenCluster<'_>| {
-        let text = format!("it belongs to cluster {}", cluster.known.id);
-        cluster.hosts.iter().map(|host| ((*host).clone(), text.clone())).collect::<Vec<_>>()
-    };
-    map_of(clusters.iter().flat_map(describe))
+pub(super) fn members_of(clusters: &[SeenCluster<'_>]) -> Hindrances {
+    let mut members = Hindrances::new();
+    for seen in clusters {
+        for host in seen.addresses() {
+            members.insert(host, Hindrance::MemberOf(seen.known.id));
+        }
+    }
+    members
 }

@@ -8,7 +8,7 @@
 //! An agent knows which of its own hosts are only remembered, but not which of another agent's. So such a [`Tie::Weak`] counts only
 //! when it has outlasted that memory.
 //!
-//! Hints lead to twins as to any other peer, and so does a stale list, or one of samples, which keeps a host for minutes. Then twins
+//! Hints lead to twins as to any other peer, and so does a stale list, or one of capped answers, which keeps a host for minutes. Then twins
 //! look like one fleet.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -58,7 +58,7 @@ pub(super) fn tie(view: View<'_>, cluster: ClusterId) -> Tie {
         return Tie::Firm;
     }
 
-    let mut their_hosts = members().flat_map(|(_, member)| member.listed.iter().flatten());
+    let mut their_hosts = members().filter_map(|(_, member)| member.listed_hosts()).flatten();
     if members().any(|(host, _)| round.hosts.contains(host)) || their_hosts.any(|host| is_ours(view, host)) {
         return Tie::Weak;
     }

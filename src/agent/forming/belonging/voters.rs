@@ -50,8 +50,18 @@ impl Voters {
         self.lack_majority(|node, voter| sightings.is_replaced(node, voter) || sightings.is_absent(voter))
     }
 
-    /// The same by replacements alone. A voter with a data directory may come back.
-    pub(crate) fn are_replaced(&self, sightings: &Sightings) -> bool {
+    /// The same by replacements alone, if agents with these names, addresses and node ids run.
+    pub(super) fn are_replaced_by<'a>(
+        &self,
+        agents: impl Iterator<Item = (&'a String, &'a String, NodeId)>,
+    ) -> bool {
+        let mut sightings = Sightings::default();
+        for (name, address, node) in agents {
+            sightings.running.insert(name.clone(), node);
+            sightings.taken.insert(address.clone());
+        }
+
+        // A voter with a data directory may come back.
         self.lack_majority(|node, voter| voter.in_memory && sightings.is_replaced(node, voter))
     }
 

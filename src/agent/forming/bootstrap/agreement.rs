@@ -11,8 +11,8 @@ use super::{
 use crate::{
     agent::{
         fleet::first_token,
-        membership::address_check::suspect_nat,
-        progress_log::{Failures, ProgressLog, Wait},
+        forming::belonging::reasons::{Hindrance, Hindrances, WaitFor, failed},
+        progress_log::ProgressLog,
     },
     codec,
     error::StartError,
@@ -26,10 +26,6 @@ use crate::{
 
 /// How often a founder asks the coordinator whether it still runs.
 const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-const START_FOUNDERS: &str = "the first start needs every founder, so start them; if a machine is broken, and the \
-                              cluster has never run before, start the other founders again with its address as \
-                              AgentBuilder::missing_founders";
 
 /// Why another agent gives no useful answer.
 pub(crate) struct Failure {
@@ -50,12 +46,8 @@ impl Failure {
     }
 }
 
-/// The remedy when founders have promised to join a cluster, and another one is missing.
-pub(in crate::agent) const START_PROMISED: &str = "start them with their data directories; if one is lost, stop all founders, \
-                                          delete their data directories, and start them without it, as described for AgentBuilder::missing_founders";
-
 /// Another founder that takes part.
-struct Answer {
+struct PresentFounder {
     node: NodeId,
     member: Member,
     /// The founders that it was told are missing.
@@ -176,7 +168,7 @@ impl Bootstrapper {
         &self,
         transport: &dyn Transport,
         address: &str,
-    ) -> Result<Result<Answer, Failure>, StartError> {
+    ) -> Result<Result<PresentFounder, Failure>, StartError> {
         let hello = BootstrapRequest::Hello { founders: self.founders.clone(), node: self.node };
         let (response, version) = match self.send(transport, address, &hello).await {
             Ok(response) => response,
@@ -191,7 +183,7 @@ impl Bootstrapper {
             }
             BootstrapResponse::Hello { node, agent, in_memory, missing, .. } => {
                 let member = planned_member(agent, address, in_memory, version);
-                Ok(Answer { node, member, missing })
+                Ok(PresentFounder { node, member, missing })
             }
             BootstrapResponse::DifferentFounders { founders } if founders.is_empty() => {
                 Err(Failure::of_agent("it joins an existing cluster, and doesn't belong to it yet"))
@@ -210,15 +202,16 @@ impl Bootstrapper {
         clock: &dyn Clock,
         progress: &ProgressLog,
     ) -> Result<Quorum, StartError> {
-        let mut answers: BTreeMap<String, Answer> = BTreeMap::new();
+        let mut answers: BTreeMap<String, PresentFounder> = BTreeMap::new();
         loop {
-            let (mut silent, mut failures) = (Failures::new(), Failures::new());
+            let mut silent = Hindrances::new();
+            let mut failures = Hindrances::new();
             for address in self.founders.iter().filter(|address| **address != self.address) {
                 if answers.contains_key(address) {
                     continue;
                 }
                 match self.introduce_to(transport, address).await? {
-                    Ok(Answer { node, .. })
+                    Ok(PresentFounder { node, .. })
                         if node == self.node || answers.values().any(|other| other.node == node) =>
                     {
                         return Err(StartError::SameNode { node, address: address.clone() });
@@ -226,15 +219,13 @@ impl Bootstrapper {
                     Ok(answer) => drop(answers.insert(address.clone(), answer)),
                     Err(Failure { reason, is_silent }) => {
                         let failures = if is_silent { &mut silent } else { &mut failures };
-                        failures.insert(address.clone(), reason);
+                        failures.insert(address.clone(), Hindrance::Failed(reason));
                     }
                 }
             }
             match self.find_quorum(&mut answers, silent, failures) {
                 Ok(quorum) => return Ok(quorum),
-                Err(failures) => {
-                    progress.report(clock, &Wait::new("waiting for founders", START_FOUNDERS, failures))
-                }
+                Err(failures) => progress.report(clock, &WaitFor::Founders.at(failures).advice()),
             }
             sleep_between(RETRY_PAUSE).await;
         }
@@ -244,10 +235,10 @@ impl Bootstrapper {
     /// removes the answers of founders that need other settings, because they will be started again.
     fn find_quorum(
         &self,
-        answers: &mut BTreeMap<String, Answer>,
-        silent: Failures,
-        mut failures: Failures,
-    ) -> Result<Quorum, Failures> {
+        answers: &mut BTreeMap<String, PresentFounder>,
+        silent: Hindrances,
+        mut failures: Hindrances,
+    ) -> Result<Quorum, Hindrances> {
         let missing: Vec<String> = silent.keys().cloned().collect();
         let lists = [&self.missing].into_iter().chain(answers.values().map(|answer| &answer.missing));
         let common = lists.into_iter().find(|list| !list.is_empty()).cloned().unwrap_or_default();
@@ -257,13 +248,12 @@ impl Bootstrapper {
         failures.extend(silent.into_iter().filter(|(address, _)| !may_be_missing(address)));
         answers.retain(|address, answer| {
             if !agrees(&answer.missing) {
-                let (theirs, common) = (answer.missing.join(","), common.join(","));
+                let theirs = answer.missing.join(",");
+                let common = common.join(",");
                 let reason = if theirs.is_empty() {
-                    format!("it waits for all founders; start it with AgentBuilder::missing_founders {common}, too")
+                    Hindrance::WaitsForAllFounders { missing: common }
                 } else {
-                    format!(
-                        "it has AgentBuilder::missing_founders {theirs}, and another one has {common}; give all the same"
-                    )
+                    Hindrance::OtherMissingFounders { theirs, common }
                 };
                 failures.insert(address.clone(), reason);
             }
@@ -305,9 +295,8 @@ impl Bootstrapper {
     ) -> Option<u64> {
         let time =
             first_token::time_for_plan(transport, clock, (self.node, &self.seen_token), founders).await;
-        let remedy = "check that they run, and that this agent can reach their addresses";
         time.map_err(|silent| {
-            progress.report(clock, &Wait::new("waiting for founders to tell their time", remedy, silent));
+            progress.report(clock, &WaitFor::ClocksOfFounders.at(failed(&silent)).advice());
         })
         .ok()
     }
@@ -350,17 +339,13 @@ impl Bootstrapper {
     ) -> StartError {
         loop {
             runtime::sleep(COORDINATOR_CHECK_INTERVAL).await;
-            let (reason, suspicion) = match self.introduce_to(transport, coordinator).await {
-                Ok(Ok(_)) => (
-                    "it has not asked for a promise yet; if this lasts, see its log".to_owned(),
-                    suspect_nat(&self.address),
-                ),
-                Ok(Err(failure)) => (failure.reason, None),
+            let (reason, uncalled_address) = match self.introduce_to(transport, coordinator).await {
+                Ok(Ok(_)) => (Hindrance::NoPlanOfFounderYet, Some(self.address.clone())),
+                Ok(Err(failure)) => (Hindrance::Failed(failure.reason), None),
                 Err(error) => return error,
             };
             let failures = map_of([(coordinator.to_owned(), reason)]);
-            let wait = Wait::new("waiting for the founder that forms the cluster", START_FOUNDERS, failures);
-            progress.report(clock, &wait.with_suspicion(suspicion));
+            progress.report(clock, &WaitFor::Plan { uncalled_address }.at(failures).advice());
         }
     }
 
@@ -379,7 +364,7 @@ impl Bootstrapper {
         let at_once = if left.len() > FOUNDERS_MAX { left.len() } else { 1 };
 
         loop {
-            let mut failures = Failures::new();
+            let mut failures = Hindrances::new();
             let calls = stream::iter(std::mem::take(&mut left)).map(|address: String| async move {
                 let answer = self.send(transport, &address, request).await;
                 (address, answer)
@@ -394,16 +379,10 @@ impl Bootstrapper {
                     Ok(BootstrapResponse::NotInPlan { node }) => {
                         return Err(StartError::FounderChanged { address, node, cluster: plan.cluster });
                     }
-                    Ok(BootstrapResponse::NotMissing { founder }) => {
-                        format!(
-                            "it waits for {founder}; start it with that address as AgentBuilder::missing_founders, too"
-                        )
-                    }
-                    Ok(BootstrapResponse::StorageFailed { detail }) => {
-                        format!("it can't store its promise ({detail}); check its storage")
-                    }
-                    Ok(other) => format!("unexpected response: {other:?}"),
-                    Err(failure) => failure.reason,
+                    Ok(BootstrapResponse::NotMissing { founder }) => Hindrance::WaitsForFounder(founder),
+                    Ok(BootstrapResponse::StorageFailed { detail }) => Hindrance::PromiseNotStored(detail),
+                    Ok(other) => Hindrance::Failed(format!("unexpected response: {other:?}")),
+                    Err(failure) => Hindrance::Failed(failure.reason),
                 };
                 failures.insert(address, reason);
             }
@@ -411,10 +390,7 @@ impl Bootstrapper {
                 return Ok(());
             }
             left.extend(failures.keys().cloned());
-            progress.report(
-                clock,
-                &Wait::new("waiting for founders to promise to join the cluster", START_PROMISED, failures),
-            );
+            progress.report(clock, &WaitFor::Promises.at(failures).advice());
             sleep_between(RETRY_PAUSE).await;
         }
     }
@@ -472,10 +448,15 @@ mod tests {
         for (own, answers, silent, failing, expected) in cases {
             let answer = |(number, (address, missing)): (usize, &(&str, &str))| {
                 let node = NodeId::from_bits(1 + number as u64);
-                ((*address).to_owned(), Answer { node, member: Member::default(), missing: list(missing) })
+                (
+                    (*address).to_owned(),
+                    PresentFounder { node, member: Member::default(), missing: list(missing) },
+                )
             };
-            let mut present: BTreeMap<String, Answer> = answers.iter().enumerate().map(answer).collect();
-            let failures = |founders| list(founders).into_iter().map(|it| (it, String::new())).collect();
+            let mut present: BTreeMap<String, PresentFounder> =
+                answers.iter().enumerate().map(answer).collect();
+            let failures =
+                |founders| list(founders).into_iter().map(|it| (it, Hindrance::Starting)).collect();
             let quorum = founder(own).find_quorum(&mut present, failures(silent), failures(failing));
             let found = quorum.map(|quorum| {
                 assert_eq!(quorum.members.len(), 1 + answers.len());

@@ -9,7 +9,7 @@ use crate::{
     agent::{
         forming::{
             belonging::{
-                newcomer::Founders,
+                founders::Founders,
                 protocol::{Event, Formation},
             },
             bootstrap::{BootstrapRequest, FleetPlan, REQUEST_TIMEOUT, send_request},
@@ -54,12 +54,12 @@ impl Driver {
     ) -> Result<Formation, StartError> {
         let Self { settings, transport, bootstrapper, progress, .. } = self;
         let time =
-            bootstrapper.time_for_plan(&**transport, &*settings.clock, progress, &founders.members).await;
+            bootstrapper.time_for_plan(&**transport, &*settings.clock, progress, founders.members()).await;
         let Some(time) = time else { return Ok(Formation::NotPlanned) };
-        let fleet = FleetPlan { voters: founders.voters, grants_in };
+        let fleet = FleetPlan { voters: founders.voters().clone(), grants_in };
         let creator = bootstrapper.clone();
         let created = runtime::spawn_blocking(move || {
-            creator.create_plan(time, founders.members, Vec::new(), Some(fleet))
+            creator.create_plan(time, founders.members().clone(), Vec::new(), Some(fleet))
         });
         let plan = match created.await.map_err(|_| StartError::Stopped)? {
             Err(StartError::AlreadyBootstrapped { .. }) => return Ok(Formation::NotPlanned),

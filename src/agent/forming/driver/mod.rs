@@ -5,7 +5,7 @@
 //! | `admission.rs` | the questions of a node without a cluster |
 //! | `own_cluster.rs` | what the data directory or the running node has; the reports of its leases |
 //! | `roll_call.rs` | which voters still run |
-//! | `log.rs` | the lines for operators |
+//! | `log.rs` | the levels and fields of the lines for operators |
 
 mod admission;
 mod log;
@@ -111,7 +111,7 @@ impl Driver {
                             open.replace(discriminant(&question), Box::pin(self.ask(data, pause, question)))
                         }
                         Action::CancelQuestions => open = OpenQuestions::default(),
-                        Action::Wait(wait) => self.progress.report(&*self.settings.clock, &wait),
+                        Action::Wait(wait) => self.progress.report(&*self.settings.clock, &wait.advice()),
                         Action::AnswerCommands(reply) => {
                             let waiting = || RequestError::Unavailable(self.progress.description().into());
                             self.init_requests.answer(reply.ok_or_else(waiting));

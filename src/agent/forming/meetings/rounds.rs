@@ -1,4 +1,4 @@
-//! Makes the calls of one round. The machine chooses them (`belonging/turn.rs`).
+//! Makes the calls of one round. The machine chooses them (`belonging/round_calls.rs`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,9 +14,10 @@ use crate::{
         forming::belonging::{
             contacts::Hints,
             kinship::View,
+            reasons::Hindrance,
             round::{ListKind, Round, Settling},
+            round_calls::{Members, Situation},
             sampling::SAMPLE_SIZE,
-            turn::{Members, Situation},
         },
     },
     lease::try_call_once,
@@ -31,16 +32,16 @@ impl Meetings {
         let first_answer_time = self.measured_answer_time();
         let situation = self.situation(running).await;
         let now = self.settings.clock.now();
-        let mut turn = self.live.belonging.lock().begin_round(now, situation);
-        let known = std::mem::take(&mut turn.known);
+        let mut calls = self.live.belonging.lock().begin_round(now, situation);
+        let known = std::mem::take(&mut calls.known);
 
-        let calls = turn.hosts.iter().map(|host| {
-            let cluster = if turn.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
+        let meetings = calls.hosts.iter().map(|host| {
+            let cluster = if calls.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
             self.meet_as(host, cluster)
         });
         let mut answers = Vec::new();
         let mut refusing = BTreeSet::new();
-        for (answer, host) in join_all(calls).await.into_iter().zip(&turn.hosts) {
+        for (answer, host) in join_all(meetings).await.into_iter().zip(&calls.hosts) {
             if answer.as_ref().is_err_and(|failure| !failure.is_silent) {
                 refusing.insert(host.clone());
             }
@@ -48,7 +49,7 @@ impl Meetings {
         }
 
         let own = self.introduction(None);
-        let mut round = self.live.belonging.lock().handle_answers(&own, turn, answers);
+        let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers);
         round.refusing = refusing;
 
         if let Some(resolver) = &self.live.resolver {
@@ -153,7 +154,7 @@ impl Meetings {
 
         if !round.listing.is_complete() {
             if let Some(fault) = resolver.discovery.fault_of_hints() {
-                round.useless_hints.insert("the hints".to_owned(), fault);
+                round.useless_hints.insert("the hints".to_owned(), Hindrance::Failed(fault));
             }
             round.useless_hints.extend(self.live.lan_failure());
         }

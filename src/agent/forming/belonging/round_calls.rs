@@ -55,7 +55,7 @@ impl Members {
 }
 
 /// The calls of one round.
-pub(crate) struct Turn {
+pub(crate) struct RoundCalls {
     pub(crate) hosts: BTreeSet<String>,
     /// The hosts whose calls name no cluster. Otherwise two clusters would call each other back for ever, and an agent of another
     /// fleet at a retired address would form none.
@@ -74,7 +74,7 @@ pub(super) fn choose(
     mut situation: Situation,
     asker: Option<Asker>,
     has_conflict: bool,
-) -> Turn {
+) -> RoundCalls {
     let mut needed = std::mem::take(&mut situation.local_hosts);
     let own_host = needed.first().unwrap_or(&situation.own_address).clone();
     needed.insert(situation.own_address.clone());
@@ -85,33 +85,33 @@ pub(super) fn choose(
         _ => BTreeSet::new(),
     };
 
-    let mut turn = if context.rules.has_discovery() {
+    let mut calls = if context.rules.has_discovery() {
         with_discovery(context, situation, asker)
     } else {
         with_fixed_list(context, situation, has_conflict)
     };
-    let Some(asker) = asker else { return turn };
+    let Some(asker) = asker else { return calls };
 
     // A call back costs no more than the call did, and the caller knows a cluster.
-    needed.extend(turn.callers.iter().cloned());
+    needed.extend(calls.callers.iter().cloned());
     needed.extend(context.contacts.remaining_hints(context.now));
 
     // An election is no reason to ask the members.
-    let optional = turn.hosts.iter().filter(|host| !needed.contains(*host) && !electing.contains(*host));
+    let optional = calls.hosts.iter().filter(|host| !needed.contains(*host) && !electing.contains(*host));
     let sample = context.sampler.draw(context.now, asker, optional.cloned().collect(), &own_host);
-    let due = turn.hosts.len();
-    turn.hosts.retain(|host| needed.contains(host) || sample.contains(host));
-    turn.round.unasked = due - turn.hosts.len();
+    let due = calls.hosts.len();
+    calls.hosts.retain(|host| needed.contains(host) || sample.contains(host));
+    calls.round.unasked = due - calls.hosts.len();
 
-    context.contacts.note_asked(&turn.hosts);
-    if turn.round.is_partial() {
+    context.contacts.note_asked(&calls.hosts);
+    if calls.round.is_partial() {
         context.contacts.repeat_rare_turn();
     }
-    turn
+    calls
 }
 
 /// The listed hosts, the missed members, and the contacts whose turn it is.
-fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Asker>) -> Turn {
+fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Asker>) -> RoundCalls {
     let Situation { listing, hints, own_address, own_hosts, members, .. } = situation;
     let has_leader = members.as_ref().is_some_and(Members::has_leader);
     let Members { mut known, missed, .. } = members.unwrap_or_default();
@@ -146,11 +146,11 @@ fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Ask
         due: hosts.len(),
         ..Round::default()
     };
-    Turn { hosts, unnamed: due.callers, known, callers, round }
+    RoundCalls { hosts, unnamed: due.callers, known, callers, round }
 }
 
 /// The same for founders, or members to join.
-fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> Turn {
+fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> RoundCalls {
     let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
     let callers = context.contacts.callers();
     let mut named = BTreeSet::new();
@@ -179,5 +179,5 @@ fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bo
 
     let hosts = &named | &unnamed;
     let round = Round { listing: situation.listing, beyond_source: &hosts - &listed, ..Round::default() };
-    Turn { hosts, unnamed: &unnamed - &named, known: BTreeSet::new(), callers, round }
+    RoundCalls { hosts, unnamed: &unnamed - &named, known: BTreeSet::new(), callers, round }
 }

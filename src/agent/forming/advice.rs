@@ -1,0 +1,440 @@
+//! The words for the reasons in `belonging/reasons.rs`: what an agent waits for, why, and what an operator can do. It decides nothing.
+//!
+//! A remedy that can end leases or form a second cluster needs evidence, which its reason carries. Silence is no evidence.
+
+use std::fmt;
+
+use super::belonging::{
+    protocol::{Loss, Notice},
+    reasons::{Hindrance, StartRefusal, Stray, Wait, WaitFor},
+};
+use crate::{
+    agent::{membership::address_check::suspect_nat, progress_log::Advice},
+    error::StartError,
+    types::{ClusterId, Diagnose, Diagnostic, map_of, set_by, setting, text, user},
+};
+
+/// The most stray agents that a remedy names. The details of the wait have all of their hosts.
+const NAMED_STRAYS_MAX: usize = 3;
+
+const FOR_A_CLUSTER: &str = "waiting for a cluster to join";
+const FOR_A_COMMAND: &str = "waiting for a cluster to join, or for `leasehold init`";
+const FOR_A_LEADER: &str = "waiting for a leader of the existing cluster";
+const FOR_THE_FOUNDER: &str = "waiting for the founder that forms the cluster";
+
+const SEE_ITS_LOG: &str = "if this lasts, see its log";
+const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of \
+    the earlier generation, and then start them again";
+/// The remedy after a newer cluster has replaced a running one.
+pub(super) const LIST_EVERY_AGENT: &str = "make sure that discovery lists every agent that runs";
+
+impl Wait {
+    pub(crate) fn advice(&self) -> Advice {
+        let hosts = map_of(self.hosts.iter().map(|(host, hindrance)| (host.clone(), hindrance.diagnostic())));
+        let mut advice = advise(&self.reason);
+
+        // Listed agents may just start later, or a cache of DNS may hide them.
+        if self.reason == WaitFor::ListedAgents && hosts.values().all(|why| why.remedy.is_none()) {
+            advice = advice.ordinary();
+        }
+        advice.with_hosts(hosts)
+    }
+}
+
+/// A table, in the order of the reasons.
+fn advise(reason: &WaitFor) -> Advice {
+    match reason {
+        WaitFor::SettledHints => Advice::passing("waiting until the hints have had no new address for some seconds"),
+        WaitFor::Network => Advice::passing("waiting some seconds for a network, on which there may be a cluster"),
+        WaitFor::RouteToPeer { listen } => Advice::new(
+            text!["waiting for a route to a peer, which shows the address of this agent; it listens on {listen}"],
+            text!["connect this machine to a network, or give the agent its address", set_by("AgentBuilder::advertise")],
+        ),
+        WaitFor::OwnAddressInList { list, listen, may_be_cached } => list_this_agent(list, listen, *may_be_cached),
+
+        WaitFor::DirectoryCheck => Advice::new(
+            "waiting for other members, to check that the data directory is not an old copy",
+            "start them with their data directories",
+        ),
+        WaitFor::ElectionOfEarlierGeneration => {
+            Advice::passing("waiting whether the generation from before the disaster recovery elects a leader")
+        }
+        WaitFor::LeaderOfEarlierGeneration => Advice::passing(
+            "a disaster recovery has made a later generation of this cluster: waiting whether the earlier one \
+             still has a leader",
+        ),
+        WaitFor::LeaderOfLaterGeneration => Advice::new(
+            "waiting for a leader of the generation that a disaster recovery has made of this cluster",
+            "start a majority of its voters; if the recovery was a rehearsal or a mistake, stop its agents",
+        ),
+        WaitFor::LeaderOfNewerCluster(strays) => Advice::new(
+            "waiting for a leader of a cluster that is newer than the one in this data directory",
+            stop_strays(strays),
+        ),
+        WaitFor::VerdictOnTwin => Advice::passing("waiting whether a newer cluster is that of another fleet"),
+        WaitFor::SilentSuccessor => Advice::passing(
+            "waiting for another answer of a cluster that may have replaced the one in this data directory",
+        ),
+
+        WaitFor::EndOfRivals => {
+            Advice::new("waiting until only one of the rival generations of a disaster recovery is left", END_A_RIVAL)
+        }
+        WaitFor::SilentRival => Advice::passing("waiting whether another cluster, which had a leader a moment ago, has ended"),
+        WaitFor::EndOfOlderLeases => Advice::passing("a new cluster waits until the leases of an earlier one have ended").timed(),
+        WaitFor::PlaceInClustersList => Advice::new(
+            "waiting until the list of the cluster has this agent",
+            text![
+                "a cluster that forms by itself has only voters that its list has; give this agent that list, or ",
+                setting("AgentBuilder::learner_only")
+            ],
+        ),
+        WaitFor::Witnesses => Advice::new(
+            "waiting for more agents to show which cluster is that of this fleet",
+            text![
+                "start the silent agents, or take them out of the name; with the same ",
+                setting("AgentBuilder::cluster_name"),
+                ", agents need no witnesses"
+            ],
+        ),
+        WaitFor::LeaderOfOneOfSeveral(strays) => Advice::new("waiting for a leader of one of several clusters", stop_strays(strays)),
+        WaitFor::LeaderAmongHints => Advice::new(
+            FOR_A_LEADER,
+            "start or connect a majority of its voters, which `leasehold status` names; if they have ended for \
+             good, see \"Without a quorum\" in the manual's page \"Peer-to-peer\"",
+        ),
+        WaitFor::LeaderInMemory => Advice::new(
+            FOR_A_LEADER,
+            "start a majority of its voters; in memory they forget it when discovery no longer lists that \
+             majority, or else at a restart",
+        ),
+        WaitFor::LeaderWithData { may_be_lost } => start_voters_with_data(*may_be_lost),
+
+        WaitFor::ClusterOfCaller { beside } => Advice::new(
+            beside.as_ref().map_or_else(|| FOR_A_CLUSTER.diagnostic(), |reason| advise(reason).what),
+            text![
+                "a member of an existing cluster calls this agent, so form no new one; if that is this fleet's \
+                 cluster, let this agent reach its members, list them, and give all the same ",
+                setting("AgentBuilder::cluster_name")
+            ],
+        ),
+        WaitFor::ClusterOfFounders => Advice::new("waiting for the cluster of the founders", "start them"),
+        WaitFor::WholeRound => Advice::passing("asking the remaining agents for a cluster"),
+        WaitFor::ListedAgents => Advice::new(
+            "waiting for the agents that discovery lists",
+            text![
+                "start them, or take them out of the list",
+                set_by("AgentBuilder::discover"),
+                ": a cluster forms only with all of them; a listed pod or host may have no agent, such as a job \
+                 with the same label"
+            ],
+        ),
+        WaitFor::ExpectedAgents { found, expect } => Advice::new(
+            text!["waiting for more agents: discovery lists {found} of the {expect} that are expected"],
+            text!["start more of them, or expect fewer", set_by("AgentBuilder::expect")],
+        )
+        .ordinary(),
+        WaitFor::SteadyListing(time) => Advice::passing(text!["waiting until discovery has listed no new agent for {time:?}"]),
+        WaitFor::Coordinator { own_address, has_asked_all } => see_coordinator(own_address, *has_asked_all),
+        WaitFor::OtherCoordinator => Advice::new("waiting for another agent that forms the cluster", SEE_ITS_LOG).ordinary(),
+        WaitFor::Command => Advice::new(
+            FOR_A_COMMAND,
+            text!["if there is no cluster yet, run that command once, or start the agents with ", setting("AgentBuilder::expect")],
+        )
+        .ordinary(),
+        WaitFor::CommandWithHints => Advice::new(
+            FOR_A_COMMAND,
+            "at the very first start, run that command once, or call the agent's `init`; don't if there is a \
+             cluster that this peer can't reach",
+        )
+        .ordinary(),
+        WaitFor::CommandAtOtherAgent => Advice::new(
+            "this agent can't form a cluster",
+            "give the command to an agent that may vote, and that discovery lists",
+        ),
+        WaitFor::SilentAgents { has_had_cluster: true } => Advice::new(FOR_A_CLUSTER, "start the agents that don't answer"),
+        // A list of ports may have spare ones, which never answer.
+        WaitFor::SilentAgents { has_had_cluster: false } => Advice::new(
+            FOR_A_CLUSTER,
+            "start the agents that don't answer, because they may know a cluster; only if none of them has ever \
+             run, form the first one with `leasehold init`",
+        )
+        .ordinary(),
+        WaitFor::ReadyPeers => Advice::new("waiting for other peers", "if this lasts, see their logs"),
+
+        WaitFor::MemberToJoin => Advice::new("waiting for a member of the cluster to join", "start one of these agents"),
+        WaitFor::FoundersToJoin => Advice::new(
+            "this agent is not among the founders, and waits to join their cluster",
+            "start them; if it is meant to be a founder, advertise the address that their list has for it",
+        ),
+        WaitFor::MemberOfExistingCluster => {
+            Advice::new("waiting for a member of the existing cluster", "start the others").with_suspicion(Some(
+                "start the others with their data directories; only if the cluster was never formed, stop \
+                 all founders, delete their data directories and start them again",
+            ))
+        }
+
+        WaitFor::Founders => Advice::new("waiting for founders", start_founders()),
+        WaitFor::ClocksOfFounders => Advice::new(
+            "waiting for founders to tell their time",
+            "check that they run, and that this agent can reach their addresses",
+        ),
+        WaitFor::Plan { uncalled_address } => Advice::new(FOR_THE_FOUNDER, start_founders())
+            .with_suspicion(uncalled_address.as_deref().and_then(suspect_nat)),
+        WaitFor::Promises => Advice::new("waiting for founders to promise to join the cluster", start_promised()),
+
+        WaitFor::FirstLogEntry { uncalled_address } => Advice::new(FOR_THE_FOUNDER, start_promised())
+            .with_suspicion(uncalled_address.as_deref().and_then(suspect_nat)),
+        WaitFor::MessageOfLeader { uncalled_address } => Advice::new(
+            "waiting for a message of the leader",
+            "check that a majority of the voters runs, and that they can reach the address of this agent",
+        )
+        .with_suspicion(uncalled_address.as_deref().and_then(suspect_nat)),
+        WaitFor::Registration => {
+            Advice::new("waiting to become a member of the cluster", "check that a majority of the voters runs")
+        }
+        WaitFor::Readmission { refusal } => {
+            Advice::new("this agent is not a member any more, and the leader refuses to register it", refusal)
+        }
+        WaitFor::VoteOfFormerSelf => Advice::new(
+            "waiting for the vote of this agent's former self",
+            "check that a majority of the voters runs, and that no other agent has the same name",
+        ),
+    }
+}
+
+fn list_this_agent(list: &str, listen: &str, may_be_cached: bool) -> Advice {
+    let what = text!["waiting until {list} lists this agent, which listens on {listen}"];
+    let remedy = text![
+        "add its address to the list",
+        set_by("AgentBuilder::discover"),
+        "; a name must list agents that aren't ready yet, each with its own address (in Kubernetes: a headless \
+         service with publishNotReadyAddresses); an agent that is never listed needs ",
+        setting("AgentBuilder::learner_only"),
+        " and ",
+        setting("AgentBuilder::advertise")
+    ];
+    if !may_be_cached {
+        return Advice::new(what, remedy);
+    }
+
+    let remedy = text!["a cache may repeat an old list, often for 30 s; if this lasts longer, ", remedy];
+    Advice::new(what, remedy).ordinary()
+}
+
+fn start_voters_with_data(may_be_lost: bool) -> Advice {
+    let advice = Advice::new(FOR_A_LEADER, "start a majority of its voters with their data directories");
+    if !may_be_lost {
+        return advice;
+    }
+    advice.with_suspicion(Some(
+        "all listed agents run, and too few of them have the cluster's data; start a majority of its voters with \
+         their data directories; if those are lost, see `leasehold disaster-recovery --help`",
+    ))
+}
+
+fn see_coordinator(own_address: &str, has_asked_all: bool) -> Advice {
+    let advice = Advice::new("waiting for the agent that forms the cluster", SEE_ITS_LOG).ordinary();
+    if has_asked_all {
+        return advice.with_suspicion(suspect_nat(own_address));
+    }
+    advice.with_suspicion(Some(
+        "it probably waits for a listed agent that it can't reach; its log and `leasehold status` name that one",
+    ))
+}
+
+/// Starting the voters of the strays would end the older cluster, which may be the real one.
+fn stop_strays(strays: &[Stray]) -> Diagnostic {
+    let named =
+        strays.iter().take(NAMED_STRAYS_MAX).map(|Stray { name, host }| format!("{name:?} at {host:?}"));
+    let mut named = named.collect::<Vec<_>>().join(", ");
+    if strays.len() > NAMED_STRAYS_MAX {
+        named.push_str(" and its other agents");
+    }
+    text![
+        "if the newer cluster is left over from a trial, stop {named}; only if it is meant to replace the older \
+         cluster with all of its leases, start a majority of its voters"
+    ]
+}
+
+fn start_founders() -> Diagnostic {
+    text![
+        "the first start needs every founder, so start them; if a machine is broken, and the cluster has never \
+         run before, start the other founders again with its address as ",
+        setting("AgentBuilder::missing_founders")
+    ]
+}
+
+/// The remedy when founders have promised to join a cluster, and another one is missing.
+fn start_promised() -> Diagnostic {
+    text![
+        "start them with their data directories; if one is lost, stop all founders, delete their data \
+         directories, and start them without it, as described for ",
+        setting("AgentBuilder::missing_founders")
+    ]
+}
+
+impl Diagnose for Hindrance {
+    fn diagnostic(&self) -> Diagnostic {
+        let missing_founders = || setting("AgentBuilder::missing_founders");
+        match self {
+            Self::Failed(line) => Diagnostic::new(line),
+
+            Self::Running => text!["running"],
+            Self::OtherAgent { name } => text!["it is ", user(name)],
+            Self::MemberOf(cluster) => text!["it belongs to cluster {cluster}"],
+            Self::CallingMember { name, cluster } => {
+                text![user(name), ", a member of cluster {cluster}, calls from there"]
+            }
+            Self::NoMember => text!["it is not a member of the cluster to join"],
+            Self::FormerSelf(node) => text!["it was node {node}"],
+            Self::LaterGeneration => {
+                let remedy = text![
+                    "if that was a rehearsal or a mistake, stop it, and start a majority of the real voters; \
+                     otherwise add its address to this agent's ",
+                    setting("AgentBuilder::join"),
+                    " or ",
+                    setting("AgentBuilder::discover")
+                ];
+                text!["it belongs to a later generation of this cluster, which a disaster recovery has made"]
+                    .help(remedy)
+            }
+            Self::OtherFleet => text!["it is of another fleet, whose discovery doesn't list this agent"]
+                .help(text![
+                    "if it is the same fleet, give all agents the same ",
+                    setting("AgentBuilder::discover"),
+                    " or ",
+                    setting("AgentBuilder::cluster_name")
+                ]),
+            Self::OtherClusterName => text!["it doesn't have the cluster name of this agent"],
+
+            Self::ThisAgentIsUnlisted => text!["discovery doesn't list this agent"],
+            Self::ListLacksThisAgent => text!["its list lacks this agent"],
+            Self::OtherListing => text!["discovery lists other agents for it than for this one"],
+
+            Self::NoDiscovery => text!["it has founders or members to join"].help(text![
+                "start it with ",
+                setting("AgentBuilder::discover"),
+                ", too"
+            ]),
+            Self::NoExpectedNumber => text!["it expects no number of agents"].help(text![
+                "start it with ",
+                setting("AgentBuilder::expect"),
+                ", too"
+            ]),
+            Self::LoopbackAddress(address) => {
+                text!["it has the address {address}, which only its own machine can reach"]
+                    .help(text!["give it ", setting("AgentBuilder::advertise")])
+            }
+            Self::DuplicateName(name) => {
+                text!["another agent has its name ", user(name), ", too"].help("give each one its own")
+            }
+            Self::OtherTiming { difference } => text!["it has another timing ({difference})"]
+                .help(text!["give all agents the same", set_by("AgentBuilder::timing")]),
+            Self::WaitsForAllFounders { missing } => text!["it waits for all founders"].help(text![
+                "start it with ",
+                missing_founders(),
+                " {missing}, too"
+            ]),
+            Self::WaitsForFounder(founder) => text!["it waits for {founder}"].help(text![
+                "start it with that address as ",
+                missing_founders(),
+                ", too"
+            ]),
+            Self::OtherMissingFounders { theirs, common } => {
+                text!["it has ", missing_founders(), " {theirs}, and another one has {common}"]
+                    .help("give all the same")
+            }
+
+            Self::Starting => text!["it is starting, or discovery doesn't show it its own address yet"],
+            Self::NotReadyToForm => {
+                text!["it has new hints, or knows of a cluster that this agent doesn't reach"]
+            }
+            Self::Forming => text!["it is about to form a cluster"],
+            Self::NoPlanYet => text!["it has not asked for a promise yet"],
+            Self::NoPlanOfFounderYet => Self::NoPlanYet.diagnostic().help(SEE_ITS_LOG),
+            Self::PromiseNotStored(detail) => {
+                text!["it can't store its promise ({detail})"].help("check its storage")
+            }
+        }
+    }
+}
+
+impl StartRefusal {
+    pub(super) fn into_error(self, cluster: ClusterId) -> StartError {
+        let detail = match self {
+            Self::Rehearsal { hosts } => {
+                let remedy = "rehearse a recovery only with another secret; if the recovery is meant, stop all \
+                    agents of the earlier generation and the holders of its leases, and then start this agent again";
+                text!["its data directory is a disaster recovery of that cluster, which still has a leader"]
+                    .detail(text!["that cluster answers at {hosts:?}"])
+                    .help(remedy)
+            }
+            Self::Superseded => text!["it knows a later start of this member"],
+            Self::FixedMembership(loss) => {
+                text!["{loss}, and an agent with a fixed membership can't join that one"]
+            }
+        };
+        StartError::MembershipRefused { cluster, detail: detail.to_string() }
+    }
+}
+
+impl Notice {
+    /// The message for an agent with or without a data directory. The log has the ids and hosts as fields.
+    pub(super) fn message(&self, is_durable: bool) -> Diagnostic {
+        match self {
+            Self::OldCopy(_) => text!["the data directory is not the newest state of this member"]
+                .help("the agent comes back as a new member"),
+            Self::AlreadyFormed { .. } if is_durable => {
+                text!["the founders have formed the cluster already, and this agent has no data of it"]
+                    .help("it joins as a new member")
+            }
+            Self::AlreadyFormed { .. } => text!["the cluster exists"].help("this agent joins it as a new member"),
+            Self::Conflict { own, other, .. } if own.has_same_origin(*other) => {
+                let own = own.generation();
+                let rival = other.generation();
+                let cause = text![
+                    "this agent's generation {own} and the rival generation {rival} both have a quorum, so a name \
+                     can have two holders"
+                ];
+                text!["split brain after a disaster recovery"].because(cause).help(END_A_RIVAL)
+            }
+            Self::Conflict { .. } => text!["a second cluster shares an address with this one"].help(
+                "if the founders have formed it after a loss of their data, a name can have two holders: stop \
+                 the agents of the older cluster, and start them without their data",
+            ),
+            Self::Twin { .. } => text![
+                "a second cluster has the secret and the name of this fleet, and neither lists an agent of the \
+                 other, so both go on"
+            ]
+            .detail("one stale address in a list would end the older one")
+            .help(text!["give each fleet its own secret or ", setting("AgentBuilder::cluster_name")]),
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MajorityEnded => {
+                f.write_str("a majority of the voters has ended, and they had no data directories")
+            }
+            Self::NeverFormed => f.write_str("its founders have changed before its first grant"),
+            Self::NoMemberFound => f.write_str("none of its members answers any more"),
+            Self::OldCopy => f.write_str("the data directory is an old copy"),
+            Self::Replaced(newer) => {
+                write!(f, "other agents have formed a newer cluster, whose tokens are larger ({newer})")
+            }
+            Self::Recovered { cluster: later, .. } => {
+                write!(
+                    f,
+                    "a disaster recovery has replaced the cluster by generation {} ({later})",
+                    later.generation()
+                )
+            }
+            Self::GaveWay(working) => write!(
+                f,
+                "the new cluster has granted nothing, and other peers have one that works ({working})"
+            ),
+        }
+    }
+}

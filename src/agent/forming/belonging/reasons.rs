@@ -1,0 +1,158 @@
+//! Why an agent waits, or refuses to start. The decisions return these reasons, and `forming/advice.rs` has their words.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::protocol::Loss;
+use crate::types::{ClusterId, NodeId, map_of};
+
+/// The errors of calls and lookups, by host or name. They are text, because another agent may have written them.
+pub(crate) type Failures = BTreeMap<String, String>;
+
+/// Hosts or names, and why each of them doesn't help.
+pub(crate) type Hindrances = BTreeMap<String, Hindrance>;
+
+/// What an agent waits for, and the hosts that are involved.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Wait {
+    pub(crate) reason: WaitFor,
+    pub(crate) hosts: Hindrances,
+}
+
+/// What must happen before an agent goes on.
+#[derive(Debug, PartialEq)]
+pub(crate) enum WaitFor {
+    // Any agent with discovery.
+    SettledHints,
+    Network,
+    RouteToPeer { listen: String },
+    OwnAddressInList { list: String, listen: String, may_be_cached: bool },
+
+    // An agent with a stored cluster.
+    DirectoryCheck,
+    ElectionOfEarlierGeneration,
+    LeaderOfEarlierGeneration,
+    LeaderOfLaterGeneration,
+    LeaderOfNewerCluster(Vec<Stray>),
+    VerdictOnTwin,
+    SilentSuccessor,
+
+    // A newcomer that has found a cluster.
+    EndOfRivals,
+    SilentRival,
+    EndOfOlderLeases,
+    PlaceInClustersList,
+    Witnesses,
+    LeaderOfOneOfSeveral(Vec<Stray>),
+    LeaderAmongHints,
+    LeaderInMemory,
+    LeaderWithData { may_be_lost: bool },
+
+    // A newcomer that has found none.
+    ClusterOfCaller { beside: Option<Box<WaitFor>> },
+    ClusterOfFounders,
+    WholeRound,
+    ListedAgents,
+    ExpectedAgents { found: u64, expect: u64 },
+    SteadyListing(Duration),
+    Coordinator { own_address: String, has_asked_all: bool },
+    OtherCoordinator,
+    Command,
+    CommandWithHints,
+    CommandAtOtherAgent,
+    SilentAgents { has_had_cluster: bool },
+    ReadyPeers,
+
+    // An agent with a fixed list.
+    MemberToJoin,
+    FoundersToJoin,
+    MemberOfExistingCluster,
+
+    // The founders of a cluster.
+    Founders,
+    ClocksOfFounders,
+    Plan { uncalled_address: Option<String> },
+    Promises,
+
+    // An agent that registers. It has an uncalled address if it reaches the others, and gets no call from them.
+    FirstLogEntry { uncalled_address: Option<String> },
+    MessageOfLeader { uncalled_address: Option<String> },
+    Registration,
+    Readmission { refusal: String },
+    VoteOfFormerSelf,
+}
+
+impl WaitFor {
+    /// A wait in which these hosts are involved.
+    pub(crate) fn at(self, hosts: Hindrances) -> Wait {
+        Wait { reason: self, hosts }
+    }
+}
+
+impl From<WaitFor> for Wait {
+    fn from(reason: WaitFor) -> Self {
+        reason.at(Hindrances::new())
+    }
+}
+
+/// An agent of a newer cluster without a leader.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Stray {
+    pub(crate) name: String,
+    pub(crate) host: String,
+}
+
+/// Why the agent at one host doesn't help, or isn't enough.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Hindrance {
+    // See `Failures`.
+    Failed(String),
+
+    // Who it is.
+    Running,
+    OtherAgent { name: String },
+    MemberOf(ClusterId),
+    CallingMember { name: String, cluster: ClusterId },
+    NoMember,
+    FormerSelf(NodeId),
+    LaterGeneration,
+    OtherFleet,
+    OtherClusterName,
+
+    // Its list.
+    ThisAgentIsUnlisted,
+    ListLacksThisAgent,
+    OtherListing,
+
+    // Its settings.
+    NoDiscovery,
+    NoExpectedNumber,
+    LoopbackAddress(String),
+    DuplicateName(String),
+    OtherTiming { difference: String },
+    WaitsForAllFounders { missing: String },
+    WaitsForFounder(String),
+    OtherMissingFounders { theirs: String, common: String },
+
+    // Its progress.
+    Starting,
+    NotReadyToForm,
+    Forming,
+    NoPlanYet,
+    NoPlanOfFounderYet,
+    PromiseNotStored(String),
+}
+
+/// The hindrances of the hosts that have these errors.
+pub(crate) fn failed(failures: &Failures) -> Hindrances {
+    map_of(failures.iter().map(|(host, error)| (host.clone(), Hindrance::Failed(error.clone()))))
+}
+
+/// Why an agent can't start in a cluster. An operator has to decide.
+pub(crate) enum StartRefusal {
+    /// Its directory is an unused recovery of that cluster, which has a leader at these hosts.
+    Rehearsal { hosts: Vec<String> },
+    /// That cluster knows a later start of this member, and the membership is fixed.
+    Superseded,
+    /// It would have to join that cluster, and its membership is fixed.
+    FixedMembership(Loss),
+}

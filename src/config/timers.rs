@@ -4,10 +4,39 @@
 //!
 //! | timer | in |
 //! | --- | --- |
-//! | the holder's `sent + ttl × (1 − δ)` | `expiry/holder.rs` |
+//! | the holder's `sent + ttl × (1 − δ)` | `expiry/holder.rs`, `http/leases.rs` |
 //! | the leader's `arrived + ttl × (1 + δ)`, which starts again in each term; lock delays | `expiry/leader.rs` |
-//! | a new cluster's wait for older leases | `agent/settings.rs`, `agent/fleet/older_leases.rs` |
-//! | the time for evidence that a data directory is an old copy; measurements only lengthen it | `agent/forming/directory_check.rs` |
+//! | a stopped agent or client keeps its file lock until the deadline of its last lease | `runtime/kept_lock.rs` |
+//! | a restarted voter is silent until a leader lease that it may have granted has ended | `agent/startup/run_raft.rs` |
+//! | a new cluster's wait for older leases, `ttl_max × (1 + δ)` | `agent/settings.rs`, `agent/forming/belonging/seeking.rs` |
+//! | its wait for reported leases; `WALL_CLOCK_MARGIN` before a report counts as too late | `agent/fleet/older_leases.rs` |
+//! | a disaster recovery's wait for old leases | `agent/disaster_recovery.rs` |
+//!
+//! **These carry safety, too: they give the evidence against a second cluster or an old copy its time to arrive.** They prove nothing,
+//! but a shorter one makes two holders likelier. A measurement may only lengthen them. The paths are below `agent/forming/`.
+//!
+//! | timer | with the default [`Timing`](super::Timing) | in |
+//! | --- | --- | --- |
+//! | an agent counts as silent in a round: `ANSWER_TIME_MIN` | 1 s | `meetings.rs` |
+//! | hints settle before a cluster forms or a stored one votes: `SETTLE_TIME`, `SETTLE_TIME_WITH_SLOW_DIALS` | 3 s, 7 s | `belonging/contacts.rs` |
+//! | hints don't settle without a network: `OFFLINE_MAX` | 15 s | `belonging/contacts.rs` |
+//! | the call of a member prevents a new cluster among hints: `CALL_MEMORY` | 5 s | `belonging/contacts.rs` |
+//! | a stored cluster waits for hints that keep coming: `SETTLING_MAX` | 30 s | `belonging/opening.rs` |
+//! | a stored cluster waits for a successor that has fallen silent: `SUCCESSOR_ELECTIONS` | 11 s | `belonging/opening.rs` |
+//! | an unused recovery waits for an election of the earlier generation: `SILENT_ELECTIONS` | 2.2 s | `belonging/opening.rs` |
+//! | a listing stops growing before a cluster forms: `STEADY_TIME`, `STEADY_TIME_WITH_CAPPED_ANSWERS` | 1 s, 5 s | `belonging/newcomer.rs` |
+//! | a missing host stays listed: `MISSING_FROM_LISTS`, `MISSING_FROM_CAPPED_ANSWERS`, `MISSING_MAX` | 5 s, 30 s, 5 min | `../fleet/answers.rs` |
+//! | unchanged answers still count as capped: `STEADY_TIME` | 10 to 90 s | `../fleet/answers.rs` |
+//! | rounds stay whole after a doubtful cluster: `DOUBT_ELECTIONS` | 11 s | `belonging/mod.rs` |
+//! | an agent waits before it follows a recovery, or joins one of two clusters: `LEADERLESS_ELECTIONS` | 5.5 s | `belonging/succession.rs` |
+//! | a newer cluster waits for the next report of an older one: `REPORT_ROUNDS` | 5.5 s | `belonging/succession.rs` |
+//! | a cluster may still be that of another fleet: `MISSING_FROM_LISTS` and `FORGETTING_ROUNDS` | 11.6 s | `belonging/twins.rs` |
+//! | the members answer the check for an old copy: `answer_time` | 550 ms | `directory_check.rs` |
+//! | that check waits for a majority: `PATIENCE_ELECTIONS` | 11 s | `belonging/copy_check.rs` |
+//!
+//! Three intervals are the reverse, so never lengthen them. The pause between a member's rounds (1.1 s, `belonging/member.rs`) and
+//! `RARE_INTERVAL` (5 s, `belonging/contacts.rs`) delay the meeting of two clusters. A disk snapshot that is younger than
+//! `START_NUMBER_INTERVAL` (10 min, `directory_check.rs`) may still have the present start number.
 //!
 //! **These decide about progress (rule L11).** Suspecting a peer and giving up on its answer are two different times. The first
 //! is short, and grows with what was measured: a round trip R, and a sync S. The second is [`ANSWER_TIME_MAX`].

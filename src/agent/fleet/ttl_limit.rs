@@ -4,6 +4,9 @@
 //! setting one after the other: a shorter one counts from the first agent on, and a longer one from the last. A member without
 //! the setting waits `memory_ttl_max`, which limits the ttl only while a majority of the voters is in memory.
 //!
+//! A lease from before a shorter setting keeps its ttl, so it can outlast the wait of a new cluster. The agent logs when the last such
+//! lease has ended.
+//!
 //! Rejected: a flag that skips the bootstrap wait. It would still be there at the next loss of data.
 
 use std::{

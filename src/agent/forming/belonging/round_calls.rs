@@ -3,6 +3,9 @@
 //! With discovery, these are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
 //! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, every member is
 //! worth asking. If that gives many hosts, `sampling.rs` may choose a few of them.
+//!
+//! This decides how soon two clusters meet. A member makes about one round a second. In each, the leader asks every listed agent that is
+//! no member, and [`HINTS_PER_ROUND_OF_MEMBER`] hints. A follower with more such hosts than a sample has asks two of them.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,16 @@
 //!
 //! **The larger tokens win.** Storage that has seen a token of the newer cluster rejects all of the older one, so that one is of no use any
 //! more. It reports its leases as soon as it sees the newer one, also if that has no leader yet: old directories have no bootstrap
-//! wait. There are two exceptions.
+//! wait.
+//!
+//! | the two clusters | what happens |
+//! | --- | --- |
+//! | the newer one has a leader | the older one's agents keep their data aside, and join it; it waits for their leases |
+//! | the newer one has none | the older one goes on; its agents wait at a restart from a directory, and name the strays (`opening.rs`) |
+//! | neither complete list has an agent of the other | both go on, and warn (`twins.rs`) |
+//! | they have fixed lists, which don't show that they are one fleet | both go on, and warn (`member.rs`) |
+//!
+//! `round_calls.rs` says how soon they meet. The rule of the larger tokens has two exceptions.
 //!
 //! # A provisional cluster
 //!
@@ -25,7 +34,9 @@
 //! - for [`LEADERLESS_ELECTIONS`], no member of its own cluster has heard a leader, and too few voters have run to elect one.
 //!
 //! Clients follow any later generation. So a recovered directory that has never led doesn't start while an earlier generation answers
-//! with a leader (`opening.rs`). Once it has led, storage may have seen its tokens, and it always starts.
+//! with a leader (`opening.rs`). Once it has led, storage may have seen its tokens, and it always starts. So a rehearsal with the
+//! real secret is not noticed if its first start reaches no member with a leader. Clients and agents without a quorum then follow it,
+//! if their settings lead there. Only another secret rules that out.
 //!
 //! Two generations that both have a leader are *rivals*, and so are two recoveries with the same number. Only an operator can choose.
 //! The earlier one reports all of its leases meanwhile, because it also renews those from before the recovery.

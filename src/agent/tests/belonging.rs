@@ -16,7 +16,7 @@ use crate::{
         protocol::{
             Action, Commitment, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster,
         },
-        reasons::{Hindrance, Wait},
+        reasons::{Hindrance, Wait, failed},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
         voters::{Sightings, Voters},
@@ -424,7 +424,7 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
 fn with_hints(words: &str) -> Scene {
     let mut scene = Scene::drawn(words);
     scene.round.listing = Listing { list: ListKind::Hints, ..Listing::default() };
-    scene.round.useless_hints = std::mem::take(&mut scene.round.silent);
+    scene.round.useless_hints = failed(&std::mem::take(&mut scene.round.silent));
     for agent in scene.round.agents.values_mut().chain([&mut scene.own]) {
         agent.discover = fleet_names(&[], Some(&ClusterName::new("chat").unwrap()));
         (agent.expect, agent.listed) = (None, Some(Vec::new()));

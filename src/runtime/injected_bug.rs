@@ -189,6 +189,10 @@ mod switch {
         CommandAppliedTwice,
         /// The commands in a log entry get each other's outcomes.
         AnswersSwapped,
+        /// A founder that is away for some seconds loses its vote to a learner in memory.
+        FounderLosesVote,
+        /// Data directories that stop in order hand their majority to agents in memory.
+        StopsMoveMajorityToMemory,
     }
 
     thread_local! {

@@ -34,7 +34,10 @@ use std::{
     time::Duration,
 };
 
-use crate::types::{Moment, NodeId, sort_by_key};
+use crate::{
+    runtime::injected_bug::injected,
+    types::{Moment, NodeId, sort_by_key},
+};
 
 /// The operator's settings for the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -444,6 +447,7 @@ impl ClusterView<'_> {
     fn patience(&self, voter: &NodeId, learner: &NodeId) -> Duration {
         // A restart must neither move a vote into memory, nor cost a founder in memory its vote.
         let stays_on_disk = self.has_disk(voter) && self.has_disk(learner);
+        injected!(FounderLosesVote => let stays_on_disk = true);
         if self.policy.has_fixed_list && !stays_on_disk {
             return self.policy.dead_after;
         }

@@ -185,6 +185,11 @@ impl Fleet {
         self.state.borrow_mut().strangers = agents;
     }
 
+    /// Lets DNS list these machines at their present addresses, also without a process.
+    pub(super) fn keep_listed(&self, agents: Vec<usize>) {
+        self.nemesis(NemesisOp::SecondFleet { agents: Vec::new(), stale: agents });
+    }
+
     /// Sends `SIGTERM` to replicas.
     pub(super) fn stop(&self, agents: impl IntoIterator<Item = usize>) {
         for agent in agents {
@@ -244,17 +249,7 @@ impl Fleet {
     pub(super) async fn settled_within(&self, limit: Duration) -> ClusterId {
         let attempts = async {
             loop {
-                let probes = self.running().into_iter().map(|agent| {
-                    let fleet = self.clone();
-                    self.spawn_on(agent, async move {
-                        let handle = fleet.agent(agent)?;
-                        let request = handle.lease(&format!("probe/{agent}")).wait_at_most(S);
-                        fleet.observe(request.acquire().await.ok()?);
-                        Some(handle.status().cluster)
-                    })
-                });
-                let clusters: Vec<_> =
-                    join_all(probes).await.into_iter().map(|found| found.ok().flatten()).collect();
+                let clusters = join_all(self.running().into_iter().map(|agent| self.probe(agent))).await;
                 if let Some(cluster) =
                     clusters[0].filter(|_| clusters.iter().all(|other| *other == clusters[0]))
                 {
@@ -264,6 +259,18 @@ impl Fleet {
             }
         };
         self.within(limit, "all agents get leases from one cluster", attempts).await
+    }
+
+    /// The cluster that grants this replica a lease within a second.
+    pub(super) async fn probe(&self, agent: usize) -> Option<ClusterId> {
+        let fleet = self.clone();
+        let probe = self.spawn_on(agent, async move {
+            let handle = fleet.agent(agent)?;
+            let request = handle.lease(&format!("probe/{agent}")).wait_at_most(S);
+            fleet.observe(request.acquire().await.ok()?);
+            Some(handle.status().cluster)
+        });
+        probe.await.ok().flatten()
     }
 
     /// The numbers of the agents that vote, according to this one.

@@ -20,6 +20,7 @@
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
 //! | `wrong_clocks.rs` | the first token of a cluster, and the warnings, if wall clocks are wrong |
 //! | `all_modes/` | the randomized simulation of every source of peers, storage and history |
+//! | `short_histories/` | every short sequence of stops, crashes, returns and partitions |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
 //! | `quiet_logs.rs` | healthy starts and stops warn of nothing |
 //! | `hints.rs` | peers that have only hints |
@@ -40,6 +41,7 @@ mod older_clusters;
 mod quiet_logs;
 mod returning;
 mod scaling;
+mod short_histories;
 mod sleeping_peers;
 mod small_sizes;
 mod unlisted;
@@ -47,7 +49,7 @@ mod votes_at_stops;
 mod wrong_clocks;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 11] = [
+pub(crate) const BUGS: [InjectedBug; 13] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -59,6 +61,8 @@ pub(crate) const BUGS: [InjectedBug; 11] = [
     InjectedBug::FormsWithoutEvidence,
     InjectedBug::JoinsStranger,
     InjectedBug::HintsCountAsComplete,
+    InjectedBug::FounderLosesVote,
+    InjectedBug::StopsMoveMajorityToMemory,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -82,6 +86,8 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::FormsWithoutEvidence => memory.run(small_sizes::hide_the_only_voter),
         InjectedBug::JoinsStranger => memory.run(name_services::meet_strangers),
         InjectedBug::HintsCountAsComplete => memory.run_with_hints(hints::split_in_halves),
+        InjectedBug::FounderLosesVote => short_histories::two_founders_are_away(seed).run(disks.bug),
+        InjectedBug::StopsMoveMajorityToMemory => short_histories::servers_stop_in_order(seed).run(disks.bug),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -101,6 +107,7 @@ fn bugs_of_a_fleet_are_found() {
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
             InjectedBug::JoinsStranger => "has joined the strangers",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
+            InjectedBug::FounderLosesVote | InjectedBug::StopsMoveMajorityToMemory => "all agents get leases",
             _ => "two holders",
         };
         let report = run_story_of(0, bug, true).err().unwrap_or_default();

@@ -1,0 +1,129 @@
+//! Every short history of stops, crashes, returns and partitions ends with a cluster that grants, unless the manual asks for an operator.
+//!
+//! | property | checked by |
+//! | --- | --- |
+//! | no two holders, and no smaller token | `../observer.rs`, with the exceptions in `oracle.rs` |
+//! | the cluster grants again by itself | the table in `oracle.rs` |
+//! | it survives what `status` has said | `run.rs` |
+//!
+//! A failure prints a line that repeats it. Paste that into a test here; `LEASEHOLD_SIM_LOG=info` adds the agents' logs.
+
+use rand::{SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use self::history::{
+    Ending::*,
+    Event::*,
+    History,
+    Layout::{self, *},
+    Source::{self, *},
+    Target::*,
+};
+use crate::seeds::{run_seeds, seeds};
+
+mod history;
+mod oracle;
+mod run;
+
+/// In milliseconds. A stop is still under way, and nobody has noticed a crash.
+const QUICKLY: u64 = 150;
+/// Stops and elections have ended, learners have replaced silent voters, and DNS has forgotten those that have left.
+const SETTLED: u64 = 7_000;
+/// The last one outlasts `dead_after`.
+const SAMPLED_PAUSES: [u64; 8] = [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, 35_000];
+
+const SOURCES: [Source; 3] = [Dns, Hints, Founders];
+const LAYOUTS: [Layout; 4] = [Disks, Memory, Mixed, MixedWithLearners];
+
+fn check(histories: &[History]) {
+    run_seeds(0..histories.len() as u64, |index| histories[index as usize].run(None));
+}
+
+fn with_both_endings(history: History) -> [History; 2] {
+    [Heal, PowerCut].map(|ending| History { ending, ..history.clone() })
+}
+
+/// All histories that have one more event, up to symmetry.
+fn continuations(history: &History) -> Vec<History> {
+    let agents = history.distinct_agents();
+    let steps = [QUICKLY, SETTLED].into_iter().flat_map(|pause| history.next_steps(&agents, pause));
+    steps.map(|step| history.then(step)).collect()
+}
+
+fn up_to_two_events(seed: u64, source: Source, layout: Layout) -> Vec<History> {
+    let of_one = continuations(&History::new(seed, source, layout, &[], Heal));
+    let of_two: Vec<History> = of_one.iter().flat_map(continuations).collect();
+    of_one.into_iter().chain(of_two).flat_map(with_both_endings).collect()
+}
+
+/// Three or four events. The seeds take the sources and layouts in turn.
+fn sampled(seed: u64) -> [History; 2] {
+    let source = SOURCES[seed as usize % SOURCES.len()];
+    let layout = LAYOUTS[seed as usize % LAYOUTS.len()];
+    let mut history = History::new(seed, source, layout, &[], Heal);
+    let agents: Vec<usize> = (0..history.first_machines().len()).collect();
+
+    let rng = &mut StdRng::seed_from_u64(seed);
+    for _ in 0..*[3, 4].choose(rng).unwrap() {
+        let steps = history.next_steps(&agents, *SAMPLED_PAUSES.choose(rng).unwrap());
+        history = history.then(*steps.choose(rng).unwrap());
+    }
+    with_both_endings(history)
+}
+
+pub(super) fn servers_stop_in_order(seed: u64) -> History {
+    History::new(seed, Dns, Mixed, &[(Stop, Agent(1), SETTLED), (Stop, AllOnDisks, SETTLED)], PowerCut)
+}
+
+pub(super) fn two_founders_are_away(seed: u64) -> History {
+    History::new(
+        seed,
+        Founders,
+        MixedWithLearners,
+        &[(Stop, Agent(0), SETTLED), (Stop, Agent(1), SETTLED)],
+        PowerCut,
+    )
+}
+
+#[expect(clippy::print_stdout, reason = "the log of a long check says how much it has covered")]
+fn check_every_history(source: Source, layouts: &[Layout]) {
+    for layout in layouts {
+        let histories = Vec::from_iter(seeds(1, 1).flat_map(|seed| up_to_two_events(seed, source, *layout)));
+        println!("{source:?}, {layout:?}: {} histories, each with two endings", histories.len() / 2);
+        check(&histories);
+    }
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn every_history_of_two_events_with_dns() {
+    check_every_history(Dns, &[Disks, Memory, Mixed]);
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn every_history_of_two_events_with_hints() {
+    check_every_history(Hints, &[Disks, Memory, Mixed]);
+}
+
+/// With the other sources, the first stop makes a learner. Founders need one from the start.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn every_history_of_two_events_with_founders() {
+    check_every_history(Founders, &LAYOUTS);
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn sample_of_longer_histories() {
+    check(&Vec::from_iter(seeds(900, 900).flat_map(sampled)));
+}
+
+#[test]
+fn one_history_of_each_source_and_layout_ends_as_the_manual_says() {
+    check(&Vec::from_iter((0..12).flat_map(sampled)));
+}
+
+#[test]
+fn disks_keep_their_majority_while_they_are_stopped() {
+    check(&[servers_stop_in_order(0), two_founders_are_away(0)]);
+}

@@ -1,7 +1,7 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
 //! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
-//! enough voters remain.
+//! enough voters remain, and the disks keep their majority.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     },
     config::Timing,
     lease::Requester,
-    raft::{Consensus, FLEET_VERSION},
+    raft::{Consensus, FLEET_VERSION, Seat},
     rpc::{Call, MemberReport, MemberRole, RequestError},
     runtime::{self, Either, injected_bug::injected},
 };
@@ -105,6 +105,7 @@ pub(crate) async fn depart(
         Departure::ForGood => log_too_few_replicas(context),
         Departure::MayReturn { voters_min } => {
             say_goodbye(context, router, manager, voters_min, start_number).await;
+            log_how_to_retire(context);
             warn_of_lost_majority(context, router).await;
         }
         Departure::Leave | Departure::Standby => {}
@@ -209,6 +210,18 @@ async fn say_goodbye(
     let _ = runtime::timeout(settings.timing.reachable_within() * 2, attempts).await;
 }
 
+/// For an agent with a data directory beside agents in memory, to which a stop doesn't hand the cluster over.
+fn log_how_to_retire(context: &NodeContext) {
+    let members = context.consensus.membership().members;
+    if members.values().any(|seat| seat.member.in_memory && !seat.member.learner_only) {
+        tracing::info!(
+            "a stopped agent keeps its vote if the data directories need it for their majority; retire such a server with \
+             `leasehold leave` while it runs, because `leasehold remove` needs a quorum; if DNS drops stopped servers, give the \
+             agents in memory --learner-only"
+        );
+    }
+}
+
 /// For a voter with a data directory, which may be needed for the majority.
 async fn warn_of_lost_majority(context: &NodeContext, router: &Router) {
     let NodeContext { settings, node_id, consensus, .. } = context;
@@ -251,6 +264,14 @@ fn log_too_few_replicas(context: &NodeContext) {
     }
 }
 
+/// Whether the quorum has gone with voters that stopped in order, and kept their votes. Then no election brings it back.
+fn waits_for_stopped_disks(consensus: &Consensus) -> bool {
+    let members = consensus.membership().members;
+    let voters = || members.values().filter(|seat| seat.is_voter);
+    let has_stopped = |seat: &&Seat| !seat.member.in_memory && seat.member.learner_only;
+    !consensus.has_quorum() && 2 * voters().filter(has_stopped).count() >= voters().count()
+}
+
 /// Makes one attempt. Returns whether the node may stop now.
 async fn step_down(
     context: &NodeContext,
@@ -267,6 +288,7 @@ async fn step_down(
     let voters_min = match departure {
         // The last leader may have ended before its answer came.
         _ if !votes && silence >= settings.timing.reachable_within() * 2 => return Ok(true),
+        Departure::ForGood if waits_for_stopped_disks(consensus) => return Ok(true),
         Departure::Leave | Departure::ForGood => 0,
         Departure::Standby => 1,
         Departure::MayReturn { voters_min } => {

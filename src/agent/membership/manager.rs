@@ -352,15 +352,17 @@ impl MembershipManager {
     /// Removes a member that asks for it.
     async fn remove_self(self: &Arc<Self>, node: NodeId) -> Result<(), RequestError> {
         self.note_leaving(node);
-        self.run_change(move |manager, view| async move { manager.remove(&view, node).await }).await
+        self.run_change(move |manager, view| async move { manager.remove(view, node).await }).await
     }
 
-    async fn remove(&self, view: &MembershipView, node: NodeId) -> Result<(), RequestError> {
+    async fn remove(&self, view: MembershipView, node: NodeId) -> Result<(), RequestError> {
         if !view.membership.members.contains_key(&node) {
             return Ok(());
         }
+
+        let view = view.expecting_back(node, false);
         match view.cluster_view(self).removal_of(node, self.settings.voters_min()) {
-            Some(change) => self.execute(view, change).await,
+            Some(change) => self.execute(&view, change).await,
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \
                  because other voters can't be reached; see `members`",
@@ -379,7 +381,7 @@ impl MembershipManager {
                     user(view.name(node))
                 ));
             }
-            manager.remove(&view, node).await
+            manager.remove(view, node).await
         })
         .await
     }
@@ -417,6 +419,8 @@ impl MembershipManager {
             if view.count_voters() > 1 {
                 return Ok(());
             }
+
+            let view = view.expecting_back(manager.node, false);
             match view.cluster_view(&manager).add_successor() {
                 Some(change) => manager.execute(&view, change).await,
                 None => refused(

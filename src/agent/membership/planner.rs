@@ -17,7 +17,7 @@
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
 //! - **A restart must not move a vote into memory for good,** where a power cut ends it. With a fixed list, a silent voter is more likely
 //!   restarting than asleep, so only a change from one data directory to another is quick. Among equal members, data directories get
-//!   votes first, and lose them last. They also take votes back (`planner/disk_majority.rs`).
+//!   votes first, and lose them last. They also keep their majority at graceful stops, and take votes back (`planner/disk_majority.rs`).
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
 //!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
 //!   Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
@@ -26,6 +26,7 @@
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
 //! dead); preferring older members (only health and storage count, and the smaller id breaks ties).
 
+mod departures;
 mod disk_majority;
 
 use std::{
@@ -90,6 +91,8 @@ pub(crate) struct MemberView {
     pub(crate) kind: MemberKind,
     /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
+    /// Whether it has announced a graceful stop, and neither asks to leave nor has been dropped by a complete list.
+    pub(crate) is_expected_back: bool,
     /// Whether its log is nearly as long as the leader's.
     pub(crate) caught_up: bool,
     /// The last answer to the leader; the start of the leadership if that is later.
@@ -194,86 +197,6 @@ impl ClusterView<'_> {
             .or_else(|| self.remove_lost_learner())
     }
 
-    /// The change that removes a member on request. A learner takes its vote if one is available. `None` if the removal
-    /// could cost the quorum, or if the member leads: it must transfer leadership first.
-    ///
-    /// If an even number of voters would remain, one more becomes a learner, unless fewer than `voters_min` would remain then.
-    pub(crate) fn removal_of(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
-        if !self.members.get(&node)?.is_voter {
-            return Some(remove_learner(node, ChangeReason::Requested));
-        }
-        let change = self.without_voter(node, self.votes_to_odd(voters_min))?;
-        Some(MembershipChange { remove: [node].into(), ..change })
-    }
-
-    /// The same for a member in memory that stops. An odd number of voters always remains: they tolerate no fewer failures
-    /// than one more, and the crash of the new learner costs nothing.
-    pub(crate) fn stop_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        self.removal_of(node, 0)
-    }
-
-    /// The same for a voter in memory that goes on as a learner.
-    pub(crate) fn standby_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        self.without_voter(*self.voters().get(&node)?, self.votes_to_odd(0))
-    }
-
-    /// How many more voters must go with one, so that an odd number remains. Zero if that number is below `voters_min`.
-    fn votes_to_odd(&self, voters_min: usize) -> usize {
-        let voters = self.voters().len();
-        let becomes_even = self.candidates().next().is_none() && !voters.is_multiple_of(2);
-        usize::from(becomes_even && voters.saturating_sub(2) >= voters_min)
-    }
-
-    /// The change for a voter with a data directory that stops, and may return: it becomes a learner, and another voter may as
-    /// well, as in a [removal](Self::removal_of). `None` if it keeps its vote, because no learner can take it, and fewer
-    /// than `voters_min` would remain.
-    pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
-        let voters = self.voters();
-        let change = self.without_voter(*voters.get(&node)?, self.votes_to_odd(voters_min))?;
-        let remaining = voters.len() + change.promote.len() - change.demote.len();
-        (remaining >= voters_min.min(voters.len())).then_some(change)
-    }
-
-    /// The change that takes the votes of this member and of `more` others. Unreachable voters lose theirs in the same change, as
-    /// far as the remaining ones would have no quorum with them.
-    fn without_voter(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
-        let promote: BTreeSet<NodeId> = self.candidates().take(1).collect();
-        let others = self.demotion_order_after(node);
-        let unreachable = others.iter().filter(|voter| !self.is_reachable(voter)).count();
-
-        // The smallest change that keeps the quorum.
-        (more..=more.max(unreachable)).find_map(|count| {
-            let demote = others.iter().copied().take(count).chain([node]).collect();
-            self.change_voters(promote.clone(), demote, ChangeReason::Requested)
-        })
-    }
-
-    /// The order in which other voters lose their votes together with this one. The leader keeps its vote.
-    fn demotion_order_after(&self, node: NodeId) -> Vec<NodeId> {
-        let mut others = Vec::from_iter(self.voters());
-        others.retain(|voter| *voter != node && *voter != self.leader);
-
-        let may_vote = |node: &NodeId| self.members.get(node).is_some_and(|member| member.may_vote);
-        sort_by_key(&mut others, |voter| {
-            (
-                // An unreachable voter adds nothing to a quorum.
-                self.is_reachable(voter),
-                // A voter that is about to stop would need the next change.
-                may_vote(voter),
-                self.claim_to_vote(voter),
-                std::cmp::Reverse(self.silence(voter)),
-            )
-        });
-        others
-    }
-
-    /// Whether a member other than the leader is reachable and may vote: a voter, or else a learner.
-    pub(crate) fn has_staying(&self, is_voter: bool) -> bool {
-        self.members.iter().any(|(node, member)| {
-            *node != self.leader && member.is_voter == is_voter && member.may_vote && self.is_reachable(node)
-        })
-    }
-
     /// The change that makes a learner a voter on request. `None` if it is not caught up, or if this could cost the quorum.
     pub(crate) fn promotion_of(&self, node: NodeId) -> Option<MembershipChange> {
         let member = self.members.get(&node)?;
@@ -281,11 +204,6 @@ impl ClusterView<'_> {
             return None;
         }
         self.change_voters([node].into(), BTreeSet::new(), ChangeReason::Requested)
-    }
-
-    /// The change that adds a second voter, so that a leader that is the only voter can leave.
-    pub(crate) fn add_successor(&self) -> Option<MembershipChange> {
-        self.promotion_of(self.candidates().next()?)
     }
 
     /// Whether the member answered the leader a moment ago.
@@ -358,7 +276,7 @@ impl ClusterView<'_> {
         self.count_reachable(voters).saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// The change of voters, if the leader votes after it, and it can't cost the quorum.
+    /// The change of voters, if the leader votes after it, it can't cost the quorum, and no stopped disk must keep its vote.
     fn change_voters(
         &self,
         promote: BTreeSet<NodeId>,
@@ -367,6 +285,9 @@ impl ClusterView<'_> {
     ) -> Option<MembershipChange> {
         let keeps_vote = self.voters().contains(&self.leader) && !demote.contains(&self.leader);
         if !keeps_vote && !promote.contains(&self.leader) {
+            return None;
+        }
+        if self.takes_needed_vote(&promote, &demote) {
             return None;
         }
         self.change_with_both_quorums(promote, demote, reason)
@@ -392,9 +313,12 @@ impl ClusterView<'_> {
     /// Whether a dead voter's vote is kept for its successor, which still catches up. Not for longer than any silent voter's.
     fn awaits_successor(&self, voter: &NodeId) -> bool {
         let Some(member) = self.members.get(voter) else { return false };
-        let successor = member.successor.and_then(|node| self.members.get(&node));
-        successor.is_some_and(|newer| newer.may_vote && !newer.is_voter && !newer.caught_up)
+        member.successor.is_some_and(|newer| self.catches_up_to_vote(&newer))
             && self.now.since(member.last_heard) < self.policy.dead_after
+    }
+
+    fn catches_up_to_vote(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| member.may_vote && !member.is_voter && !member.caught_up)
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
@@ -402,30 +326,31 @@ impl ClusterView<'_> {
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
             member.is_voter && !member.may_vote && !self.is_reachable(node)
         };
-        let stopped = || self.members.iter().find(has_stopped).map(|(node, _)| *node);
-        let dead =
-            self.dead_voters().into_iter().find(|voter| !self.awaits_successor(voter)).or_else(stopped)?;
+        let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
+        let dead = self.dead_voters().into_iter().filter(|voter| !self.awaits_successor(voter));
 
-        // An agent that has come back as a new member gets its own vote back.
-        let successor = self.members.get(&dead).and_then(|member| member.successor);
-        let candidate =
-            self.candidates().find(|node| Some(*node) == successor).or_else(|| self.candidates().next())?;
-        self.change_voters([candidate].into(), [dead].into(), ChangeReason::ReplaceDeadVoter)
+        dead.chain(stopped).find_map(|voter| {
+            let learner = self.learner_for(voter, self.members.get(&voter)?.successor)?;
+            self.change_voters([learner].into(), [voter].into(), ChangeReason::ReplaceDeadVoter)
+        })
+    }
+
+    /// The best learner that may take this vote. An agent that has come back as a new member gets its own vote back.
+    fn learner_for(&self, voter: NodeId, newer_self: Option<NodeId>) -> Option<NodeId> {
+        let own = self.candidates().filter(|node| Some(*node) == newer_self);
+        own.chain(self.candidates()).find(|node| !self.takes_needed_vote(&[*node].into(), &[voter].into()))
     }
 
     /// Replaces a voter that is not dead yet.
     fn replace_silent_voter(&self) -> Option<MembershipChange> {
-        let first_choice = self.candidates().next()?;
-        let learner_for = |voter: &MemberView| {
-            self.candidates().find(|node| Some(*node) == voter.namesake).unwrap_or(first_choice)
-        };
-        let is_due = |(node, member): &(&NodeId, &MemberView)| {
-            member.is_voter && self.must_yield(node, member, &learner_for(member))
-        };
+        let silent = self.members.iter().filter(|(node, member)| member.is_voter && !self.is_reachable(node));
+        let due = silent.filter_map(|(voter, member)| {
+            let learner = self.learner_for(*voter, member.namesake)?;
+            self.must_yield(voter, member, &learner).then_some((*voter, learner))
+        });
 
-        let (voter, member) =
-            self.members.iter().filter(is_due).max_by_key(|(node, _)| self.silence(node))?;
-        self.change_voters([learner_for(member)].into(), [*voter].into(), ChangeReason::ReplaceDeadVoter)
+        let (voter, learner) = due.max_by_key(|(voter, _)| self.silence(voter))?;
+        self.change_voters([learner].into(), [voter].into(), ChangeReason::ReplaceDeadVoter)
     }
 
     /// Whether a voter that is not dead yet must give its vote to this learner.

@@ -43,6 +43,7 @@ fn silent(is_voter: bool, seconds: u64) -> MemberView {
         is_voter,
         kind: MemberKind::OnDisk,
         may_vote: true,
+        is_expected_back: false,
         caught_up: true,
         last_heard: NOW - Duration::from_secs(seconds),
         answers: seconds == 0,

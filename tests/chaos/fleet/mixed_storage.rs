@@ -149,3 +149,76 @@ fn voters_stop_changing_although_a_disk_fails_once_a_minute() {
         assert_eq!(has_vote_back, [true, false, false]);
     });
 }
+
+/// Three servers and three programs, of which one is a learner. DNS also lists those that have stopped.
+async fn start_servers_and_programs(fleet: &Fleet) -> ClusterId {
+    configure(fleet, "dddmmm", 5);
+    add(fleet, 0..3).await;
+    fleet.keep_listed((0..6).collect());
+    add(fleet, 3..6).await
+}
+
+/// No agent waits until its attempts to hand over time out.
+async fn stop_promptly(fleet: &Fleet, agents: Range<usize>) {
+    fleet.stop(agents);
+    fleet.within(5 * S, "the agents stop", fleet.stopped()).await;
+}
+
+#[test]
+fn orderly_shutdown_is_prompt_and_the_disks_alone_restart_the_cluster() {
+    tell_with_lists(async |fleet| {
+        let cluster = start_servers_and_programs(fleet).await;
+        stop_promptly(fleet, 0..3).await;
+        stop_promptly(fleet, 3..6).await;
+        assert_eq!(add(fleet, 0..3).await, cluster);
+    });
+}
+
+#[test]
+fn only_voter_keeps_its_vote_from_a_learner_in_memory_unless_it_leaves() {
+    tell_with_hints(async |fleet| {
+        configure(fleet, "dm", 5);
+        let cluster = create(fleet, 1).await;
+        add(fleet, 1..2).await;
+        stop_promptly(fleet, 0..1).await;
+        assert_eq!(fleet.voters(1), [0]);
+
+        fleet.configure(0, |builder| builder.ttl_max(TTL_MAX).leave_on_stop(true));
+        add(fleet, 0..1).await;
+        stop_promptly(fleet, 0..1).await;
+        assert_eq!(fleet.settled().await, cluster);
+    });
+}
+
+#[test]
+fn kept_vote_outlasts_its_leader_and_moves_when_dns_drops_the_server() {
+    tell_with_lists(async |fleet| {
+        start_servers_and_programs(fleet).await;
+        let leader =
+            (0..3).find(|agent| fleet.agent(*agent).unwrap().status().role == MemberRole::Leader).unwrap();
+        let server = (leader + 1) % 3;
+        stop_promptly(fleet, server..server + 1).await;
+        add(fleet, leader..leader + 1).await;
+        assert_voters_stay(fleet, 5, DEAD_AFTER + 5 * S).await;
+        assert!(fleet.voters(5).contains(&server));
+
+        fleet.keep_listed(Vec::new());
+        fleet.until(5 * S, "the vote moves", || !fleet.voters(5).contains(&server)).await;
+    });
+}
+
+#[test]
+fn agents_in_memory_replace_all_disks_in_turn_while_dns_still_lists_them() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "dddmmm", 5);
+        add(fleet, 0..3).await;
+        fleet.keep_listed(vec![0, 1, 2]);
+        for server in 0..3 {
+            fleet.start([server + 3]);
+            let _ = fleet.ready(server + 3).await;
+            stop_promptly(fleet, server..server + 1).await;
+        }
+        fleet.until(DEAD_AFTER + 10 * S, "only the new agents vote", || fleet.voters(5) == [3, 4, 5]).await;
+        fleet.assert_nothing_lost().await;
+    });
+}

@@ -25,6 +25,7 @@ say what is wrong with a member, and what to do.
 A \"learner only\" never votes: it has --learner-only, or it is the agent of
 per_host() on a host without worker processes. A voter \"to be replaced\" has
 stopped, or has no worker processes, and votes until a learner can take over.
+One in memory can't, if the data directories would lose their majority.
 
 To give an agent with a data directory another name or address:
   1. Stop it.

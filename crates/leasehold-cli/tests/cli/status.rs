@@ -2,6 +2,7 @@
 
 use std::{fs, net::SocketAddrV4};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{
@@ -185,6 +186,31 @@ fn data_directory_without_a_majority_of_the_votes_gets_a_warning_and_is_ready() 
     let _c = start(2, &["--data-dir", "c"]);
     let mended = status(&WAIT);
     assert!(mended.code == 0 && !mended.stdout.contains("power cut"), "{mended:?}");
+}
+
+#[test]
+fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
+    let addresses = free_addresses::<4>();
+    let replicas = Replicas::at(&addresses);
+    let dir = tempfile::tempdir().unwrap();
+    let start = |n: usize, flags: &[&str]| {
+        let args = ["agent", "--name", ["a", "b", "c", "d"][n], "--listen", &addresses[n]];
+        Process::spawn(
+            replicas.command(&args).args(["--expect", "3", "--ttl-max", "2s"]).args(flags).current_dir(&dir),
+        )
+    };
+    let server = start(0, &["--data-dir", "a"]);
+    let _others = [start(1, &["--data-dir", "b"]), start(2, &[]), start(3, &[])];
+    assert_prints(&replicas.output(&WAIT), 0, "3 of 3 voters");
+
+    server.signal(Signal::TERM);
+    server.wait().assert(0, &["retire such a server with `leasehold leave`"]);
+    let says = |text: &str| replicas.output(&["status"]).stdout.contains(text).then_some(());
+    wait_for("the kept vote", || says("\n! a has stopped, and keeps its vote"));
+
+    // The leader counts a member as reachable for a moment after its end.
+    wait_for("the removal", || (replicas.output(&["remove", "a"]).code == 0).then_some(()));
+    wait_for("the vote to move", || says("2 of 3 votes in memory"));
 }
 
 #[test]

@@ -10,8 +10,9 @@
 //!
 //! Learners in memory that stop together are removed in one log entry, because each entry goes to all members.
 //!
-//! A voter with a data directory keeps its vote if nobody can take it. Then the membership notes that it wants none, so every later
-//! leader gives the vote to the next learner. When the member starts again, it registers as before.
+//! A voter with a data directory keeps its vote if nobody can take it, or if the disks need it for their majority. Then the membership
+//! notes that it wants none, so every later leader gives the vote to the next learner that may take it. When the member starts again,
+//! it registers as before.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -71,6 +72,14 @@ impl MembershipManager {
         stopping.keys().copied().collect()
     }
 
+    /// Whether this member stops or has stopped in order, without asking to leave.
+    pub(super) fn has_announced_return(&self, node: NodeId, member: &Member) -> bool {
+        match lock(&self.stopping).get(&node) {
+            Some(stop) => stop.voters_min.is_some(),
+            None => member.learner_only,
+        }
+    }
+
     pub(crate) fn has_stopping_members(&self) -> bool {
         !self.stopping_members(&self.consensus.membership()).is_empty()
     }
@@ -98,6 +107,9 @@ impl MembershipManager {
                 // The request was delayed, and its process has ended.
                 return Ok(());
             }
+
+            // The note of this request may have expired while it waited for other changes.
+            let view = view.expecting_back(node, true);
             let listed = view.membership.members.get(&node);
             let must_go =
                 listed.is_some_and(|seat| seat.member.in_memory && (seat.is_voter || voters_min == 0));
@@ -162,6 +174,7 @@ impl MembershipManager {
     pub(crate) async fn hand_over(self: &Arc<Self>, voters_min: usize) -> Result<Handover, RequestError> {
         let (sender, result) = oneshot::channel();
         self.run_change(move |manager, view| async move {
+            let view = view.expecting_back(manager.node, voters_min > 0);
             let _ = sender.send(manager.hand_over_step(&view, voters_min).await?);
             Ok(())
         })
@@ -177,7 +190,8 @@ impl MembershipManager {
         let cluster = view.cluster_view(self);
         let asked: Vec<(NodeId, usize)> =
             lock(&self.stopping).iter().filter_map(|(node, it)| Some((*node, it.voters_min?))).collect();
-        let (has_voter, has_learner) = (cluster.has_staying(true), cluster.has_staying(false));
+        let has_voter = cluster.has_staying(true);
+        let has_learner = if has_voter { cluster.has_staying(false) } else { cluster.may_get_successor() };
         let for_others = asked.into_iter().find_map(|(node, min)| self.change_for_stop(view, node, min));
         let successor = || cluster.add_successor().filter(|_| !has_voter);
         if let Some(change) = for_others.or_else(successor) {

@@ -74,6 +74,12 @@ impl MembershipView {
         ClusterView { policy: &manager.policy, now: self.now, leader: manager.node, members: &self.members }
     }
 
+    /// For a member whose own request, or that of an operator, is being planned.
+    pub(super) fn expecting_back(mut self, node: NodeId, is_expected: bool) -> Self {
+        self.members.entry(node).and_modify(|member| member.is_expected_back = is_expected);
+        self
+    }
+
     pub(super) fn count_voters(&self) -> usize {
         self.membership.members.values().filter(|seat| seat.is_voter).count()
     }
@@ -210,6 +216,7 @@ impl MembershipManager {
                     is_voter: *is_voter,
                     kind: self.kind_of(*node, member),
                     may_vote: !member.learner_only && !stopping.contains(node),
+                    is_expected_back: self.has_announced_return(*node, member) && !is_unlisted,
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
                         && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,

@@ -1,18 +1,63 @@
-//! Moves votes from memory to data directories, until the cluster survives a power cut.
+//! Keeps most votes on data directories, so that the cluster survives a power cut, and a stop of all agents.
 //!
-//! A member in memory never returns under its node id. So after a power cut, the cluster has a quorum only if most voters have data
-//! directories. This is the only rule that replaces a healthy voter, so it does no more than that needs. Each step adds a vote on a
-//! disk, so the steps end. `manager/outages.rs` keeps a member that fails again and again from starting them anew (rule L11).
+//! A member in memory never returns under its node id. So after either, the cluster has a quorum only if most voters have data
+//! directories.
+//!
+//! - **A disk that stops in order keeps a vote that this majority needs,** also if the others grant nothing until it returns. Otherwise
+//!   an orderly shutdown would be worse than a power cut. The membership notes the stop, so every later leader knows of it.
+//! - **A disk that crashes doesn't.** Nobody has said that it will return.
+//! - **The voters still grow,** also by agents in memory. So these can replace all disks in turn, while a cache of DNS lists the old ones.
+//! - **Disks take votes back.** This is the only rule that replaces a healthy voter, so it does no more than the majority needs. Each step
+//!   adds a vote on a disk, so the steps end. A learner must have answered throughout `dead_after`, and for longer each time that it
+//!   fails again (`manager/outages.rs`, rule L11).
+
+use std::collections::BTreeSet;
 
 use super::{ChangeReason, ClusterView, MemberKind, MembershipChange};
-use crate::types::{NodeId, sort_by_key};
+use crate::{
+    runtime::injected_bug::injected,
+    types::{NodeId, sort_by_key},
+};
 
 impl ClusterView<'_> {
+    /// Whether this member has a data directory, has stopped in order or is about to, and may return with it.
+    pub(super) fn is_stopped_disk(&self, node: &NodeId) -> bool {
+        injected!(StopsMoveMajorityToMemory => return false);
+        let Some(member) = self.members.get(node) else { return false };
+
+        // Its process has ended, so a namesake is its successor. No other learner takes the vote while that one catches up.
+        let newer_self = member.successor.or(member.namesake);
+        let is_succeeded = newer_self.is_some_and(|newer| !self.catches_up_to_vote(&newer));
+
+        member.kind == MemberKind::OnDisk && member.is_expected_back && !is_succeeded
+    }
+
+    /// Whether this change moves the vote of a stopped disk, and costs the disks their majority.
+    pub(super) fn takes_needed_vote(&self, promote: &BTreeSet<NodeId>, demote: &BTreeSet<NodeId>) -> bool {
+        demote.iter().any(|voter| self.is_stopped_disk(voter)) && self.costs_disk_majority(promote, demote)
+    }
+
+    /// The same for the first half of a leader's handover, which only adds a vote.
+    pub(super) fn outvotes_stopped_disks(&self, learner: NodeId) -> bool {
+        self.voters().iter().any(|voter| self.is_stopped_disk(voter))
+            && self.costs_disk_majority(&[learner].into(), &BTreeSet::new())
+    }
+
+    fn costs_disk_majority(&self, promote: &BTreeSet<NodeId>, demote: &BTreeSet<NodeId>) -> bool {
+        let old = self.voters();
+        let new = old.difference(demote).chain(promote).copied().collect();
+        self.missing_disks(&old) == 0 && self.missing_disks(&new) > 0
+    }
+
+    /// How many more of these voters would need data directories for a majority.
+    fn missing_disks(&self, voters: &BTreeSet<NodeId>) -> usize {
+        let on_disks = voters.iter().filter(|voter| self.has_disk(voter)).count();
+        (voters.len() / 2 + 1).saturating_sub(on_disks)
+    }
+
     /// Gives one vote of a member in memory to a learner with a data directory.
     pub(super) fn restore_disk_majority(&self) -> Option<MembershipChange> {
-        let voters = self.voters();
-        let on_disks = voters.iter().filter(|voter| self.has_disk(voter)).count();
-        let missing = (voters.len() / 2 + 1).saturating_sub(on_disks);
+        let missing = self.missing_disks(&self.voters());
         if missing == 0 {
             return None;
         }

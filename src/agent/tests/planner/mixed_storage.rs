@@ -5,10 +5,13 @@ use super::*;
 const THREE_VOTERS: MembershipPolicy = MembershipPolicy { voters_max: 3, ..POLICY };
 const FIXED_LIST: MembershipPolicy = MembershipPolicy { has_fixed_list: true, ..THREE_VOTERS };
 
-/// Gives each member a kind. `m`: in memory, `f`: a founder in memory, `d`: on a disk, `D`: on a disk, and proven.
+/// Gives each member a kind. `m`: in memory, `f`: a founder in memory, `d`: on a disk, `D`: on a disk, and proven, `s`: on a disk, and
+/// stopped in order.
 fn with_kinds(mut members: BTreeMap<NodeId, MemberView>, kinds: &str) -> BTreeMap<NodeId, MemberView> {
     for (member, letter) in members.values_mut().zip(kinds.chars()) {
         member.is_proven = letter != 'd';
+        member.is_expected_back = letter == 's';
+        member.may_vote &= letter != 's';
         member.kind = match letter {
             'm' => MemberKind::InMemory,
             'f' => MemberKind::FounderInMemory,
@@ -111,13 +114,67 @@ fn proven_disk_takes_a_vote_back_only_on_the_way_to_a_majority() {
     assert_swap(&unwilling, &THREE_VOTERS, None);
 }
 
+#[test]
+fn stopped_disk_keeps_only_a_vote_that_the_disks_need() {
+    for (drawn, kinds, expected) in [
+        ("vvqo", "dmsm", None),
+        ("vvVo", "dmsm", None),
+        ("vvvVV", "dmmss", None),
+        // The disks keep their majority, or have none.
+        ("vvqo", "ddsm", Some((4, 3))),
+        ("vvqoo", "dmsmd", Some((5, 3))),
+        ("vvqo", "mmsm", Some((4, 3))),
+        // Voters that have crashed are still replaced.
+        ("vvVo", "dmdm", Some((4, 3))),
+        ("vvvVVo", "ddmsmm", Some((6, 5))),
+        ("vvvVso", "ddmsmm", Some((6, 5))),
+    ] {
+        assert_swap(&with_kinds(members(drawn), kinds), &POLICY, expected);
+    }
+}
+
+#[test]
+fn kept_vote_goes_to_a_namesake_once_that_has_caught_up() {
+    let mut members = with_kinds(members("vvqoo"), "dmsmm");
+    members.get_mut(&node(3)).unwrap().namesake = Some(node(5));
+    assert!(next_change_of(&members, &THREE_VOTERS).is_some());
+
+    members.get_mut(&node(5)).unwrap().caught_up = false;
+    assert_swap(&members, &THREE_VOTERS, None);
+}
+
+#[test]
+fn stop_of_a_disk_leaves_the_disks_their_majority() {
+    for (drawn, kinds, expected) in [
+        ("vvvvvo", "dsdmmm", None),
+        ("vvvvv", "dsdmm", Some(nodes(&[2, 4]))),
+        ("vvvvv", "dssmm", Some(nodes(&[2, 4]))),
+        ("vvqvv", "dsdmm", None),
+    ] {
+        let members = with_kinds(members(drawn), kinds);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        assert_eq!(
+            cluster.stop_with_data(node(2), 3).map(|change| change.demote),
+            expected,
+            "{drawn} {kinds}"
+        );
+    }
+
+    for (kinds, hands_over) in [("sm", false), ("sd", true), ("dm", true)] {
+        let members = with_kinds(members("vo"), kinds);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        assert_eq!(cluster.add_successor().is_some(), hands_over, "{kinds}");
+        assert_eq!(cluster.may_get_successor(), hands_over, "{kinds}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 50_000 } else { 3_000 }, ..ProptestConfig::default() })]
 
     #[test]
     fn voters_stop_changing_and_a_healthy_voter_is_replaced_only_for_a_majority_on_disks(
         members in clusters(),
-        kinds in "(m|m|f|d|D|D){10}",
+        kinds in "(m|m|f|d|D|D|s){10}",
         voters_max in 1..8usize,
         has_fixed_list: bool,
     ) {

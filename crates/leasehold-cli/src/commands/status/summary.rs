@@ -75,7 +75,16 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
         )
     });
     let power_cut = describe_votes_in_memory(survey);
-    health.grants_in.map(describe_wait).into_iter().chain(too_few).chain(power_cut).chain(second).collect()
+    let kept_votes = survey.kept_votes.iter().map(|agent| describe_kept_vote(agent));
+    let wait = health.grants_in.map(describe_wait);
+    wait.into_iter().chain(too_few).chain(power_cut).chain(kept_votes).chain(second).collect()
+}
+
+fn describe_kept_vote(agent: &str) -> String {
+    format!(
+        "{} has stopped, and keeps its vote because the cluster needs its data directory; start it again, or if it is retired, run `leasehold remove` before you stop another server",
+        escape(agent)
+    )
 }
 
 /// Warns if a power cut would leave data directories without a majority of the votes. Only an agent that answers tells its storage.

@@ -1,11 +1,12 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
 //! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
-//! enough voters remain, and the disks keep their majority.
+//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote, and says goodbye only if an agent in
+//! memory could get that vote.
 
 use std::{sync::Arc, time::Duration};
 
-use super::manager::{Handover, MembershipManager};
+use super::manager::{Handover, MembershipManager, ONLY_GOODBYE};
 use crate::{
     agent::{
         context::NodeContext,
@@ -96,7 +97,14 @@ pub(crate) async fn depart(
     manager: &Arc<MembershipManager>,
     start_number: u64,
 ) {
-    let Some(departure) = context.settings.departure_on_stop() else { return };
+    let Some(departure) = context.settings.departure_on_stop() else {
+        // The leader can protect the disks' majority only if it can tell this stop from a crash.
+        if may_lose_vote_to_memory(context) {
+            say_goodbye(context, router, manager, ONLY_GOODBYE, start_number).await;
+            log_how_to_retire(context);
+        }
+        return;
+    };
     injected!(StopsWithoutLeaving => return);
     if !give_up_vote(context, router, manager, departure, start_number).await {
         return;
@@ -210,10 +218,17 @@ async fn say_goodbye(
     let _ = runtime::timeout(settings.timing.reachable_within() * 2, attempts).await;
 }
 
-/// For an agent with a data directory beside agents in memory, to which a stop doesn't hand the cluster over.
+fn may_lose_vote_to_memory(context: &NodeContext) -> bool {
+    let NodeContext { settings, consensus, .. } = context;
+    let may_vote_in_memory = |seat: &Seat| seat.member.in_memory && !seat.member.learner_only;
+    settings.backends.is_durable()
+        && !settings.fixed_membership
+        && consensus.membership().members.values().any(may_vote_in_memory)
+}
+
+/// A stop doesn't hand the cluster over to agents in memory.
 fn log_how_to_retire(context: &NodeContext) {
-    let members = context.consensus.membership().members;
-    if members.values().any(|seat| seat.member.in_memory && !seat.member.learner_only) {
+    if may_lose_vote_to_memory(context) {
         tracing::info!(
             "a stopped agent keeps its vote if the data directories need it for their majority; retire such a server with \
              `leasehold leave` while it runs, because `leasehold remove` needs a quorum; if DNS drops stopped servers, give the \

@@ -30,7 +30,7 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::stops::Handover;
+pub(crate) use self::stops::{Handover, ONLY_GOODBYE};
 use self::{
     joins::WaitingJoin,
     outages::Outages,

@@ -114,6 +114,13 @@ pub(crate) struct MemberView {
     pub(crate) namesake: Option<NodeId>,
 }
 
+impl MemberView {
+    /// The successor. After a graceful stop, a namesake is one too, because the process has ended.
+    fn newer_self(&self) -> Option<NodeId> {
+        self.successor.or(self.namesake.filter(|_| self.is_expected_back))
+    }
+}
+
 /// A planned change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MembershipChange {
@@ -322,15 +329,16 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        // A voter that has said goodbye needs no time to count as dead.
+        // A voter that has said goodbye needs no time to count as dead. With a fixed list, a disk says that at each restart.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
-            member.is_voter && !member.may_vote && !self.is_reachable(node)
+            let may_be_restarting = self.policy.has_fixed_list && self.is_stopped_disk(node);
+            member.is_voter && !member.may_vote && !self.is_reachable(node) && !may_be_restarting
         };
         let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
         let dead = self.dead_voters().into_iter().filter(|voter| !self.awaits_successor(voter));
 
         dead.chain(stopped).find_map(|voter| {
-            let learner = self.learner_for(voter, self.members.get(&voter)?.successor)?;
+            let learner = self.learner_for(voter, self.members.get(&voter)?.newer_self())?;
             self.change_voters([learner].into(), [voter].into(), ChangeReason::ReplaceDeadVoter)
         })
     }

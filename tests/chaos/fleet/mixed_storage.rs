@@ -222,3 +222,30 @@ fn agents_in_memory_replace_all_disks_in_turn_while_dns_still_lists_them() {
         fleet.assert_nothing_lost().await;
     });
 }
+
+/// Until DNS drops the servers, this is an orderly shutdown. By then no leader is left to move their votes.
+#[test]
+fn agents_in_memory_bootstrap_again_if_all_servers_stop_before_dns_drops_one() {
+    tell_with_lists(async |fleet| {
+        let cluster = start_servers_and_programs(fleet).await;
+        stop_promptly(fleet, 0..3).await;
+        fleet.sleep(30 * S).await;
+        fleet.keep_listed(Vec::new());
+        assert_ne!(fleet.settled().await, cluster);
+    });
+}
+
+#[test]
+fn server_that_returns_keeps_its_vote_until_the_leader_reaches_it() {
+    tell_with_hints(async |fleet| {
+        configure(fleet, "ddmm", 3);
+        create(fleet, 3).await;
+        add(fleet, 3..4).await;
+        stop_promptly(fleet, 1..2).await;
+        fleet.sleep(6 * S).await;
+
+        fleet.give_new_address(1);
+        fleet.start([1]);
+        assert_voters_stay(fleet, 0, 10 * S).await;
+    });
+}

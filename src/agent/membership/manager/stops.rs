@@ -24,8 +24,11 @@ use crate::{
     raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
     runtime::{self, lock},
-    types::{Moment, NodeId, map_of},
+    types::{Moment, NodeId, limits::MEMBERS_MAX, map_of},
 };
+
+/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters.
+pub(crate) const ONLY_GOODBYE: usize = MEMBERS_MAX + 1;
 
 /// A member that has asked to go. It gets neither a vote nor leadership.
 pub(super) struct Stopping {
@@ -156,6 +159,7 @@ impl MembershipManager {
                 Some(change)
             }
             (true, _) => cluster.standby_in_memory(node),
+            (false, ONLY_GOODBYE) => None,
             (false, _) => cluster.stop_with_data(node, voters_min),
         }
     }

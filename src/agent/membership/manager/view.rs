@@ -37,6 +37,8 @@ pub(super) struct Observation {
     first_seen: BTreeMap<NodeId, Moment>,
     /// When each member last changed its entry, as it does at a start.
     pub(super) registered: BTreeMap<NodeId, Moment>,
+    /// When each member last took its goodbye back.
+    pub(super) returned: BTreeMap<NodeId, Moment>,
     pub(super) progress: BTreeMap<NodeId, LogProgress>,
 }
 
@@ -142,11 +144,13 @@ impl MembershipManager {
             last_update: now,
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
+            returned: BTreeMap::new(),
             progress: BTreeMap::new(),
         }));
         observation.last_update = now;
         observation.first_seen.retain(|node, _| membership.members.contains_key(node));
         observation.registered.retain(|node, _| membership.members.contains_key(node));
+        observation.returned.retain(|_, at| now.since(*at) < self.policy.replace_after);
         observation.progress.retain(|node, _| membership.members.contains_key(node));
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
@@ -207,6 +211,10 @@ impl MembershipManager {
                 last_heard = last_heard.max(*registered - self.policy.reachable_within);
             }
 
+            // Nor must a voter lose the vote that it has kept, between its registration and that answer.
+            let is_returning = observation.returned.get(node).is_some_and(|at| last_heard <= *at);
+            let is_expected_back = is_returning || self.has_announced_return(*node, member) && !is_unlisted;
+
             let is_proven = lock(&self.outages)
                 .get(node)
                 .is_some_and(|outages| outages.is_proven(&self.policy, now, first_seen));
@@ -216,7 +224,7 @@ impl MembershipManager {
                     is_voter: *is_voter,
                     kind: self.kind_of(*node, member),
                     may_vote: !member.learner_only && !stopping.contains(node),
-                    is_expected_back: self.has_announced_return(*node, member) && !is_unlisted,
+                    is_expected_back,
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
                         && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,
@@ -298,7 +306,7 @@ impl MembershipManager {
             return false;
         }
 
-        // Without discovery, members announce no stop. Then only its length tells a failure from a restart.
+        // Without discovery, most members announce no stop. Then only its length tells a failure from a restart.
         if self.settings.discovery().is_none() && now.since(member.last_heard) < self.policy.dead_after {
             return false;
         }
@@ -330,6 +338,7 @@ mod tests {
             last_update: at(0),
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
+            returned: BTreeMap::new(),
             progress: BTreeMap::new(),
         };
         // (time, index of the member, index of the leader, stalled since)

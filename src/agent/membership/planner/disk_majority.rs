@@ -4,7 +4,8 @@
 //! directories.
 //!
 //! - **A disk that stops in order keeps a vote that this majority needs,** also if the others grant nothing until it returns. Otherwise
-//!   an orderly shutdown would be worse than a power cut. The membership notes the stop, so every later leader knows of it.
+//!   an orderly shutdown would be worse than a power cut. The membership notes the stop, so every later leader knows of it. That note
+//!   is `learner_only`, so a voter that has this setting, or is on standby, counts as stopped too.
 //! - **A disk that crashes doesn't.** Nobody has said that it will return.
 //! - **The voters still grow,** also by agents in memory. So these can replace all disks in turn, while a cache of DNS lists the old ones.
 //! - **Disks take votes back.** This is the only rule that replaces a healthy voter, so it does no more than the majority needs. Each step
@@ -25,9 +26,8 @@ impl ClusterView<'_> {
         injected!(StopsMoveMajorityToMemory => return false);
         let Some(member) = self.members.get(node) else { return false };
 
-        // Its process has ended, so a namesake is its successor. No other learner takes the vote while that one catches up.
-        let newer_self = member.successor.or(member.namesake);
-        let is_succeeded = newer_self.is_some_and(|newer| !self.catches_up_to_vote(&newer));
+        // No other learner takes the vote while its successor catches up.
+        let is_succeeded = member.newer_self().is_some_and(|newer| !self.catches_up_to_vote(&newer));
 
         member.kind == MemberKind::OnDisk && member.is_expected_back && !is_succeeded
     }

@@ -134,10 +134,16 @@ fn stopped_disk_keeps_only_a_vote_that_the_disks_need() {
 }
 
 #[test]
+fn goodbye_shortens_no_wait_with_a_fixed_list() {
+    assert_swap(&with_kinds(members("vvso"), "ddsm"), &FIXED_LIST, None);
+    assert_swap(&with_kinds(members("vvVo"), "ddsm"), &FIXED_LIST, Some((4, 3)));
+}
+
+#[test]
 fn kept_vote_goes_to_a_namesake_once_that_has_caught_up() {
     let mut members = with_kinds(members("vvqoo"), "dmsmm");
     members.get_mut(&node(3)).unwrap().namesake = Some(node(5));
-    assert!(next_change_of(&members, &THREE_VOTERS).is_some());
+    assert_swap(&members, &THREE_VOTERS, Some((5, 3)));
 
     members.get_mut(&node(5)).unwrap().caught_up = false;
     assert_swap(&members, &THREE_VOTERS, None);

@@ -28,8 +28,9 @@ mod run;
 const QUICKLY: u64 = 150;
 /// Stops and elections have ended, learners have replaced silent voters, and DNS has forgotten those that have left.
 const SETTLED: u64 = 7_000;
-/// The last one outlasts `dead_after`.
-const SAMPLED_PAUSES: [u64; 8] = [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, 35_000];
+/// Longer than `dead_after`.
+const LONG: u64 = 35_000;
+const SAMPLED_PAUSES: [u64; 8] = [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, LONG];
 
 const SOURCES: [Source; 3] = [Dns, Hints, Founders];
 const LAYOUTS: [Layout; 4] = [Disks, Memory, Mixed, MixedWithLearners];
@@ -79,7 +80,7 @@ pub(super) fn two_founders_are_away(seed: u64) -> History {
         seed,
         Founders,
         MixedWithLearners,
-        &[(Stop, Agent(0), SETTLED), (Stop, Agent(1), SETTLED)],
+        &[(Crash, Agent(0), SETTLED), (Crash, Agent(1), SETTLED)],
         PowerCut,
     )
 }
@@ -126,4 +127,15 @@ fn one_history_of_each_source_and_layout_ends_as_the_manual_says() {
 #[test]
 fn disks_keep_their_majority_while_they_are_stopped() {
     check(&[servers_stop_in_order(0), two_founders_are_away(0)]);
+}
+
+#[test]
+fn stopped_founders_keep_their_majority_for_longer_than_dead_ones() {
+    check(&[History::new(
+        0,
+        Founders,
+        Mixed,
+        &[(Stop, Agent(0), QUICKLY), (Stop, Agent(1), LONG)],
+        PowerCut,
+    )]);
 }

@@ -65,11 +65,15 @@ pub(super) fn outcome(history: &History) -> Outcome {
 
 /// cluster.md, "Voters and learners". One absent disk never costs the majority, and neither do graceful stops alone.
 fn may_lose_disk_majority(history: &History, effects: &[Effect]) -> bool {
-    let is_replaced = match history.source {
-        Founders => effects.iter().map(|effect| effect.pause).sum::<Duration>() >= DEAD_AFTER,
-        Dns | Hints => count(effects, &[Crash, Partition, LeaveDns], true) > 0,
-    };
-    is_replaced && count(effects, &[Stop, Crash, Partition], true) > 1
+    let has_absent_disk =
+        |effect: &&Effect| effect.machines.iter().any(|it| it.has_disk && (!it.runs || it.is_cut_off));
+    let absence: Duration = effects.iter().filter(has_absent_disk).map(|effect| effect.pause).sum();
+    if history.source == Founders && absence < DEAD_AFTER {
+        return false;
+    }
+
+    count(effects, &[Crash, Partition, LeaveDns], true) > 0
+        && count(effects, &[Stop, Crash, Partition], true) > 1
 }
 
 /// Whether agents only stop and return, and one runs throughout.

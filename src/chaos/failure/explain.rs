@@ -56,8 +56,14 @@ pub(in crate::chaos) fn explain(
 }
 
 /// Tells the user why the test goes on. The test harness would hold `eprintln!` back until the end.
+#[expect(clippy::print_stderr, reason = "this repository's tests let seeds fail on purpose")]
 fn show_progress(seed: u64, text: &str) {
-    let _ = io::stderr().write_all(format!("leasehold: seed {seed} {text}\n").as_bytes());
+    let line = format!("leasehold: seed {seed} {text}\n");
+    if cfg!(feature = "test-support") {
+        eprint!("{line}");
+    } else {
+        let _ = io::stderr().write_all(line.as_bytes());
+    }
 }
 
 struct Reruns<'a> {

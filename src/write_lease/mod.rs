@@ -131,7 +131,7 @@ mod sealed {
 /// ```
 #[async_trait]
 pub trait WriteLeaseProvider: Send + Sync {
-    /// Acquires the lease, without waiting for another writer. In a cluster of one member, [`RaftLease`] may wait up to 30 s for a
+    /// Acquires the lease, without waiting for another writer. In a cluster with one voter, [`RaftLease`] may wait up to 30 s for a
     /// guard from before its agent's restart.
     ///
     /// # Errors

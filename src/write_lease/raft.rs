@@ -123,9 +123,10 @@ impl FindLease for Client {
 /// - A guard outlives its agent or client, and any other one can send its heartbeats. So a writer that restarts without its guard
 ///   is refused for up to one ttl, and should try again. With [`Access`](crate::Access), it gets the lease at once.
 ///
-/// **The exception:** a cluster of one member counts each ttl again from its start, so a writer that exits when it is refused would
+/// **The exception:** a cluster with one voter counts each ttl again from its start, so a writer that exits when it is refused would
 /// never get the lease. There, `acquire` waits out a guard that the same agent has acquired before its restart, if the guard's ttl is at
-/// most 30 s. The wait ends one ttl after the agent's start, or with [`AcquireError::Held`] as soon as anybody renews the guard.
+/// most 30 s. The wait ends one ttl after the agent's start, or with [`AcquireError::Held`] as soon as anybody renews the guard,
+/// or a learner answers.
 ///
 /// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::Access) sends the heartbeats for you.
 ///

@@ -26,12 +26,19 @@ pub(crate) struct Advice {
     hosts: BTreeMap<String, Diagnostic>,
     /// It counts if none of the hosts has a particular one.
     remedy: Diagnostic,
-    /// Whether a healthy start can have this wait.
-    is_ordinary: bool,
-    /// Whether the settings decide its length, so that a long wait is healthy, too.
-    is_timed: bool,
+    kind: WaitKind,
     /// The remedy for a rare cause, which replaces the usual one if the wait lasts.
     suspicion: Option<&'static str>,
+}
+
+#[derive(PartialEq)]
+enum WaitKind {
+    /// A healthy start has it only for a moment.
+    Unusual,
+    /// A healthy start can have it.
+    Ordinary,
+    /// The settings decide its length, so a long wait is healthy, too.
+    Timed,
 }
 
 impl Advice {
@@ -40,8 +47,7 @@ impl Advice {
             what: what.diagnostic(),
             hosts: BTreeMap::new(),
             remedy: remedy.diagnostic(),
-            is_ordinary: false,
-            is_timed: false,
+            kind: WaitKind::Unusual,
             suspicion: None,
         }
     }
@@ -56,11 +62,11 @@ impl Advice {
     }
 
     pub(crate) fn timed(self) -> Self {
-        Self { is_timed: true, ..self }
+        Self { kind: WaitKind::Timed, ..self }
     }
 
     pub(crate) fn ordinary(self) -> Self {
-        Self { is_ordinary: true, ..self }
+        Self { kind: WaitKind::Ordinary, ..self }
     }
 
     pub(crate) fn with_suspicion(self, suspicion: Option<&'static str>) -> Self {
@@ -74,7 +80,8 @@ impl Advice {
         for (agent, Diagnostic { summary, remedy, .. }) in &self.hosts {
             by_reason.entry(summary.to_string()).or_default().push(agent);
             // mDNS also finds nobody if the missing agents don't run.
-            particular = particular.or(remedy.as_ref().filter(|_| self.is_ordinary || agent != THE_LAN));
+            particular =
+                particular.or(remedy.as_ref().filter(|_| self.kind != WaitKind::Unusual || agent != THE_LAN));
         }
 
         let mut described = self.what.clone();
@@ -117,7 +124,7 @@ impl Progress {
     /// Whether this is a wait of the kind that a healthy start has for a moment, between its long ordinary ones.
     fn note_brief_wait(&mut self, wait: &Advice, now: Moment) -> bool {
         let last_unusual = self.last_unusual.take();
-        if wait.is_ordinary {
+        if wait.kind != WaitKind::Unusual {
             return false;
         }
 
@@ -173,7 +180,11 @@ impl ProgressLog {
             progress.last = now;
             progress.logged = line;
             let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { REPEAT_INTERVAL };
-            let is_healthy = wait.is_timed || wait.is_ordinary && has_lasted < usual_time;
+            let is_healthy = match wait.kind {
+                WaitKind::Unusual => false,
+                WaitKind::Ordinary => has_lasted < usual_time,
+                WaitKind::Timed => true,
+            };
             if is_healthy || progress.warnings.admit(now).is_none() {
                 tracing::info!("{described}");
             } else {

@@ -1,15 +1,19 @@
-//! [`EarlierGuards`]: lets the only member of a cluster wait out the guards that it has acquired before its restart.
+//! [`EarlierGuards`]: lets the only voter of a cluster wait out the guards that it has acquired before its restart.
 //!
 //! A `LeaseGuard` outlives its agent, because another process may use it (rule L1). And each leader starts every ttl again (rule L4).
-//! In a cluster of one, a writer that exits when it is refused takes the leader with it, so its old guard would never expire.
+//! At the only voter, a writer that exits when it is refused takes the leader with it, so its old guard would never expire.
 //!
 //! This file ends no lease. It only delays the refusal, so that the leader lives until the guard's deadline.
+//!
+//! A learner that answers may be using the guard, so beside one the writer is refused at once. A silent learner may only be cut off. That
+//! is safe: it can't renew the guard then, and its own deadline comes before the leader's.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{Agent, node::Node};
 use crate::{
     config::timers::ANSWER_TIME_MAX,
+    lease::Requester as _,
     rpc::RequestError,
     runtime,
     types::{LeaseId, Token},
@@ -29,8 +33,8 @@ pub(super) struct EarlierGuards {
 impl EarlierGuards {
     /// Call this before the node acquires any lease.
     pub(super) async fn record(node: &Node) -> Result<(), RequestError> {
-        // In a larger cluster, the leader can outlive a writer that is refused.
-        if !is_only_member(node) {
+        // With more voters, the leader can outlive a writer that is refused.
+        if !is_only_voter(node) {
             return Ok(());
         }
 
@@ -46,12 +50,12 @@ impl EarlierGuards {
         Ok(())
     }
 
-    /// Waits until the guard has ended or is renewed, or until the node is no cluster of one any more.
+    /// Waits until the guard has ended or is renewed, or until the node is not alone any more.
     async fn wait_out(&self, node: &Node, guard: LeaseId) {
         // The expiry needs a commit after the deadline, and the disk may hang.
         let mut time_for_expiry = ANSWER_TIME_MAX + 4 * node.consensus().commit_delay();
 
-        while !time_for_expiry.is_zero() && is_only_member(node) && node.lifecycle().stop_reason().is_none() {
+        while !time_for_expiry.is_zero() && is_alone(node) && node.lifecycle().stop_reason().is_none() {
             // Without its first deadline, the guard has ended or is in use, or another term counts its ttl again.
             let Some(left) = node.lessor().deadlines().time_to_first_deadline(self.term, &guard) else {
                 return;
@@ -64,8 +68,15 @@ impl EarlierGuards {
     }
 }
 
-fn is_only_member(node: &Node) -> bool {
-    node.consensus().membership().members.len() == 1
+fn is_only_voter(node: &Node) -> bool {
+    node.consensus().other_voters().is_empty()
+}
+
+/// Whether the node is the only voter, and no learner answers it.
+fn is_alone(node: &Node) -> bool {
+    let (learners, _) = node.consensus().replication();
+    let mut silences = learners.values().filter_map(|learner| learner.last_ack_age);
+    is_only_voter(node) && silences.all(|silence| silence >= node.router().timing().reachable_within())
 }
 
 impl Agent {

@@ -127,6 +127,53 @@ fn wait_for_an_earlier_guard_ends_when_a_second_member_joins() {
     Sim::builder().agents(1).spares(1).run(script).unwrap();
 }
 
+/// Adds a learner, which stays a member long after its end.
+async fn add_learner(sim: &Sim) {
+    let _ = sim.ready(0).await;
+    sim.configure(0, |builder| builder.forget_after(300 * S));
+    sim.nemesis(NemesisOp::Join { agent: 1, learner_only: true });
+    let _ = sim.ready(1).await;
+}
+
+#[test]
+fn only_voter_waits_out_its_earlier_guard_beside_a_dead_learner() {
+    let script = async |sim: Sim| {
+        add_learner(&sim).await;
+        sim.nemesis(NemesisOp::PowerLoss(1));
+        let old = restart_with_guard(&sim, 20 * S).await;
+        let lease = orders(&sim, 10 * S).await;
+        let started = sim.now();
+
+        let _guard = lease.acquire().await.unwrap();
+        assert!(sim.now() - started > 19 * S);
+        assert!(lease.heartbeat(&old).await.is_err());
+        assert_eq!(sim.ready(0).await.status().members.len(), 2);
+    };
+    Sim::builder().agents(1).spares(1).run(script).unwrap();
+}
+
+#[test]
+fn learner_that_runs_keeps_the_earlier_guard_also_if_it_was_cut_off() {
+    for cut_off_for in [Duration::ZERO, 8 * S] {
+        let script = async |sim: Sim| {
+            add_learner(&sim).await;
+            let at_learner = RaftLease::new(&sim.ready(1).await, "orders").unwrap();
+            sim.nemesis(NemesisOp::Isolate(1));
+            let guard = restart_with_guard(&sim, 20 * S).await;
+            let lease = orders(&sim, 20 * S).await;
+
+            let rejoin = async {
+                sim.sleep(cut_off_for).await;
+                sim.nemesis(NemesisOp::Rejoin(1));
+            };
+            let (waited, ()) = join(time_until_held(&sim, &lease), rejoin).await;
+            assert!(cut_off_for <= waited && waited < cut_off_for + 4 * S, "{waited:?}");
+            at_learner.heartbeat(&guard).await.unwrap();
+        };
+        Sim::builder().agents(1).spares(1).run(script).unwrap();
+    }
+}
+
 #[test]
 fn earlier_guard_refuses_at_once_with_a_long_ttl_or_other_members() {
     for (agents, ttl) in [(1, 30 * S + MS), (3, 20 * S)] {

@@ -419,7 +419,8 @@ impl fmt::Display for Loss {
                 f.write_str("a majority of the voters has ended, and they had no data directories")
             }
             Self::NeverFormed => f.write_str("its founders have changed before its first grant"),
-            Self::NoMemberFound => f.write_str("none of its members answers any more"),
+            Self::NoMemberFound => f.write_str("none of its members answers and hears a leader"),
+            Self::NoLog => f.write_str("it has stopped before it received the log"),
             Self::OldCopy => f.write_str("the data directory is an old copy"),
             Self::Replaced(newer) => {
                 write!(f, "other agents have formed a newer cluster, whose tokens are larger ({newer})")

@@ -16,6 +16,8 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+
 use super::registrars::{Prospect, Registrars};
 use crate::{
     agent::{
@@ -280,9 +282,21 @@ impl Registration {
         }
 
         self.begin_pass(registrars, membership);
-        while let Some(address) = registrars.poll_address() {
-            let call = self.join_call(membership);
-            let answer = try_call_once(self.transport.as_ref(), &address, &call, REQUEST_TIMEOUT).await;
+        let asks_all_at_once = self.may_hold_up_election(membership);
+        let mut calls = FuturesUnordered::new();
+        loop {
+            while (asks_all_at_once || calls.is_empty())
+                && let Some(address) = registrars.poll_address()
+            {
+                let call = self.join_call(membership);
+                calls.push(async move {
+                    let answer =
+                        try_call_once(self.transport.as_ref(), &address, &call, REQUEST_TIMEOUT).await;
+                    (address, answer)
+                });
+            }
+
+            let Some((address, answer)) = calls.next().await else { break };
             if answer.as_ref().err().is_none_or(CallError::is_refusal) {
                 registrars.handle_answer(&address);
             }
@@ -323,6 +337,13 @@ impl Registration {
             pass.failures.insert(address, failure);
         }
         Ok(false)
+    }
+
+    /// Whether this agent is a voter at a new address, and hears no leader. The other voters need that address, and may have moved, too.
+    /// Each of their old addresses costs a timeout, so it doesn't ask in turn. There are few voters, so their calls flood no fleet.
+    fn may_hold_up_election(&self, membership: &Membership) -> bool {
+        let Some(seat) = membership.members.get(&self.node_id) else { return false };
+        seat.is_voter && seat.member.addr != self.live.address.get() && !self.consensus.has_quorum()
     }
 
     /// Begins a pass with all that this agent knows of the others.

@@ -23,7 +23,7 @@ use crate::{
     },
     config::Timing,
     raft::Member,
-    rpc::{Introduction, KnownCluster},
+    rpc::{Introduction, KnownCluster, Standing},
     types::{ClusterId, ClusterName, Moment, NodeId, Token},
 };
 
@@ -312,7 +312,7 @@ fn cluster_name_outweighs_the_names_to_discover() {
 }
 
 /// The voters of an earlier cluster in memory, which had other node ids.
-fn voters(hosts: &str) -> Voters {
+pub(super) fn voters(hosts: &str) -> Voters {
     let members = hosts.chars().map(|host| (NodeId::from_bits(1_000 + u64::from(host)), member(host)));
     let members: std::collections::BTreeMap<_, _> = members.collect();
     Voters { sets: vec![members.keys().copied().collect()], members }
@@ -467,6 +467,34 @@ fn unlisted_member_without_a_leader_stands_in_the_way_only_if_it_can_forget() {
     let scene = Scene::drawn("k1? f1? f1");
     let counts = ["b", "c", "d"].map(|host| scene.view().counts_although_unlisted(&scene.round.agents[host]));
     assert_eq!(counts, [true, false, true]);
+}
+
+#[test]
+fn nothing_advises_a_recovery_while_members_are_about_to_vote() {
+    for (words, running, is_advised) in [
+        ("k1? k1? k", "", false),
+        ("k1? k1? k", "b", false),
+        ("k1? k1? k", "bc", true),
+        ("k1? k1? -", "bc", false),
+        // No other member answers the check of its directory, so it never runs.
+        ("k1? k k", "", true),
+    ] {
+        let mut scene = Scene::drawn(words);
+        for (host, agent) in &mut scene.round.agents {
+            agent.member.in_memory = false;
+            agent.standing = Some(Standing { is_running: running.contains(host), ..Standing::default() });
+        }
+        assert_eq!(step(scene.newcomer()).contains("disaster-recovery"), is_advised, "{words}, {running}");
+    }
+}
+
+#[test]
+fn directory_without_a_log_blames_the_founders_only_if_it_was_one() {
+    for (has_promised, expected) in [(true, "give up: NeverFormed"), (false, "give up: NoLog")] {
+        let directory = Some(Directory { has_cluster: true, has_promised, ..Directory::default() });
+        let mut machine = Belonging::new(Rules::default(), Contacts::default());
+        assert_eq!(outcome(&mut machine, Event::Opened { directory, stored: None }), expected);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::belonging::{cluster, describe_actions, opened, running_machine};
+use super::belonging::{cluster, describe_actions, opened, running_machine, voters};
 use crate::{
     agent::forming::belonging::{
         Belonging, Rules,
@@ -321,13 +321,33 @@ fn voter_forgets_its_cluster_only_after_a_whole_roll_call() {
         (true, 0, "give up: NeverFormed"),
         (false, 90, "give up: NeverFormed"),
     ] {
-        let mut roll_call = RollCall { is_voter, unasked, ..RollCall::default() };
-        roll_call.voters.sets.push(BTreeSet::new());
+        let mut roll_call = RollCall { is_voter, unasked, voters: voters("b"), ..RollCall::default() };
+        roll_call.sightings.taken.insert("b".to_owned());
         let mut machine = running_machine(Rules::default(), cluster(1));
         assert_eq!(
             describe_actions(&mut machine, Moment::ZERO, Event::RollCall(Box::new(roll_call))),
             expected
         );
+    }
+}
+
+#[test]
+fn joiner_without_a_log_gives_up_at_once_only_if_its_whole_list_has_answered() {
+    for (list, silent, unasked, after_seconds) in [
+        (ListKind::Complete, 0, 0, 0),
+        (ListKind::Complete, 3, 0, 11),
+        (ListKind::Complete, 0, 90, 11),
+        (ListKind::Fixed, 0, 0, 0),
+        (ListKind::Fixed, 1, 0, 11),
+        (ListKind::Hints, 0, 0, 11),
+    ] {
+        let mut machine = running_machine(Rules { list, ..Rules::default() }, cluster(1));
+        let found = (0..60).find(|second| {
+            let now = Moment::ZERO + Duration::from_secs(*second);
+            let roll_call = Box::new(RollCall { silent, unasked, ..RollCall::default() });
+            describe_actions(&mut machine, now, Event::RollCall(roll_call)) == "give up: NoMemberFound"
+        });
+        assert_eq!(found, Some(after_seconds), "{list:?}, {silent} silent, {unasked} unasked");
     }
 }
 

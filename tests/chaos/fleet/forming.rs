@@ -3,7 +3,7 @@
 use leasehold::{chaos::NemesisOp, errors::InitError};
 
 use super::harness::{CLIENT, Fleet, Storage, TTL_MAX, tell};
-use crate::S;
+use crate::{S, recorded_log::RecordedLog};
 
 /// Lets some time pass, in which none of these agents may become ready. Each must say why.
 async fn assert_waiting(fleet: &Fleet, agents: impl IntoIterator<Item = usize>) {
@@ -94,4 +94,31 @@ fn agent_that_waits_can_be_stopped() {
         fleet.stop([1]);
         fleet.until(2 * S, "both have stopped", || fleet.stopping().is_empty()).await;
     });
+}
+
+#[test]
+fn joiner_without_a_log_outlasts_late_answers_but_not_its_cluster() {
+    for storage in [Storage::Memory, Storage::Disks] {
+        tell(storage, async |fleet| {
+            // A cluster registers no member during its bootstrap wait.
+            (0..4).for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(60 * S)));
+            fleet.start(0..3);
+            fleet.sleep(6 * S).await;
+            fleet.start([3]);
+            fleet.sleep(4 * S).await;
+
+            let log = RecordedLog::start();
+            for _ in 0..2 {
+                fleet.apply(NemesisOp::Isolate(3));
+                fleet.sleep(6 * S).await;
+                fleet.apply(NemesisOp::Rejoin(3));
+                fleet.sleep(6 * S).await;
+            }
+            assert_eq!(log.take("starting again"), [""; 0]);
+
+            fleet.wipe(0..3);
+            fleet.sleep(15 * S).await;
+            assert_eq!(log.take("none of its members answers").len(), 1);
+        });
+    }
 }

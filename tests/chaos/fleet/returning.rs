@@ -155,3 +155,58 @@ fn silent_voter_keeps_its_vote_from_a_namesake_while_discovery_lists_it() {
         let _ = fleet.within(3 * S, "the namesake is ready", fleet.ready(3)).await;
     });
 }
+
+/// Five voters lose their power, and get new addresses. The first ones also lose their disks.
+async fn move_after_power_cut(fleet: &Fleet, lost_disks: usize) {
+    fleet.start(0..5);
+    fleet.settled().await;
+    until_five_vote(fleet).await;
+    fleet.sleep(2 * S).await;
+
+    for agent in 0..5 {
+        fleet.apply(NemesisOp::PowerLoss(agent));
+        fleet.apply(NemesisOp::SwapAddresses(agent, 50 + agent));
+        // Each call to the old address takes its whole timeout.
+        fleet.apply(NemesisOp::Isolate(50 + agent));
+    }
+    fleet.wipe(0..lost_disks);
+}
+
+fn advises_recovery(fleet: &Fleet) -> bool {
+    let mut waits = (0..5).filter_map(|agent| fleet.handle(agent)?.waiting_for());
+    waits.any(|wait| wait.contains("disaster-recovery"))
+}
+
+#[test]
+fn intact_quorum_at_new_addresses_soon_elects_a_leader() {
+    tell(Storage::Disks, async |fleet| {
+        move_after_power_cut(fleet, 2).await;
+        fleet.start(0..5);
+
+        // The voters start while only two of them reach each other. Then all are late, and their new addresses are forgotten.
+        for late in [4..5, 3..4, 2..5] {
+            late.clone().for_each(|agent| fleet.apply(NemesisOp::Isolate(agent)));
+            fleet.sleep(13 * S).await;
+            late.for_each(|agent| fleet.apply(NemesisOp::Rejoin(agent)));
+        }
+
+        let has_leader = || {
+            assert!(!advises_recovery(fleet), "a recovery is advised");
+            (2..5).any(|agent| fleet.handle(agent).is_some_and(|handle| handle.status().has_quorum))
+        };
+        // One pass over the old addresses takes 10 s, if they are asked in turn.
+        fleet.until(8 * S, "a leader is elected", has_leader).await;
+        fleet.settled().await;
+    });
+}
+
+#[test]
+fn lost_quorum_at_new_addresses_gets_the_advice_of_a_recovery() {
+    for lost_disks in [3, 4] {
+        tell(Storage::Disks, async |fleet| {
+            move_after_power_cut(fleet, lost_disks).await;
+            fleet.start(0..5);
+            fleet.until(30 * S, "a recovery is advised", || advises_recovery(fleet)).await;
+        });
+    }
+}

@@ -7,6 +7,9 @@
 //! then starts again as if it had crashed, so there is only one way to form a cluster. `forming/bootstrap.rs` explains why that is
 //! safe, even if the decision is wrong.
 //!
+//! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it also
+//! starts again after mere silence, but only after a longer one than late answers explain.
+//!
 //! Rejected: continuing with the state of the survivors, which may lack the last grants; a marker file, which a container loses.
 
 use std::time::Duration;
@@ -17,6 +20,7 @@ use super::{
     protocol::{
         Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
     },
+    round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
     whole_round::WholeRound,
 };
@@ -27,6 +31,8 @@ use crate::{
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
 pub(super) const SILENT_ELECTIONS: u32 = 4;
+/// An agent without a log looks for a living member for this many of the longest election timeouts.
+const JOINER_ELECTIONS: u32 = 20;
 /// All learners call the same voters. So the pause between two roll calls grows with each of this many hosts that they leave out.
 const UNASKED_PER_PAUSE: usize = 16;
 /// A conflict is over when no round has shown it for this long.
@@ -49,6 +55,8 @@ pub(super) struct MemberState {
     silence: Streak,
     /// The length of that silence before which no roll call is due.
     next_roll_call: Duration,
+    /// Since the roll calls of an agent without a log have found no living member.
+    without_members: Streak,
     recovery: RecoveryWatch,
     conflict: Option<Conflict>,
 }
@@ -64,6 +72,7 @@ impl MemberState {
             has_heard_leader: false,
             silence: Streak::since(context.now),
             next_roll_call: Duration::ZERO,
+            without_members: Streak::default(),
             recovery: RecoveryWatch::default(),
             conflict: None,
         }))
@@ -199,6 +208,7 @@ impl MemberState {
             self.last_message = contact.last_message;
             self.has_heard_leader = true;
             self.next_roll_call = Duration::ZERO;
+            self.without_members = Streak::default();
             let age = if contact.leads_quorum { Duration::ZERO } else { contact.age };
             self.silence = Streak::since(context.now - age);
         }
@@ -222,17 +232,18 @@ impl MemberState {
     }
 
     fn handle_roll_call(&mut self, context: &mut Context, roll_call: RollCall) -> Transition {
-        let RollCall { is_voter, unasked, voters, sightings, has_living_member, node } = roll_call;
         let pause = context.rules.timing.election_timeout_min + context.rules.timing.heartbeat;
-        let pauses = u32::try_from(unasked / UNASKED_PER_PAUSE).unwrap_or(0);
+        let pauses = u32::try_from(roll_call.unasked / UNASKED_PER_PAUSE).unwrap_or(0);
         self.next_roll_call = self.next_roll_call.max(self.silence.length(context.now) + pause * pauses);
 
-        if has_living_member
-            || !voters.have_probably_ended(&sightings)
-            || !context.rules.can_forget(node.has_commands)
-        {
+        if !self.seems_lost(context, &roll_call) || !context.rules.can_forget(roll_call.node.has_commands) {
             context.ask(Pause::For(pause), Question::LeaderContact);
             return None;
+        }
+
+        let RollCall { is_voter, unasked, voters, node, .. } = roll_call;
+        if voters.members.is_empty() {
+            return context.start_over(Loss::NoMemberFound);
         }
 
         // The evidence is about the voters, which were all asked. A host that was left out may still show that the cluster has gone on
@@ -252,6 +263,22 @@ impl MemberState {
         context.survived = Some(voters);
         context.contacts.remember(Some(self.cluster), node.members);
         context.start_over(Loss::MajorityEnded)
+    }
+
+    fn seems_lost(&mut self, context: &Context, roll_call: &RollCall) -> bool {
+        if roll_call.has_living_member {
+            self.without_members = Streak::default();
+            return false;
+        }
+        if !roll_call.voters.members.is_empty() {
+            return roll_call.voters.have_probably_ended(&roll_call.sightings);
+        }
+
+        // A member may be at any host that was late or left out, and hints may lack it.
+        let have_all_answered =
+            roll_call.silent == 0 && roll_call.unasked == 0 && context.rules.list != ListKind::Hints;
+        let patience = context.rules.timing.election_timeout_max * JOINER_ELECTIONS;
+        have_all_answered || self.without_members.length(context.now) >= patience
     }
 }
 

@@ -421,8 +421,14 @@ impl Newcomer<'_> {
 /// Whether a lasting lack of a leader would show that most voters have lost their data directories.
 fn may_have_lost_data(whole: WholeRound<'_>) -> bool {
     let View { own, round } = whole.view();
-    let has_data = round.agents.values().any(|agent| agent.cluster.is_some() && !agent.member.in_memory);
-    round.silent.is_empty() && has_data && !own.member.learner_only
+    let members = || round.agents.values().filter(|agent| agent.cluster.is_some());
+    let has_data = members().any(|member| !member.member.in_memory);
+
+    // Members that still check their directories with each other have had no election. A single one waits there for ever.
+    let is_starting = |member: &Introduction| member.standing.is_some_and(|standing| !standing.is_running);
+    let are_about_to_vote = members().count() > 1 && members().any(is_starting);
+
+    round.silent.is_empty() && has_data && !are_about_to_vote && !own.member.learner_only
 }
 
 /// Whether two generations of one cluster have a leader.

@@ -91,7 +91,7 @@ impl Opening {
         if let Some(empty) = directory.as_ref().filter(|it| !it.has_log) {
             // The cluster may never have been formed, and no majority counts on this member.
             if has_discovery && empty.has_cluster {
-                return context.start_over(Loss::NeverFormed);
+                return context.start_over(if empty.has_promised { Loss::NeverFormed } else { Loss::NoLog });
             }
             // The original may be running or starting. Without a promise to other founders, nothing is lost with this member.
             if empty.is_copy && !empty.has_promised && !context.rules.fixed_membership {

@@ -135,6 +135,9 @@ pub(crate) struct RollCall {
     pub(crate) is_voter: bool,
     /// How many hosts a sample has left out. It never leaves out a voter.
     pub(crate) unasked: usize,
+    /// How many of the asked hosts didn't answer in time.
+    pub(crate) silent: usize,
+    /// Empty if the agent has joined the cluster, and has no log yet.
     pub(crate) voters: Voters,
     pub(crate) sightings: Sightings,
     /// Whether another member hears a leader, or waits for one as long as it takes.
@@ -243,6 +246,8 @@ pub(crate) enum Loss {
     MajorityEnded,
     NeverFormed,
     NoMemberFound,
+    /// It has joined, and has stopped before it had a log.
+    NoLog,
     OldCopy,
     /// By this newer cluster.
     Replaced(ClusterId),
@@ -262,7 +267,9 @@ impl Loss {
             Self::Replaced(cluster) | Self::Recovered { cluster, .. } | Self::GaveWay(cluster) => {
                 Some(cluster)
             }
-            Self::MajorityEnded | Self::NeverFormed | Self::NoMemberFound | Self::OldCopy => None,
+            Self::MajorityEnded | Self::NeverFormed | Self::NoMemberFound | Self::NoLog | Self::OldCopy => {
+                None
+            }
         }
     }
 }

@@ -45,7 +45,7 @@ impl Sightings {
 }
 
 impl Voters {
-    /// Whether too few of them are left, by any evidence. True if a set is empty.
+    /// Whether too few of them are left, by any evidence.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
         self.lack_majority(|node, voter| sightings.is_replaced(node, voter) || sightings.is_absent(voter))
     }

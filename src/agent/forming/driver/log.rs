@@ -35,6 +35,9 @@ impl Driver {
             (Loss::NeverFormed | Loss::NoMemberFound, _) => {
                 tracing::info!(%agent, reason = %loss, "the cluster that this agent was joining is lost; starting again");
             }
+            (Loss::NoLog, _) => {
+                tracing::info!(%agent, reason = %loss, "this agent looks for its cluster again");
+            }
             (Loss::MajorityEnded, _) => {
                 tracing::warn!(%agent, "{loss}; the leases are lost, and this agent joins or forms a new cluster");
             }

@@ -138,7 +138,9 @@ impl Driver {
     /// The agent brings the length of its leases into its next cluster, because a report can get lost.
     pub(super) fn remember_leases(&self, data: Data<'_>, loss: Loss) {
         let granted_after = match loss {
-            Loss::NeverFormed | Loss::NoMemberFound | Loss::OldCopy | Loss::GaveWay(_) => return,
+            Loss::NeverFormed | Loss::NoMemberFound | Loss::NoLog | Loss::OldCopy | Loss::GaveWay(_) => {
+                return;
+            }
             Loss::MajorityEnded | Loss::Replaced(_) => None,
             Loss::Recovered { at_unix_ms, .. } => Some(at_unix_ms),
         };

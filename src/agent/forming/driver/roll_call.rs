@@ -35,7 +35,6 @@ enum Found {
 
 impl Driver {
     /// An agent without a log has no voters: if it promised to join a new cluster, only the founder that forms it counts.
-    /// Otherwise it has nothing to lose, and can look for a cluster again.
     fn voters(&self, consensus: &Consensus) -> Voters {
         let members = consensus.membership().members;
         let coordinator = self.bootstrapper.plan().filter(|_| members.is_empty());
@@ -84,7 +83,9 @@ impl Driver {
         );
         sightings.running.insert(self.settings.name.as_str().to_owned(), self.node_id);
         let mut has_living_member = false;
-        for (address, found) in found.await {
+        let found = found.await;
+        let silent = found.iter().filter(|(_, found)| matches!(found, Found::Nothing)).count();
+        for (address, found) in found {
             match found {
                 Found::LivingMember => has_living_member = true,
                 _ if contacts.contains(address) => {}
@@ -100,6 +101,7 @@ impl Driver {
         Event::RollCall(Box::new(RollCall {
             is_voter: voters.members.contains_key(&self.node_id),
             unasked: due - others.len(),
+            silent,
             voters,
             sightings,
             has_living_member,

@@ -298,7 +298,7 @@ impl LeaseTable {
         };
         let (lease_id, token, owner) = (lease.lease_id, lease.token, lease.owner.as_ref().clone());
         self.programs.remove_lease(lease);
-        self.by_ttl.remove(&(lease.ttl_ms, lease_id));
+        self.by_ttl.remove(lease.ttl_ms, lease_id);
         self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason.final_state());
         ctx.events.push(Event::Ended { name: name.clone(), lease_id, token, owner, reason, exit_code, set });

@@ -112,7 +112,7 @@ impl LeaseTable {
         let key = self.last_token.and_then(Token::next).unwrap_or(token);
         self.last_token = self.last_token.max(Some(key));
         self.usage.memory += entry_memory(name, &owner.agent, 0);
-        self.by_ttl.insert((delay_ms, lease_id), ());
+        self.by_ttl.insert(delay_ms, lease_id);
         self.lock_delays.insert(lease_id, name.clone());
         ctx.events.push(Event::LockDelayStarted {
             name: name.clone(),
@@ -133,7 +133,7 @@ impl LeaseTable {
         let state = self.names.get_mut(name).map(Arc::make_mut)?;
         let lock_delay = state.lock_delay.take()?;
         self.usage.memory -= entry_memory(name, &lock_delay.owner.agent, 0);
-        self.by_ttl.remove(&(lock_delay.delay_ms, lock_delay.lease_id));
+        self.by_ttl.remove(lock_delay.delay_ms, lock_delay.lease_id);
         self.lock_delays.remove(&lock_delay.lease_id);
         ctx.events.push(Event::LockDelayEnded { name: name.clone(), lease_id: lock_delay.lease_id });
         state.queue.find(&TransferTo::Agent(lock_delay.revocation?.successor?))

@@ -81,6 +81,7 @@ mod sets;
 mod simulated;
 mod snapshot;
 mod tombstones;
+mod ttl_index;
 
 #[cfg(any(test, feature = "test-support"))]
 #[path = "tests/comparison.rs"]
@@ -137,6 +138,7 @@ use self::{
     runs::Run,
     sets::{Programs, Sets},
     tombstones::Tombstones,
+    ttl_index::TtlIndex,
 };
 use crate::types::{
     AgentName, LeaseId, Mode, Name, Token,
@@ -165,8 +167,8 @@ pub(crate) struct LeaseTable {
     locations: BlockMap<LeaseId, LeaseLocation>,
     /// The names with a lock delay, by the lease id whose expiry started it.
     lock_delays: BTreeMap<LeaseId, Name>,
-    /// The ids in `locations` and `lock_delays`, each after its ttl or delay in milliseconds. A new leader needs the shortest first.
-    by_ttl: BlockMap<(u64, LeaseId), ()>,
+    /// The ids in `locations` and `lock_delays`.
+    by_ttl: TtlIndex,
     /// The last run of each job that runs once per period.
     runs: BTreeMap<Name, Run>,
     /// The number of waiters in all queues.

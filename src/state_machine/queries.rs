@@ -155,7 +155,7 @@ impl LeaseTable {
 
     /// The ttl in milliseconds and the lease id of everything that can expire, in ascending order from this pair on.
     pub(crate) fn ids_by_ttl(&self, from: (u64, LeaseId)) -> impl Iterator<Item = (u64, LeaseId)> + '_ {
-        self.by_ttl.iter_from(from).map(|(key, ())| *key)
+        self.by_ttl.iter_from(from)
     }
 
     /// Everything that can expire.

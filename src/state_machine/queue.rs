@@ -246,7 +246,7 @@ impl LeaseTable {
     pub(super) fn enqueue(&mut self, name: Name, waiter: Waiter) -> bool {
         let id = waiter.lease_id;
         self.waiter_count += 1;
-        self.by_ttl.insert((waiter.ttl_ms, id), ());
+        self.by_ttl.insert(waiter.ttl_ms, id);
         self.programs.add_waiter(&waiter);
         let queue = &mut Arc::make_mut(self.names.entry(name.clone()).or_default()).queue;
         let ticket = queue.push(waiter);
@@ -275,7 +275,7 @@ impl LeaseTable {
         set: Option<NameSet>,
     ) {
         let (lease_id, owner) = (waiter.lease_id, waiter.owner.as_ref().clone());
-        self.by_ttl.remove(&(waiter.ttl_ms, lease_id));
+        self.by_ttl.remove(waiter.ttl_ms, lease_id);
         self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason);
         ctx.events.push(Event::LeftQueue { name: name.clone(), lease_id, owner, reason, set });

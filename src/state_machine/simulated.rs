@@ -50,7 +50,7 @@ impl LeaseTable {
                 if waiter.options.period_ms > 0 {
                     self.usage.remove_run();
                 }
-                self.by_ttl.remove(&(waiter.ttl_ms, waiter.lease_id));
+                self.by_ttl.remove(waiter.ttl_ms, waiter.lease_id);
                 self.locations.remove(&waiter.lease_id);
             }
         }

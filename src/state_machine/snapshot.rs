@@ -274,7 +274,7 @@ impl LeaseTable {
     fn restore_lease(&mut self, name: Name, mut lease: LeaseRecord) -> Result<(), SnapshotError> {
         let (id, token) = (lease.lease_id, lease.token);
         lease.owner = self.usage.add(&name, &lease.owner, lease.extra_bytes());
-        self.by_ttl.insert((lease.ttl_ms, id), ());
+        self.by_ttl.insert(lease.ttl_ms, id);
         self.programs.add_lease(&lease);
         if lease.options.period_ms > 0 {
             self.usage.add_run();
@@ -295,7 +295,7 @@ impl LeaseTable {
     fn restore_lock_delay(&mut self, name: Name, lock_delay: LockDelay) -> Result<(), SnapshotError> {
         let id = lock_delay.lease_id;
         self.usage.memory += entry_memory(&name, &lock_delay.owner.agent, 0);
-        self.by_ttl.insert((lock_delay.delay_ms, id), ());
+        self.by_ttl.insert(lock_delay.delay_ms, id);
         let id_appears_twice = self.lock_delays.insert(id, name.clone()).is_some();
         let state = Arc::make_mut(self.names.entry(name).or_default());
         if id_appears_twice || state.lock_delay.replace(Box::new(lock_delay)).is_some() {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// The maximum number of entries in a block.
 const BLOCK_MAX: usize = 64;
-/// The capacity of a block grows by this many entries.
+/// The capacity of a block grows by at most this many entries.
 const GROWTH: usize = 8;
 
 /// An ordered map of sorted blocks.
@@ -39,7 +39,8 @@ fn find<K: Ord, V>(block: &[(K, V)], key: &K) -> Result<usize, usize> {
 
 fn insert_at<K, V>(block: &mut Vec<(K, V)>, at: usize, key: K, value: V) {
     if block.len() == block.capacity() {
-        block.reserve_exact(GROWTH);
+        // Many maps stay tiny, such as a queue with one waiter.
+        block.reserve_exact(block.len().clamp(1, GROWTH));
     }
     block.insert(at, (key, value));
 }

@@ -69,7 +69,7 @@ impl LeaseTable {
     pub(in crate::state_machine) fn insert_set_lease(&mut self, held: SetLease) {
         let token = held.lease.token;
         self.programs.add_lease(&held.lease);
-        self.by_ttl.insert((held.lease.ttl_ms, held.lease.lease_id), ());
+        self.by_ttl.insert(held.lease.ttl_ms, held.lease.lease_id);
         self.locations.insert(held.lease.lease_id, LeaseLocation::SetHolder(token));
         self.sets.held.insert(&held.set, token.get());
         self.sets.leases.insert(token.get(), Arc::new(held));
@@ -80,7 +80,7 @@ impl LeaseTable {
         let order = waiter.waiter.queued_at_index;
         self.waiter_count += 1;
         self.programs.add_waiter(&waiter.waiter);
-        self.by_ttl.insert((waiter.waiter.ttl_ms, waiter.waiter.lease_id), ());
+        self.by_ttl.insert(waiter.waiter.ttl_ms, waiter.waiter.lease_id);
         self.locations.insert(waiter.waiter.lease_id, LeaseLocation::SetWaiter(order));
         self.sets.wanted.insert(&waiter.set, order);
         self.sets.waiters.insert(order, Arc::new(waiter));

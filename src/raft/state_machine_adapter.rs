@@ -16,6 +16,7 @@ use std::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -33,10 +34,21 @@ use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
     raft::Replica,
     runtime::{self, failpoint::failpoint, injected_bug::injected},
-    state_machine::{LeaseTable, TableSnapshot},
+    state_machine::{LeaseTable, Outcome, TableSnapshot},
     storage::{Journal, StoredSnapshot},
     types::map_of,
 };
+
+/// The state machine pauses after this many changes in a row. A backlog of expiries can take seconds, and heartbeats must go on.
+pub(super) const CHANGES_PER_TURN: u64 = 2_048;
+const TURN_PAUSE: Duration = Duration::from_micros(1);
+
+fn count_changes(outcome: &Outcome) -> u64 {
+    match outcome {
+        Outcome::Expired { count } => *count,
+        _ => 1,
+    }
+}
 
 /// The state machine of one node.
 pub(crate) struct StateMachineAdapter {
@@ -69,9 +81,15 @@ impl SavedSnapshot {
         if self.meta().is_some_and(|saved| saved.last_log_id >= meta.last_log_id) {
             return Ok(());
         }
-        let write = Box::new(move |output: &mut dyn io::Write| table.write(output));
+
+        let table = Arc::new(table);
+        let written = table.clone();
+        let write = Box::new(move |output: &mut dyn io::Write| written.write(output));
         journal.save_snapshot(codec::encode(meta).into(), write).await?;
         self.set_meta(meta.clone());
+
+        // Dropping the copy takes as long as making it, and a journal without a disk would do that on this thread.
+        drop(runtime::spawn_blocking(move || drop(table)));
         Ok(())
     }
 
@@ -135,6 +153,15 @@ impl StateMachineAdapter {
         self.membership = meta.last_membership.clone();
     }
 
+    /// The table as it is now. Copying a million names takes longer than a heartbeat, so another thread does it. Its read lock blocks
+    /// no task, because only this state machine writes.
+    async fn copy_table(&self) -> TableSnapshot {
+        let replica = self.replica.clone();
+        let copy = runtime::spawn_blocking(move || replica.read().table().snapshot());
+        // A runtime that shuts down starts no thread.
+        copy.await.unwrap_or_else(|_| self.replica.read().table().snapshot())
+    }
+
     /// The description of the table as it is now.
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
@@ -173,7 +200,14 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut changes = 0;
         while let Some(next) = entries.next().await {
+            // Unlike a yield, a sleep lets the runtime look at its sockets and timers.
+            if changes >= CHANGES_PER_TURN {
+                changes = 0;
+                runtime::sleep(TURN_PAUSE).await;
+            }
+
             let (entry, responder) = next?;
             failpoint!(BeforeApply);
             let (index, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
@@ -200,6 +234,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
                     Vec::new()
                 }
             };
+            changes += outcomes.iter().map(count_changes).sum::<u64>();
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(ApplyResult(outcomes));
@@ -213,7 +248,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
             journal: self.journal.clone(),
             saved_snapshot: self.saved_snapshot.clone(),
             meta: self.meta(),
-            table: Some(self.replica.read().table().snapshot()),
+            table: Some(self.copy_table().await),
         }
     }
 
@@ -239,7 +274,8 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
         if let Some((meta, data)) = sent.and_then(|(meta, data)| Some((meta, data.upgrade()?))) {
             return Ok(Some(Snapshot { meta: meta.clone(), snapshot: Bytes::from_owner(SharedBytes(data)) }));
         }
-        let (meta, table) = (self.meta(), self.replica.read().table().snapshot());
+        let meta = self.meta();
+        let table = self.copy_table().await;
         let data = runtime::spawn_blocking(move || Arc::new(table.to_bytes()));
         let data = data.await.map_err(io::Error::other)?;
         self.sent_snapshot = Some((meta.clone(), Arc::downgrade(&data)));

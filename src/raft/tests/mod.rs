@@ -7,6 +7,8 @@ pub(crate) mod fuzz;
 #[cfg(test)]
 mod goldens;
 #[cfg(test)]
+mod many_leases;
+#[cfg(test)]
 mod network;
 #[cfg(test)]
 mod pipeline;

@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    fmt::Display,
     time::{Duration, Instant},
 };
 
@@ -13,6 +14,11 @@ use crate::{local_cluster, process_cluster::Usage};
 
 /// The name for which the waiters queue.
 const QUEUE: &str = "bench/queue";
+
+/// The name of one of the leases that the command `hold` acquires.
+pub(crate) fn held_name(agent: impl Display, number: usize) -> String {
+    format!("bench/{agent}/{number:07}")
+}
 
 /// What another task has seen while a queue was filled.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -167,7 +173,7 @@ impl AgentCommands {
         const CONCURRENT: usize = 256;
         let (agent, first) = (&self.agent, self.leases.len());
         self.leases.reserve(count);
-        let mut names = (first..first + count).map(|n| format!("bench/{}/{n:07}", agent.name()));
+        let mut names = (first..first + count).map(|n| held_name(agent.name(), n));
         loop {
             let next: Vec<String> = names.by_ref().take(CONCURRENT).collect();
             if next.is_empty() {

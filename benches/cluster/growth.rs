@@ -3,13 +3,16 @@
 //! Each measurement has a new cluster with data directories, because a process keeps memory that it has once used. The sizes
 //! take turns, so that a slow minute of the machine hits all of them.
 
-use std::{path::Path, time::Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use leasehold::Timing;
 
 use crate::{
     Options,
-    agent_commands::{Queueing, Watched},
+    agent_commands::{Queueing, Watched, held_name},
     local_cluster::ClientLatency,
     meter::{Cost, Meter},
     process_cluster::ProcessCluster,
@@ -67,10 +70,30 @@ fn latency(cluster: &mut ProcessCluster) -> [Figure; 2] {
     [("another acquire, p50", acquire.p50(), "ms"), ("another acquire, p99", acquire.p99(), "ms")]
 }
 
+/// Kills the leader, which holds this many leases, and starts it again. That should be the only election of the run.
+fn failover(cluster: &mut ProcessCluster, held: usize) -> [Figure; 3] {
+    let leader = cluster.leader();
+    let next_grant = cluster.fail_over(leader, 0, false);
+    // A new leader that stalls after its first grant is deposed in this time.
+    std::thread::sleep(Duration::from_secs(4));
+
+    let start = Instant::now();
+    cluster.restart(leader);
+    let restart = start.elapsed();
+
+    // The restart lets its old leases expire, in the order of their names.
+    cluster.acquire_and_release(leader, &held_name(format!("agent-{leader}"), held.saturating_sub(1)));
+    [
+        ("from the leader's death to the next grant", next_grant.as_secs_f64() * 1e3, "ms"),
+        ("restart of that agent", restart.as_secs_f64(), "s"),
+        ("the same, until its leases have expired", start.elapsed().as_secs_f64(), "s"),
+    ]
+}
+
 /// Each agent holds a third of the leases.
 pub(crate) fn leases(options: &Options, folder: &Path, report: &mut Report) {
     // A cluster holds a million at most, and the leader counts acquires twice for a moment.
-    let sizes = [10_000, 100_000, 999_000];
+    let sizes = [0, 10_000, 100_000, 999_000];
     compare_sizes(options, folder, report, ("leases", &sizes), |cluster, count| {
         // With the default ttl, a million leases need more renewals than two cores can do.
         let is_renewed = count <= 100_000;
@@ -90,6 +113,7 @@ pub(crate) fn leases(options: &Options, folder: &Path, report: &mut Report) {
         figures.extend(added_memory(&meter.read(cluster)));
         figures.extend(latency(cluster));
         figures.push(("lost", (count / 3 * 3 - cluster.count_valid_leases()) as f64, ""));
+        figures.extend(failover(cluster, count / 3));
         figures
     });
 }

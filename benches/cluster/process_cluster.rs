@@ -246,10 +246,17 @@ impl ProcessCluster {
     /// A silent leader is stopped instead, so its connections stay open.
     pub(crate) fn kill_leader(&mut self, round: usize, is_silent: bool) -> Duration {
         let leader = self.leader();
+        let failover = self.fail_over(leader, round, is_silent);
+        self.restart(leader);
+        failover
+    }
+
+    /// The same, but the leader stays down.
+    pub(crate) fn fail_over(&mut self, leader: usize, round: usize, is_silent: bool) -> Duration {
         let count = self.processes.len();
         let survivor = (leader + 1 + round * 37 % (count - 1)) % count;
         // Makes the survivor connect to the leader.
-        self.processes[survivor].call("acquire-and-release bench/before");
+        self.acquire_and_release(survivor, "bench/before");
         // Each round kills the leader at a different time between two heartbeats.
         thread::sleep(Duration::from_millis(400 + (round as u64 * 37) % 100));
         let start = Instant::now();
@@ -258,12 +265,20 @@ impl ProcessCluster {
         } else {
             self.processes[leader].kill();
         }
-        self.processes[survivor].call(&format!("acquire-and-release bench/after/{round}"));
-        let failover = start.elapsed();
-        self.processes[leader].kill();
-        self.processes[leader] = self.start_agent(leader);
-        assert_eq!(self.processes[leader].receive(), "ready");
-        failover
+        self.acquire_and_release(survivor, &format!("bench/after/{round}"));
+        start.elapsed()
+    }
+
+    /// Waits until this agent is granted the name.
+    pub(crate) fn acquire_and_release(&mut self, at: usize, name: &str) {
+        self.processes[at].call(&format!("acquire-and-release {name}"));
+    }
+
+    /// Kills an agent if it runs, starts it again, and waits until it is ready.
+    pub(crate) fn restart(&mut self, at: usize) {
+        self.processes[at].kill();
+        self.processes[at] = self.start_agent(at);
+        assert_eq!(self.processes[at].receive(), "ready");
     }
 
     /// Acquires this number of leases, which are renewed in the background: a third at each agent, or all at the

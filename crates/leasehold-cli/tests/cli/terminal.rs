@@ -449,8 +449,10 @@ fn ctrl_c_in_a_container_reaches_its_script_and_no_other_session() {
     container.args(flags).arg("setsid");
     let Some(mut terminal) = Terminal::open_with(&agent, container) else { return };
 
+    // Until the other process has its own session, Ctrl-C would reach it.
     let steps = "trap 'echo interrupted' INT
         env --default-signal=INT setsid sleep 600 &
+        until grep -qx sleep /proc/$!/comm; do sleep 0.01; done
         leasehold run x -- cat
         kill $!; wait $!; echo other=$?";
     terminal.type_keys(&format!("exec {}\n", script(&agent, "entrypoint", steps)));

@@ -322,6 +322,8 @@ impl TestBench {
     fn run_child(&self, data: &Path, disk: &mut DiskModel, plan: &FaultPlan) -> Option<u64> {
         let trace = self.dir.path().join("trace");
         let _ = fs::remove_file(&trace);
+        // sled panics when it closes a failed disk. The journal catches that, but the message looks like a failed test.
+        let errors = self.dir.path().join("errors");
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["power_loss::child", "--exact", "--nocapture", "--test-threads=1"])
             .env(CHILD_DATA_DIR, data)
@@ -337,6 +339,7 @@ impl TestBench {
             .env("LD_PRELOAD", &self.shim)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
+            .stderr(fs::File::create(&errors).unwrap())
             .spawn()
             .unwrap();
         let mut child = KillOnDrop(child);
@@ -352,7 +355,8 @@ impl TestBench {
         }
         let status = child.0.wait().unwrap();
         use std::os::unix::process::ExitStatusExt as _;
-        assert!(status.success() || status.signal() == Some(9), "the child failed: {status}");
+        let errors = fs::read_to_string(errors).unwrap();
+        assert!(status.success() || status.signal() == Some(9), "the child failed: {status}\n{errors}");
         disk.replay(&fs::read(&trace).unwrap_or_default());
         acknowledged
     }

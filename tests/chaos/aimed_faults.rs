@@ -26,7 +26,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
     MS, S,
-    seeds::{run_seeds, seeds},
+    seeds::{run_seeds, seeds, variants},
 };
 
 /// The worker of `docs/testing-your-program.md` with `Sim::sleep`, and variations of it.
@@ -111,9 +111,9 @@ fn window_is_found_behind_other_awaits_and_beside_other_checks() {
 
 #[test]
 fn fenced_workers_pass_both_plans() {
-    for worker in [OF_THE_GUIDE, WITH_DEFAULT_TTL] {
+    for worker in variants([OF_THE_GUIDE, WITH_DEFAULT_TTL]) {
         for plan in [FaultPlan::aimed_at_holders, FaultPlan::swarm] {
-            run_seeds(seeds(2, 300), |seed| Worker { is_fenced: true, ..worker }.run(seed, plan()));
+            run_seeds(seeds(1, 300), |seed| Worker { is_fenced: true, ..worker }.run(seed, plan()));
         }
     }
 }

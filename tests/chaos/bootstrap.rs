@@ -285,7 +285,7 @@ async fn run_with_missing_founders(sim: Sim) -> (BTreeSet<String>, Result<(), St
 
 #[test]
 fn founders_without_the_missing_ones_bootstrap_one_cluster() {
-    run_seeds(seeds(3, 200), |seed| run(seed, run_with_missing_founders));
+    run_seeds(seeds(1, 200), |seed| run(seed, run_with_missing_founders));
 }
 
 /// Otherwise each founder would have to register its version, which the leader accepts only after a second.

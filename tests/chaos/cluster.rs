@@ -12,10 +12,12 @@ use leasehold::{
     chaos::{DiskFault, LinkConditions, NemesisOp, Report, Sim, SimBuilder, TraceEvent},
 };
 
-use crate::{MS, S, random_script::LeaseObserver, seeds::seeds};
+use crate::{
+    MS, S,
+    random_script::LeaseObserver,
+    seeds::{seeds, variants},
+};
 
-/// Debug builds are slow, so there are only two seeds.
-const SEEDS: std::ops::Range<u64> = 0..2;
 /// The default ttl.
 const TTL: Duration = Duration::from_secs(10);
 const SHORT_TTL: Duration = Duration::from_secs(3);
@@ -26,7 +28,7 @@ fn sim(seed: u64, agents: usize) -> SimBuilder {
 
 /// Runs the script on three agents and on five.
 fn on_three_and_five<Fut: Future<Output = ()>>(script: impl Fn(Sim) -> Fut) {
-    for (seed, agents) in [(0, 3), (1, 5)] {
+    for (seed, agents) in variants([(0, 3), (1, 5)]) {
         sim(seed, agents).run(&script).unwrap();
     }
 }
@@ -186,7 +188,7 @@ fn disk_stalls_of_270_ms_cause_no_election() {
 
 #[test]
 fn a_leader_whose_connections_break_stays_the_leader() {
-    for seed in SEEDS {
+    for seed in variants([0, 1]) {
         let script = async |sim: Sim| {
             let leader = find_leader(&sim).await;
             let term = sim.ready(leader).await.status().term;
@@ -249,7 +251,7 @@ fn a_power_loss_of_all_agents_loses_no_acknowledged_lease() {
             next.release().await.unwrap();
         }
     };
-    for seed in seeds(2, 50) {
+    for seed in seeds(1, 50) {
         sim(seed, if seed % 2 == 0 { 3 } else { 5 }).run(script).unwrap();
     }
 }
@@ -399,7 +401,7 @@ fn leases_are_granted_with_very_slow_disks() {
 
 #[test]
 fn an_agent_that_was_dead_for_long_gets_a_snapshot() {
-    for seed in SEEDS {
+    for seed in variants([0, 1]) {
         let report: Report<usize> = sim(seed, 3)
             .snapshot_after(20, 5)
             .run(|sim| async move {
@@ -423,7 +425,7 @@ fn an_agent_that_was_dead_for_long_gets_a_snapshot() {
 
 #[test]
 fn founders_that_crash_found_one_cluster() {
-    for seed in seeds(2, 10) {
+    for seed in seeds(1, 10) {
         let builder = sim(seed, 3)
             .link_conditions(LinkConditions { loss: 0.05, ..LinkConditions::bad() })
             .start_no_agents();

@@ -191,7 +191,7 @@ async fn move_a_voter_that_is_behind(sim: &Sim, [behind, a, b]: [usize; FOUNDERS
 
 #[test]
 fn voter_that_has_moved_finds_the_voters_that_joined_in_its_absence() {
-    run_seeds(seeds(4, 40), |seed| {
+    run_seeds(seeds(1, 40), |seed| {
         let sim = Sim::builder().seed(seed).agents(FOUNDERS).spares(6).voters_max(5);
         let report = sim.run(|sim| in_time(sim, move_a_voter_that_is_behind));
         if report.map_err(|error| error.to_string())?.value {

@@ -12,6 +12,7 @@ use crate::{
     MS, S,
     cluster::find_leader,
     mixed_releases::{RELEASED_VERSION, SETS_VERSION, restart_with},
+    seeds::variants,
     slow_parts::{acquire, cluster, cut, links, roles, time_on},
 };
 
@@ -229,7 +230,7 @@ fn elections_after_a_stall(
 
 #[test]
 fn stall_of_all_followers_does_not_split_the_vote() {
-    for seed in 0..4 {
+    for seed in variants([0, 1, 2, 3]) {
         for voters in [3, 5] {
             let after_death = elections_after_a_stall(seed, voters, NemesisOp::Crash, 30 * MS);
             let after_silence = elections_after_a_stall(seed, voters, NemesisOp::PowerLoss, 550 * MS);

@@ -42,7 +42,7 @@
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
 //!
-//! `cargo test` runs the first seeds of the fast tests. `.ci/full`
+//! `cargo test` runs the first seeds and variants of the fast tests. `.ci/full`
 //! runs all tests, with optimisation and many seeds. To run one test for long: `LEASEHOLD_SEEDS=0..10000
 //! cargo test --profile soak --test chaos all_rules_hold -- --nocapture`.
 

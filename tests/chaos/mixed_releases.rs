@@ -16,7 +16,7 @@ use leasehold::{
 use crate::{
     S,
     cluster::find_leader,
-    seeds::{run_seeds, seeds},
+    seeds::{run_seeds, seeds, variants},
     swarm,
 };
 
@@ -105,7 +105,7 @@ fn sets_are_refused_until_the_last_agent_is_upgraded() {
         let errors = ask_for_sets(&sim).await;
         assert!(errors.is_empty(), "{errors:?}");
     };
-    run_seeds(seeds(2, 50), |seed| {
+    run_seeds(seeds(1, 50), |seed| {
         let report =
             Sim::builder().seed(seed).start_no_agents().run(script).map_err(|error| error.to_string())?;
         assert_eq!(check::all(&report.history), []);
@@ -116,7 +116,7 @@ fn sets_are_refused_until_the_last_agent_is_upgraded() {
 #[test]
 fn agents_of_two_releases_understand_each_other_through_a_relay_of_either() {
     // Of the leader, of the follower whose link to it is cut, and of the relay.
-    for versions in [[5, 4, 5], [4, 5, 5], [5, 5, 4]] {
+    for versions in variants([[5, 4, 5], [4, 5, 5], [5, 5, 4]]) {
         let script = async |sim: Sim| {
             for (agent, version) in versions.into_iter().enumerate() {
                 sim.set_format_version(agent, version);

@@ -61,7 +61,7 @@ async fn acquire_before_an_outage(sim: Sim, outage: Duration) {
 
 #[test]
 fn acquire_that_is_committed_after_an_outage_blocks_its_name_for_one_ttl() {
-    for seed in seeds(2, 20) {
+    for seed in seeds(1, 20) {
         let outage = if seed % 2 == 0 { 30 * S } else { 3 * S };
         let builder = Sim::builder().seed(seed).agents(5).spares(1);
         builder.run(async |sim| acquire_before_an_outage(sim, outage).await).unwrap();

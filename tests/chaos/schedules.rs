@@ -102,7 +102,7 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
 
 #[test]
 fn each_tick_runs_once_with_outages_and_slow_jobs() {
-    run_seeds(seeds(4, 500), |seed| run(seed, None));
+    run_seeds(seeds(1, 500), |seed| run(seed, None));
     // The answer to a refused request is lost, and its copy finds the name held.
     run(49, None).unwrap();
 }

@@ -22,6 +22,12 @@ pub(crate) fn seeds(few: u64, many: u64) -> Range<u64> {
     }
 }
 
+/// The variants of one story to run: the first in every `cargo test`, and all wherever [`seeds`] has more.
+pub(crate) fn variants<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
+    let runs_all = cfg!(extended_tests) || env::var_os("LEASEHOLD_SEEDS").is_some();
+    all.into_iter().take(if runs_all { N } else { 1 })
+}
+
 /// Runs the seeds on every core, since one simulation takes one. Prints each failure when it happens, and panics in the
 /// end.
 #[expect(clippy::print_stdout, reason = "a failure is printed before the other seeds have run")]

@@ -9,7 +9,7 @@ use leasehold::{
     members::Slowdown,
 };
 
-use crate::{MS, S, cluster::find_leader};
+use crate::{MS, S, cluster::find_leader, seeds::variants};
 
 pub(crate) const BUGS: [InjectedBug; 3] = [
     InjectedBug::LateAnswerCountsForNewerRenewal,
@@ -184,14 +184,14 @@ fn links_that_become_slow_in_one_step_cost_no_election() {
         sim.sleep(10 * S).await;
         assert_eq!((lease.check(), sim.ready(leader).await.status().term), (Ok(()), term));
     };
-    for seed in 0..3 {
+    for seed in variants([0, 1, 2]) {
         cluster(seed, None).run(script).unwrap();
     }
 }
 
 #[test]
 fn cluster_forms_although_one_link_is_cut() {
-    for (seed, (one, other)) in (0..).zip([(0, 1), (0, 2), (1, 2)]) {
+    for (seed, (one, other)) in (0..).zip(variants([(0, 1), (0, 2), (1, 2)])) {
         for cluster in [cluster(seed, None), cluster(seed, None).discover(3)] {
             let script = async move |sim: Sim| {
                 cut(&sim, one, other);

@@ -321,6 +321,7 @@ fn large_size() -> usize {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn thirty_agents_with_dns_make_few_calls() {
     check_bounds(30, Source::Dns, Storage::Memory, Phase::FullRestart);
 }

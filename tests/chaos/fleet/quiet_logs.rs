@@ -11,7 +11,7 @@ use super::{
 use crate::{
     S,
     recorded_log::RecordedLog,
-    seeds::{run_seeds, seeds},
+    seeds::{run_seeds, seeds, variants},
 };
 
 #[derive(Clone, Copy, PartialEq)]
@@ -73,7 +73,7 @@ async fn start_restart_and_stop(fleet: &Fleet, forming: Forming) {
 }
 
 fn assert_quiet(forming: Forming) {
-    for storage in [Storage::Memory, Storage::Disks] {
+    for storage in variants([Storage::Memory, Storage::Disks]) {
         run_seeds(seeds(1, 30), |seed| {
             let setup = Setup { seed, storage, bug: None };
             let story = async |fleet: &Fleet| start_restart_and_stop(fleet, forming).await;

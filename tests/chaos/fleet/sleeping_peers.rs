@@ -113,7 +113,7 @@ async fn sleep_in_turn(fleet: &Fleet) {
 
 #[test]
 fn cluster_survives_a_voter_that_vanishes_every_ten_seconds() {
-    run_seeds(seeds(2, 50), |seed| {
+    run_seeds(seeds(1, 50), |seed| {
         let storage = if seed.is_multiple_of(2) { Storage::Disks } else { Storage::Memory };
         Setup { seed, storage, bug: None }.run_with_hints(sleep_in_turn)
     });
@@ -162,7 +162,7 @@ fn dead_after_that_is_set_also_delays_the_replacement() {
 /// A follower and the learner have the same fault, in turn, so each would be ready to replace the other.
 #[test]
 fn voters_come_to_rest_with_flapping_links_slow_links_and_stalling_disks() {
-    run_seeds(seeds(3, 200), |seed| {
+    run_seeds(seeds(1, 200), |seed| {
         Setup { seed, storage: Storage::Disks, bug: None }.run_with_hints(async |fleet| {
             create_with_defaults(fleet, 4, 3).await;
             let [leader, follower, learner] = roles(fleet);

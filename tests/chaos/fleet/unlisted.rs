@@ -3,7 +3,7 @@
 use leasehold::chaos::{DnsConditions, NemesisOp};
 
 use super::harness::{Fleet, Storage, TTL_MAX, tell};
-use crate::S;
+use crate::{S, seeds::variants};
 
 /// Gives the agent a list of addresses in place of the DNS name.
 fn give_list(fleet: &Fleet, agent: usize, listed: &[usize]) {
@@ -103,7 +103,7 @@ fn restarted_founder_returns_through_the_leader_when_the_other_founders_have_lef
 #[test]
 fn two_clusters_meet_if_one_has_a_single_address_of_the_other() {
     // The older cluster has that address, or the newer one.
-    for (knowing, known) in [(0, 3), (3, 0)] {
+    for (knowing, known) in variants([(0, 3), (3, 0)]) {
         tell(Storage::Memory, async |fleet| {
             fleet.observer(|observer| observer.allows_two_clusters = true);
             for agent in 0..6 {

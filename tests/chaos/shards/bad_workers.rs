@@ -174,7 +174,7 @@ async fn script(sim: Sim) {
 
 #[test]
 fn shards_have_one_owner_and_a_bad_worker_costs_only_its_share() {
-    run_seeds(seeds(3, 200), |seed| {
+    run_seeds(seeds(1, 200), |seed| {
         Sim::builder().seed(seed).agents(FOUNDERS).spares(MACHINES.len()).run(script).unwrap();
         Ok(())
     });

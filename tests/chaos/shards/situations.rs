@@ -30,7 +30,7 @@ async fn take(worker: &ShardWorker, count: usize) -> Vec<Shard> {
 
 #[test]
 fn only_workers_with_one_count_join_at_the_same_moment() {
-    for seed in seeds(2, 40) {
+    for seed in seeds(1, 40) {
         run(Sim::builder().seed(seed), async |sim| {
             let joins = (0..6).map(async |number| {
                 let (agent, count) = (sim.ready(number % 3).await, [4, 8][number % 2]);

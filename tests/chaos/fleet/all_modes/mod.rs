@@ -174,7 +174,7 @@ fn run_case(seed: u64, source: Source, storage: Storage, history: History) -> Re
 
 #[test]
 fn agents_of_one_fleet_end_in_one_cluster() {
-    run_seeds(seeds(10, 560), run);
+    run_seeds(seeds(2, 560), run);
 }
 
 /// The first seeds of the test above don't reach these histories.
@@ -194,6 +194,7 @@ fn working_cluster_outlives_restarts_and_strangers() {
 
 /// With this seed, a learner registers a moment before the leader would forget it.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn learner_that_has_just_returned_is_not_forgotten() {
     run_case(758, Source::Hints, Storage::Disks, History::MixedStorage).unwrap();
 }

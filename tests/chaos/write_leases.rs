@@ -140,12 +140,13 @@ fn only_voter_waits_out_its_earlier_guard_beside_a_dead_learner() {
     let script = async |sim: Sim| {
         add_learner(&sim).await;
         sim.nemesis(NemesisOp::PowerLoss(1));
+        let started = sim.now();
         let old = restart_with_guard(&sim, 20 * S).await;
         let lease = orders(&sim, 10 * S).await;
-        let started = sim.now();
+        assert!(sim.now() - started < 10 * S, "the guard must outlast the restart");
 
         let _guard = lease.acquire().await.unwrap();
-        assert!(sim.now() - started > 19 * S);
+        assert!(sim.now() - started > 20 * S);
         assert!(lease.heartbeat(&old).await.is_err());
         assert_eq!(sim.ready(0).await.status().members.len(), 2);
     };

@@ -58,10 +58,10 @@ impl History {
             let promise = promise.filter(|promise| self.ending == Ending::Heal || promise.survives_power_cut);
             match oracle::outcome(self) {
                 Outcome::SameCluster => assert!(fleet.settled().await == first, "the cluster was replaced"),
-                Outcome::AnyCluster => drop(fleet.settled().await),
+                Outcome::AnyCluster => _ = fleet.settled().await,
                 // All agents join a cluster that has survived, unless their list of founders is outdated.
                 Outcome::MayNeedOperator if promise.is_some() && self.source != Source::Founders => {
-                    drop(fleet.settled().await)
+                    fleet.settled().await;
                 }
                 Outcome::MayNeedOperator => {
                     drop(select(pin!(fleet.settled()), pin!(fleet.sleep(WATCHED_FOR))).await)

@@ -64,7 +64,7 @@ impl History {
                     fleet.settled().await;
                 }
                 Outcome::MayNeedOperator => {
-                    drop(select(pin!(fleet.settled()), pin!(fleet.sleep(WATCHED_FOR))).await)
+                    select(pin!(fleet.settled()), pin!(fleet.sleep(WATCHED_FOR))).await;
                 }
             }
             if let Some(promise) = promise {

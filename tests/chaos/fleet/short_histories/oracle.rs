@@ -51,12 +51,18 @@ pub(super) fn outcome(history: &History) -> Outcome {
         (_, Memory) => Outcome::AnyCluster,
 
         // recovery.md, "If no data directory is left".
-        (Dns, _) | (Founders, Disks) if has_no_disk_left => Outcome::AnyCluster,
+        (Dns | Founders, Disks) if has_no_disk_left => Outcome::AnyCluster,
+        // An empty directory that returns quickly can still get the log from a leader in memory. Then one is left after all.
+        (Dns, _) if has_no_disk_left && has_settled_between(&effects) => Outcome::AnyCluster,
         // recovery.md, "Disaster recovery": a majority may have lost its data.
         _ if lost_disks > 1 => Outcome::MayNeedOperator,
         (_, Disks) => Outcome::SameCluster,
 
-        // cluster.md, "Mixing data directories and memory": votes in memory end with their processes.
+        // cluster.md, "Mixing data directories and memory": agents in memory go on without the servers that DNS drops.
+        (Dns, _) if ended_in_memory == 0 && !has_power_cut && count(&effects, &[LeaveDns], true) > 1 => {
+            Outcome::AnyCluster
+        }
+        // The same section: votes in memory end with their processes.
         _ if ended_in_memory == 0 && !has_power_cut => Outcome::SameCluster,
         _ if lost_disks > 0 || may_lose_disk_majority(history, &effects) => Outcome::MayNeedOperator,
         _ => Outcome::SameCluster,
@@ -72,8 +78,14 @@ fn may_lose_disk_majority(history: &History, effects: &[Effect]) -> bool {
         return false;
     }
 
-    count(effects, &[Crash, Partition, LeaveDns], true) > 0
-        && count(effects, &[Stop, Crash, Partition], true) > 1
+    // DNS also drops the old address of a server that moves.
+    let is_dropped = history.source == Dns && count(effects, &[LeaveDns, ReturnAtNewAddress], true) > 0;
+    let is_unprotected = is_dropped || count(effects, &[Crash, Partition], true) > 0;
+    is_unprotected && count(effects, &[Stop, Crash, Partition], true) > 1
+}
+
+fn has_settled_between(effects: &[Effect]) -> bool {
+    effects.iter().rev().skip(1).all(|effect| effect.pause >= Duration::from_millis(super::SETTLED))
 }
 
 /// Whether agents only stop and return, and one runs throughout.

@@ -175,6 +175,21 @@ fn orderly_shutdown_is_prompt_and_the_disks_alone_restart_the_cluster() {
 }
 
 #[test]
+fn program_that_joins_during_a_shutdown_costs_the_disks_no_majority() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "dddmmm", 5);
+        let cluster = add(fleet, 0..5).await;
+        fleet.keep_listed((0..6).collect());
+        stop_promptly(fleet, 2..3).await;
+        add(fleet, 5..6).await;
+
+        stop_promptly(fleet, 0..2).await;
+        stop_promptly(fleet, 3..6).await;
+        assert_eq!(add(fleet, 0..3).await, cluster);
+    });
+}
+
+#[test]
 fn only_voter_keeps_its_vote_from_a_learner_in_memory_unless_it_leaves() {
     tell_with_hints(async |fleet| {
         configure(fleet, "dm", 5);

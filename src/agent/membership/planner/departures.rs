@@ -45,6 +45,10 @@ impl ClusterView<'_> {
             // Votes that are due anyway are given out while this voter still makes a quorum. It asks again afterwards.
             return self.add_voters().filter(|_| self.is_stopped_disk(&node));
         };
+        if self.is_stopped_disk(&node) && self.shrinks_to_fragile_majority(&change) {
+            return None;
+        }
+
         let remaining = voters.len() + change.promote.len() - change.demote.len();
         (remaining >= voters_min.min(voters.len())).then_some(change)
     }

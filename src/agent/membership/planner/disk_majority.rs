@@ -43,6 +43,21 @@ impl ClusterView<'_> {
             && self.costs_disk_majority(&[learner].into(), &BTreeSet::new())
     }
 
+    /// Whether this change makes a healthy voter in memory a learner, so that one more such learner would outvote the disks. That one may
+    /// be starting. The unchanged voters tolerate as many failures.
+    pub(super) fn shrinks_to_fragile_majority(&self, change: &MembershipChange) -> bool {
+        let stays_in_memory = |node: &NodeId| {
+            let may_vote = self.members.get(node).is_some_and(|member| member.may_vote);
+            may_vote && !self.has_disk(node) && self.is_reachable(node)
+        };
+        let voters = self.voters();
+        let disks_left = voters.difference(&change.demote).filter(|voter| self.has_disk(voter)).count();
+
+        change.demote.iter().any(stays_in_memory)
+            && self.missing_disks(&voters) == 0
+            && disks_left <= voters.len() / 2
+    }
+
     fn costs_disk_majority(&self, promote: &BTreeSet<NodeId>, demote: &BTreeSet<NodeId>) -> bool {
         let old = self.voters();
         let new = old.difference(demote).chain(promote).copied().collect();

@@ -153,8 +153,10 @@ fn kept_vote_goes_to_a_namesake_once_that_has_caught_up() {
 fn stop_of_a_disk_leaves_the_disks_their_majority() {
     for (drawn, kinds, expected) in [
         ("vvvvvo", "dsdmmm", None),
-        ("vvvvv", "dsdmm", Some(nodes(&[2, 4]))),
-        ("vvvvv", "dssmm", Some(nodes(&[2, 4]))),
+        ("vvvvv", "dsdmm", None),
+        ("vvvvv", "dssmm", None),
+        ("vvvqv", "dsdmm", Some(nodes(&[2, 4]))),
+        ("vvvvv", "dsddm", Some(nodes(&[2, 5]))),
         ("vvqvv", "dsdmm", None),
     ] {
         let members = with_kinds(members(drawn), kinds);

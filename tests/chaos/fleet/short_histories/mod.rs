@@ -106,7 +106,7 @@ fn every_history_of_two_events_with_hints() {
     check_every_history(Hints, &[Disks, Memory, Mixed]);
 }
 
-/// With the other sources, the first stop makes a learner. Founders need one from the start.
+/// Also with learners, from which only a fixed list keeps the vote of a silent disk.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_history_of_two_events_with_founders() {

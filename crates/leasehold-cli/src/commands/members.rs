@@ -23,9 +23,9 @@ the leader, and BEHIND the number of log entries that it lacks. Lines with `!`
 say what is wrong with a member, and what to do.
 
 A \"learner only\" never votes: it has --learner-only, or it is the agent of
-per_host() on a host without worker processes. A voter \"to be replaced\" has
+per_host() on a host without worker processes. A voter that \"wants no vote\" has
 stopped, or has no worker processes, and votes until a learner can take over.
-One in memory can't, if the data directories would lose their majority.
+A learner in memory can't, if the data directories would lose their majority.
 
 To give an agent with a data directory another name or address:
   1. Stop it.
@@ -116,7 +116,7 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
             match member.role {
                 role if member.may_vote => role.to_string(),
                 MemberRole::Learner => "learner only".to_owned(),
-                role => format!("{role}, to be replaced"),
+                role => format!("{role}, wants no vote"),
             },
             match last_contact {
                 None => "none yet".to_owned(),

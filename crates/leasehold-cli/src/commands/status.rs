@@ -92,8 +92,8 @@ Example:
 
 const START_WITH_DATA: &str = "start the missing agents with their data (with an empty directory, an agent is not its former member), \
     or check the network between them";
-const START_IN_MEMORY: &str = "start the missing agents again, or check the network between them; if they have ended, a new cluster \
-    forms when they run again, or when discovery lists others in their place";
+const START_IN_MEMORY: &str = "start the missing agents again, or check the network between them; if most voters have ended without data \
+    directories, a new cluster forms when they run again, or when discovery lists others in their place";
 const RECOVER: &str = "start those agents with their old data directories; if these are lost, see `leasehold disaster-recovery --help`";
 
 /// Shows the given agents, and all other members that they know. Fails if none of the given agents is healthy, or if the wait times out.

@@ -5,8 +5,8 @@
 //!
 //! ## Where to start
 //!
-//! [`AgentBuilder`](settings::AgentBuilder) configures and starts an embedded [`Agent`], and
-//! [`ClientBuilder`](settings::ClientBuilder) connects a [`Client`] to agents that run elsewhere. Both dereference to
+//! [`settings::AgentBuilder`] configures and starts an embedded [`Agent`], and
+//! [`settings::ClientBuilder`] connects a [`Client`] to agents that run elsewhere. Both dereference to
 //! [`ClusterHandle`], which acquires a [`Lease`]. The module [`write_leases`] has the interface for one writer.
 //!
 //! ## Files in the repository

@@ -230,6 +230,10 @@ impl ClusterView<'_> {
         self.members.iter().filter(|(_, member)| member.is_voter).map(|(node, _)| *node).collect()
     }
 
+    fn voters_after(&self, promote: &BTreeSet<NodeId>, demote: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        self.voters().difference(demote).chain(promote).copied().collect()
+    }
+
     /// Dead voters, the longest silent first.
     fn dead_voters(&self) -> Vec<NodeId> {
         let is_replaced = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_replaced);
@@ -263,6 +267,10 @@ impl ClusterView<'_> {
     /// When the voters shrink, the smallest claim goes first. An unreachable voter has none.
     fn claim_to_vote(&self, voter: &NodeId) -> Option<MemberKind> {
         if self.is_reachable(voter) { self.kind(voter) } else { None }
+    }
+
+    fn may_vote(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| member.may_vote)
     }
 
     fn is_flapping(&self, node: &NodeId) -> bool {
@@ -307,11 +315,8 @@ impl ClusterView<'_> {
         demote: BTreeSet<NodeId>,
         reason: ChangeReason,
     ) -> Option<MembershipChange> {
-        let old = self.voters();
-        let new: BTreeSet<NodeId> = old.difference(&demote).chain(&promote).copied().collect();
-
         // The joint configuration commits nothing without both majorities, and can't be taken back.
-        if !self.has_quorum(&old) || !self.has_quorum(&new) {
+        if !self.has_quorum(&self.voters()) || !self.has_quorum(&self.voters_after(&promote, &demote)) {
             return None;
         }
         Some(MembershipChange { promote, demote, remove: BTreeSet::new(), reason })
@@ -345,8 +350,8 @@ impl ClusterView<'_> {
 
     /// The best learner that may take this vote. An agent that has come back as a new member gets its own vote back.
     fn learner_for(&self, voter: NodeId, newer_self: Option<NodeId>) -> Option<NodeId> {
-        let own = self.candidates().filter(|node| Some(*node) == newer_self);
-        own.chain(self.candidates()).find(|node| !self.takes_needed_vote(&[*node].into(), &[voter].into()))
+        let may_take = |node: &NodeId| !self.takes_needed_vote(&[*node].into(), &[voter].into());
+        self.candidates().filter(may_take).min_by_key(|node| Some(*node) != newer_self)
     }
 
     /// Replaces a voter that is not dead yet.

@@ -80,13 +80,12 @@ impl ClusterView<'_> {
         let mut others = Vec::from_iter(self.voters());
         others.retain(|voter| *voter != node && *voter != self.leader);
 
-        let may_vote = |node: &NodeId| self.members.get(node).is_some_and(|member| member.may_vote);
         sort_by_key(&mut others, |voter| {
             (
                 // An unreachable voter adds nothing to a quorum.
                 self.is_reachable(voter),
                 // A voter that is about to stop would need the next change.
-                may_vote(voter),
+                self.may_vote(voter),
                 self.claim_to_vote(voter),
                 std::cmp::Reverse(self.silence(voter)),
             )

@@ -46,10 +46,8 @@ impl ClusterView<'_> {
     /// Whether this change makes a healthy voter in memory a learner, so that one more such learner would outvote the disks. That one may
     /// be starting. The unchanged voters tolerate as many failures.
     pub(super) fn shrinks_to_fragile_majority(&self, change: &MembershipChange) -> bool {
-        let stays_in_memory = |node: &NodeId| {
-            let may_vote = self.members.get(node).is_some_and(|member| member.may_vote);
-            may_vote && !self.has_disk(node) && self.is_reachable(node)
-        };
+        let stays_in_memory =
+            |node: &NodeId| self.may_vote(node) && !self.has_disk(node) && self.is_reachable(node);
         let voters = self.voters();
         let disks_left = voters.difference(&change.demote).filter(|voter| self.has_disk(voter)).count();
 
@@ -59,9 +57,7 @@ impl ClusterView<'_> {
     }
 
     fn costs_disk_majority(&self, promote: &BTreeSet<NodeId>, demote: &BTreeSet<NodeId>) -> bool {
-        let old = self.voters();
-        let new = old.difference(demote).chain(promote).copied().collect();
-        self.missing_disks(&old) == 0 && self.missing_disks(&new) > 0
+        self.missing_disks(&self.voters()) == 0 && self.missing_disks(&self.voters_after(promote, demote)) > 0
     }
 
     /// How many more of these voters would need data directories for a majority.

@@ -176,6 +176,15 @@ fn stop_of_a_disk_leaves_the_disks_their_majority() {
     }
 }
 
+#[test]
+fn leaving_disk_takes_a_vote_in_memory_along_if_the_disks_need_the_stopped_one() {
+    for (kinds, demoted) in [("ddsmm", [2, 4]), ("ddsdm", [2, 3])] {
+        let members = with_kinds(members("vvqvv"), kinds);
+        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        assert_eq!(cluster.removal_of(node(2), 3).unwrap().demote, nodes(&demoted), "{kinds}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 50_000 } else { 3_000 }, ..ProptestConfig::default() })]
 

@@ -68,6 +68,11 @@ pub(crate) fn format_span(span: Duration) -> String {
     }
 }
 
+/// A number and its noun, in the plural unless the number is 1.
+pub(crate) fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// What else a lease or a waiter covers, for the end of a line; empty for one plain name.
 pub(crate) fn set_suffix(set: Option<&SetInfo>) -> String {
     set.map_or_else(String::new, |set| format!(" ({set})"))

@@ -13,7 +13,7 @@ use crate::{
     args::{MemberArgs, QueryArgs, VoterArgs},
     connect::connect,
     error::{CliError, NO_MAJORITY},
-    output::{self, Table},
+    output::{self, Table, counted},
     runtime,
 };
 
@@ -234,8 +234,9 @@ pub(crate) async fn leave(VoterArgs { member: args, yes }: VoterArgs) -> Result<
     if !yes && is_voter(&member) && !has_successor && survived_then < survived_now {
         client.close().await;
         return Err(CliError::new(format!(
-            "without {}, the cluster survives {survived_then} failures instead of {survived_now}",
-            member.agent
+            "without {}, the cluster survives {} instead of {survived_now}",
+            member.agent,
+            counted(survived_then, "failure")
         ))
         .help("add another agent first, or give --yes"));
     }

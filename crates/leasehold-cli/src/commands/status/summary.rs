@@ -5,16 +5,12 @@ use std::time::Duration;
 use leasehold::{MemberStatus, look_alike::escape, members::ClusterHealth};
 
 use super::survey::{Survey, has_quorum, statuses};
-use crate::output;
+use crate::output::{self, counted};
 
 fn hears_majority(survey: &Survey) -> bool {
     let cluster = survey.latest.as_ref().map(|latest| latest.cluster);
     statuses(&survey.results)
         .any(|(_, status)| Some(status.cluster) == cluster && has_quorum(status, &survey.results))
-}
-
-fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Rounded up, so that a wait never has 0 s left.

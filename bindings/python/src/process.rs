@@ -35,6 +35,9 @@ use crate::{
 
 /// The library needs little CPU time. A second worker would wake at each heartbeat, and find no work.
 const WORKER_THREADS: usize = 1;
+/// Tasks that overflow a worker's queue go to tokio's global one, which a busy worker otherwise hardly serves. When thousands of
+/// clients change their agent, some renewals would wait there until all others have moved.
+const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 /// How often Python looks for event loops that were closed while a task waited.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// For how long after the last close the errors of other threads are held back, if the interpreter takes so long to end.
@@ -125,6 +128,7 @@ impl Process {
                 let runtime = with_thread_locals(|| {
                     Builder::new_multi_thread()
                         .worker_threads(WORKER_THREADS)
+                        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
                         .thread_name("leasehold")
                         .on_thread_start(move || log_to(messages))
                         .enable_all()

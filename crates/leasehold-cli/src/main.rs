@@ -92,6 +92,10 @@ fn main() -> ExitCode {
     exit_code
 }
 
+/// Tasks that overflow a worker's queue go to tokio's global one, which a busy worker otherwise hardly serves. When thousands of
+/// clients come at once, a renewal or a heartbeat would wait there until the crowd is over.
+const GLOBAL_QUEUE_INTERVAL: u32 = 2;
+
 /// One worker, as an embedded agent has. A second one would wake at each heartbeat, and find no work.
 fn agent_runtime() -> Builder {
     let mut runtime = Builder::new_multi_thread();
@@ -104,6 +108,7 @@ fn block_on<T>(
     future: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {
     let runtime = runtime
+        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .enable_all()
         .build()
         .map_err(|error| CliError::new(format!("can't start the async runtime: {error}")))?;
@@ -111,4 +116,43 @@ fn block_on<T>(
     // Don't wait for blocked threads, such as one in a slow DNS lookup.
     runtime.shutdown_background();
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        future::poll_fn,
+        sync::atomic::{AtomicUsize, Ordering},
+        task::Poll,
+    };
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[test]
+    fn crowd_of_tasks_gets_half_of_a_busy_worker() {
+        const CROWD: usize = 5_000;
+        static BUSY_POLLS: AtomicUsize = AtomicUsize::new(0);
+
+        let on_worker = async {
+            // These never let the worker's own queue run empty.
+            let mut busy = JoinSet::new();
+            for _ in 0..100 {
+                busy.spawn(poll_fn(|cx| {
+                    BUSY_POLLS.fetch_add(1, Ordering::Relaxed);
+                    cx.waker().wake_by_ref();
+                    Poll::<()>::Pending
+                }));
+            }
+
+            let crowd = JoinSet::from_iter((0..CROWD).map(|_| async { BUSY_POLLS.load(Ordering::Relaxed) }));
+            crowd.join_all().await.into_iter().max()
+        };
+        let result =
+            block_on(&mut agent_runtime(), async { Ok(JoinSet::from_iter([on_worker]).join_all().await) });
+
+        let polls_before_the_last = result.ok().and_then(|outputs| outputs[0]).unwrap();
+        assert!(polls_before_the_last < 2 * CROWD, "{polls_before_the_last}");
+    }
 }

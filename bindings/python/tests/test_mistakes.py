@@ -90,9 +90,7 @@ def test_changed_total_is_named_to_new_and_old_replicas(client, other, name, cap
             tasks = [asyncio.create_task(take(other.lock(name, permits=5))) for _ in range(20)]
             await asyncio.to_thread(wait_for_waiters, client, name, 20)
             for limit in ({"blocking": False}, {"blocking_timeout": 1}):
-                # An error names the cause only if the cluster has told it in time.
-                enter = client.lock(name, permits=3, **limit).__enter__
-                await asyncio.to_thread(wait_until, lambda enter=enter: for_old in message(enter))
+                assert for_old in await asyncio.to_thread(message, client.lock(name, permits=3, **limit).__enter__)
 
             tasks.append(asyncio.create_task(take(client.lock(name, permits=3))))
             await asyncio.to_thread(wait_until, lambda: warnings(for_new) and warnings(for_old))

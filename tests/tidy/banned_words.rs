@@ -140,14 +140,14 @@ fn only_the_runtime_uses_tokios_watch() {
 
 /// The CLI has a test of the effect. The Python package builds its own runtime, and has no Rust tests.
 #[test]
-fn every_multi_thread_runtime_serves_its_global_queue() {
+fn runtime_of_python_serves_its_global_queue() {
     let mut builders = read_source_files();
-    builders
-        .retain(|source| source.path.contains("src/") && source.product_code.contains("new_multi_thread"));
+    builders.retain(|source| source.path.starts_with("bindings/python/src/"));
+    builders.retain(|source| source.code.contains("new_multi_thread"));
 
-    assert!(builders.len() >= 2, "the search is broken");
+    assert!(!builders.is_empty(), "the search is broken");
     for source in builders {
-        assert!(source.product_code.contains(".global_queue_interval("), "{} can starve a task", source.path);
+        assert!(source.code.contains(".global_queue_interval("), "{} can starve a task", source.path);
     }
 }
 

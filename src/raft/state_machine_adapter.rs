@@ -16,7 +16,6 @@ use std::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -34,21 +33,10 @@ use crate::{
     codec::{self, OLDEST_FORMAT_VERSION},
     raft::Replica,
     runtime::{self, failpoint::failpoint, injected_bug::injected},
-    state_machine::{LeaseTable, Outcome, TableSnapshot},
+    state_machine::{LeaseTable, TableSnapshot},
     storage::{Journal, StoredSnapshot},
     types::map_of,
 };
-
-/// The state machine pauses after this many changes in a row. A backlog of expiries can take seconds, and heartbeats must go on.
-pub(super) const CHANGES_PER_TURN: u64 = 2_048;
-const TURN_PAUSE: Duration = Duration::from_micros(1);
-
-fn count_changes(outcome: &Outcome) -> u64 {
-    match outcome {
-        Outcome::Expired { count } => *count,
-        _ => 1,
-    }
-}
 
 /// The state machine of one node.
 pub(crate) struct StateMachineAdapter {
@@ -200,14 +188,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut changes = 0;
         while let Some(next) = entries.next().await {
-            // Unlike a yield, a sleep lets the runtime look at its sockets and timers.
-            if changes >= CHANGES_PER_TURN {
-                changes = 0;
-                runtime::sleep(TURN_PAUSE).await;
-            }
-
             let (entry, responder) = next?;
             failpoint!(BeforeApply);
             let (index, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
@@ -234,7 +215,6 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
                     Vec::new()
                 }
             };
-            changes += outcomes.iter().map(count_changes).sum::<u64>();
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(ApplyResult(outcomes));

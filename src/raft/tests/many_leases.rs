@@ -1,24 +1,18 @@
-//! The state machine shares its thread with the heartbeats, so none of its steps may grow with the table.
+//! The state machine shares its thread with the heartbeats, so it must not copy the table there.
 
-use std::{pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::stream;
 use openraft::{EntryPayload, RaftSnapshotBuilder as _, storage::RaftStateMachine as _};
 
 use crate::{
-    raft::{
-        Replica,
-        proposal::Proposal,
-        state_machine_adapter::{CHANGES_PER_TURN, StateMachineAdapter},
-        types,
-    },
-    runtime,
+    raft::{Replica, proposal::Proposal, state_machine_adapter::StateMachineAdapter, types},
     state_machine::{Acquire, Command, Entry},
     storage::NoJournal,
-    types::{Token, limits::EXPIRE_MAX},
+    types::Token,
 };
 
-const LEASES: u64 = 2 * CHANGES_PER_TURN;
+const LEASES: u64 = 4_096;
 
 /// Applies the commands as one batch of committed entries.
 async fn apply(machine: &mut StateMachineAdapter, commands: Vec<Command>) {
@@ -32,8 +26,9 @@ async fn apply(machine: &mut StateMachineAdapter, commands: Vec<Command>) {
     machine.apply(stream::iter(entries)).await.unwrap();
 }
 
-async fn machine_with_leases(replica: Arc<Replica>) -> StateMachineAdapter {
-    let machine = StateMachineAdapter::restore(Arc::new(NoJournal), replica, None, Arc::new(true.into()));
+async fn machine_with_leases() -> StateMachineAdapter {
+    let machine =
+        StateMachineAdapter::restore(Arc::new(NoJournal), Replica::new(), None, Arc::new(true.into()));
     let mut machine = machine.await.unwrap();
     let acquire = |n: u64| Command::Acquire(Acquire::sample(&format!("lease/{n}"), n.into(), "a"));
     apply(&mut machine, vec![Command::Bootstrap { tokens_above: Token::new(0) }]).await;
@@ -44,7 +39,7 @@ async fn machine_with_leases(replica: Arc<Replica>) -> StateMachineAdapter {
 #[test]
 fn snapshot_is_copied_and_dropped_on_another_thread() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let mut machine = runtime.block_on(machine_with_leases(Replica::new()));
+    let mut machine = runtime.block_on(machine_with_leases());
 
     let own_thread = allocation_counter::measure(|| {
         runtime.block_on(async {
@@ -57,21 +52,4 @@ fn snapshot_is_copied_and_dropped_on_another_thread() {
     let freed = own_thread.count_total.cast_signed() - own_thread.count_current;
     assert!(own_thread.count_total < LEASES / 20, "{own_thread:?}");
     assert!(freed.cast_unsigned() < LEASES / 20, "{own_thread:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn backlog_of_expiries_is_applied_in_turns() {
-    let replica = Replica::new();
-    let mut machine = machine_with_leases(replica.clone()).await;
-    let targets: Vec<_> =
-        replica.read().table().expiry_targets().map(|(id, target)| (id, target.token)).collect();
-    let backlog = targets.chunks(EXPIRE_MAX).map(|part| Command::Expire { term: 1, targets: part.to_vec() });
-    let leases = || replica.read().table().counts().leases as u64;
-
-    let mut applying = pin!(apply(&mut machine, backlog.collect()));
-    assert!(!runtime::is_ready(applying.as_mut()));
-    assert_eq!(leases(), LEASES - CHANGES_PER_TURN);
-
-    applying.await;
-    assert_eq!(leases(), 0);
 }

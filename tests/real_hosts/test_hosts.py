@@ -1,4 +1,4 @@
-"""Hosts with slow name lookups, a log that nobody reads, or too little CPU time."""
+"""Hosts with a name server, slow name lookups, a log that nobody reads, or too little CPU time."""
 
 import os
 import signal
@@ -14,6 +14,14 @@ from progress import Programs
 LOOKUP_SECONDS = 5
 
 
+def replace_in_etc(cluster: Cluster, files: dict[str, str]) -> None:
+    """Later processes see these texts in place of the files of `/etc`."""
+    for name, text in files.items():
+        (cluster.folder / name).write_text(text)
+    mounts = "".join(f"mount --bind '{cluster.folder / name}' /etc/{name} && " for name in files)
+    cluster.wrapper = ["unshare", "--mount", "sh", "-c", mounts + 'RESOLV_MULTI=on exec "$@"', "sh"]
+
+
 def use_slow_name(cluster: Cluster) -> None:
     """Later processes find the agents by a name. They ask a silent name server, and then the hosts file."""
     files = {
@@ -21,17 +29,31 @@ def use_slow_name(cluster: Cluster) -> None:
         "nsswitch.conf": "hosts: dns files\n",
         "hosts": "".join(f"{cluster.network.hosts[index].address} agents.test\n" for index in AGENTS),
     }
-    for name, text in files.items():
-        (cluster.folder / name).write_text(text)
+    replace_in_etc(cluster, files)
     for host in cluster.network.hosts:
         cluster.stack.enter_context(host.socket(socket.SOCK_DGRAM)).bind(("127.0.0.1", 53))
-    mounts = "".join(f"mount --bind '{cluster.folder / name}' /etc/{name} && " for name in files)
-    cluster.wrapper = ["unshare", "--mount", "sh", "-c", mounts + 'RESOLV_MULTI=on exec "$@"', "sh"]
     cluster.discover = f"agents.test:{PORT}"
 
     begin = time.monotonic()
     assert cluster.spawn(OUTSIDE, "lookup", "getent", "ahostsv4", "agents.test").process.wait() == 0
     assert time.monotonic() - begin >= LOOKUP_SECONDS - 0.1
+
+
+def test_agents_find_each_other_through_a_name_server(new_cluster: Cluster) -> None:
+    """With a search path as in Kubernetes. glibc and musl each have their own resolver."""
+    cluster = new_cluster
+    hosts = cluster.network.hosts
+    records = [f"--host-record=agents.svc.test,{hosts[index].address}" for index in AGENTS]
+    flags = ["--no-daemon", "--conf-file=", "--no-resolv", "--no-hosts", "--local=/#/"]
+    cluster.spawn(OUTSIDE, "dns", "dnsmasq", *flags, *records).wait_for_log("started")
+
+    settings = f"nameserver {hosts[OUTSIDE].address}\nsearch default.svc.test svc.test\noptions ndots:5\n"
+    replace_in_etc(cluster, {"resolv.conf": settings})
+    cluster.discover = f"agents:{PORT}"
+
+    cluster.start()
+    assert len({cluster.status(index)["cluster"] for index in AGENTS}) == 1
+    assert cluster.run(OUTSIDE, "job").wait_for_output("\n").strip().isdigit()
 
 
 def test_lookups_are_slow_from_the_first_start(new_cluster: Cluster) -> None:

@@ -13,7 +13,7 @@ use pyo3::{
     exceptions::{PyRuntimeError, PyTimeoutError},
     prelude::*,
 };
-use tokio::task::AbortHandle;
+use tokio::{runtime::Runtime, task::AbortHandle};
 
 use crate::{
     errors::{Failure, cancelled, inherited},
@@ -109,7 +109,17 @@ impl Call {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
         E: Into<Failure> + Send + 'static,
     {
-        let (progress, task) = spawn(Process::current(py)?, future);
+        Self::start_on(py, &Process::current(py)?.runtime, future)
+    }
+
+    /// As [`start`](Self::start), on one of the runtimes of this process.
+    pub(crate) fn start_on<F, T, E>(py: Python<'_>, runtime: &Runtime, future: F) -> PyResult<Self>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+        E: Into<Failure> + Send + 'static,
+    {
+        let (progress, task) = spawn(Process::current(py)?, runtime, future);
         Ok(Self { running: ProcessBound::new(Running { progress, task: Some(task) }) })
     }
 
@@ -123,7 +133,8 @@ impl Call {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
         E: Into<Failure> + Send + 'static,
     {
-        let (progress, _) = spawn(Process::current(py)?, future);
+        let process = Process::current(py)?;
+        let (progress, _) = spawn(process, &process.runtime, future);
         Ok(Self { running: ProcessBound::new(Running { progress, task: None }) })
     }
 
@@ -156,7 +167,7 @@ impl Call {
     }
 }
 
-fn spawn<F, T, E>(process: &Process, future: F) -> (Arc<Progress>, AbortHandle)
+fn spawn<F, T, E>(process: &Process, runtime: &Runtime, future: F) -> (Arc<Progress>, AbortHandle)
 where
     F: Future<Output = Result<T, E>> + Send + 'static,
     T: for<'py> IntoPyObject<'py> + Send + 'static,
@@ -165,7 +176,7 @@ where
     let (events, state) = (process.events, Mutex::new(State::Running(None)));
     let progress = Arc::new(Progress { events, state, has_ended: Condvar::new() });
     let end = EndOnDrop { progress: progress.clone(), result: None };
-    let task = process.runtime.spawn(async move {
+    let task = runtime.spawn(async move {
         let result = future.await;
         end.end_with(Box::new(move |py| match result {
             Ok(value) => value.into_py_any(py),

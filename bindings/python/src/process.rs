@@ -7,8 +7,8 @@
 //! value, because that would remove the socket from the epoll instance that it shares with its parent.
 //! [`ProcessBound`] ensures this, and [`Process::current`] gives the child a runtime of its own.
 //!
-//! All calls of the library run on this runtime, never on a thread of Python, and agents and clients share it.
-//! Random numbers depend on this: a
+//! All calls of the library run on this runtime, never on a thread of Python. Agents and clients share it, unless there is a
+//! [crowd of clients](Process::runtime_for_next_client). Random numbers depend on this: a
 //! generator belongs to a thread, and a fork copies that of the thread that forks. Then several children
 //! would draw the same lease ids, and the cluster would refuse them. Only the end of a lease begins on a thread of
 //! Python; it needs no random number.
@@ -17,7 +17,7 @@ use std::{
     mem,
     sync::{
         Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     thread::{self, ThreadId},
     time::{Duration, Instant},
@@ -35,6 +35,10 @@ use crate::{
 
 /// The library needs little CPU time. A second worker would wake at each heartbeat, and find no work.
 const WORKER_THREADS: usize = 1;
+/// When their agent dies, all clients must connect to another one within their ttl. One worker moves only a few thousand in a second.
+const CLIENTS_ON_ONE_WORKER: usize = 1_000;
+/// Later clients get a worker for each core, up to this number.
+const CROWD_WORKERS_MAX: usize = 4;
 /// Tasks that overflow a worker's queue go to tokio's global one, which a busy worker otherwise hardly serves. When thousands of
 /// clients change their agent, some renewals would wait there until all others have moved.
 const GLOBAL_QUEUE_INTERVAL: u32 = 2;
@@ -108,6 +112,9 @@ pub(crate) fn with_thread_locals<T: Send>(function: impl FnOnce() -> T + Send) -
 pub(crate) struct Process {
     id: ProcessId,
     pub(crate) runtime: Runtime,
+    crowd_runtime: OnceLock<Runtime>,
+    /// How many clients have begun to connect. A count of the open ones would miss thousands that connect at once.
+    clients: AtomicUsize,
     pub(crate) events: &'static Events,
     pub(crate) messages: &'static Messages,
     pub(crate) connections: OpenConnections,
@@ -125,25 +132,50 @@ impl Process {
             _ => {
                 let events: &'static Events = Box::leak(Box::default());
                 let messages: &'static Messages = Box::leak(Box::default());
-                let runtime = with_thread_locals(|| {
-                    Builder::new_multi_thread()
-                        .worker_threads(WORKER_THREADS)
-                        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
-                        .thread_name("leasehold")
-                        .on_thread_start(move || log_to(messages))
-                        .enable_all()
-                        .build()
-                })?
-                .map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))?;
+                let runtime = start_runtime("leasehold", WORKER_THREADS, messages)?;
                 let metrics = recorder::start(&runtime)
                     .map_err(|error| PyOSError::new_err(format!("can't record metrics: {error}")))?;
-                let connections = OpenConnections::default();
-                let process =
-                    Self { id: ProcessId::current(), runtime, events, messages, connections, metrics };
+                let process = Self {
+                    id: ProcessId::current(),
+                    runtime,
+                    crowd_runtime: OnceLock::new(),
+                    clients: AtomicUsize::new(0),
+                    events,
+                    messages,
+                    connections: OpenConnections::default(),
+                    metrics,
+                };
                 Ok(current.insert(Box::leak(Box::new(process))))
             }
         }
     }
+
+    /// The runtime on which the next client connects, and then stays. A crowd of clients gets one with more workers.
+    pub(crate) fn runtime_for_next_client(&self) -> PyResult<&Runtime> {
+        if self.clients.fetch_add(1, Ordering::Relaxed) < CLIENTS_ON_ONE_WORKER {
+            return Ok(&self.runtime);
+        }
+        if let Some(runtime) = self.crowd_runtime.get() {
+            return Ok(runtime);
+        }
+
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let runtime = start_runtime("leasehold-crowd", cores.min(CROWD_WORKERS_MAX), self.messages)?;
+        Ok(self.crowd_runtime.get_or_init(|| runtime))
+    }
+}
+
+fn start_runtime(name: &str, workers: usize, messages: &'static Messages) -> PyResult<Runtime> {
+    let runtime = with_thread_locals(|| {
+        Builder::new_multi_thread()
+            .worker_threads(workers)
+            .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
+            .thread_name(name)
+            .on_thread_start(move || log_to(messages))
+            .enable_all()
+            .build()
+    })?;
+    runtime.map_err(|error| PyOSError::new_err(format!("can't start threads: {error}")))
 }
 
 /// The keys of ended calls that asyncio or gevent waits for.

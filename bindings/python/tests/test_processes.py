@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -191,3 +192,38 @@ def test_forked_child_keeps_no_port_and_no_file_lock(run: Run, tmp_path: Path) -
     """, QUIET)
     assert program.line() == "restarted"
     assert program.end() == (0, "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the threads from /proc")
+def test_only_a_crowd_of_clients_gets_more_workers(client: Client, name: str, run: Run) -> None:
+    program = run(r"""
+        from pathlib import Path
+
+        def crowd_switches():
+            count = 0
+            for path in Path("/proc/self/task").glob("*/status"):
+                try:
+                    lines = path.read_text().splitlines()
+                except OSError:
+                    continue  # The thread has ended.
+                if "leasehold-crowd" in lines[0]:
+                    count += sum(int(line.split()[1]) for line in lines if "ctxt_switches" in line)
+            return count
+
+        for _ in range(1000):
+            leasehold.connect(addresses).close()
+        print(crowd_switches())
+
+        late = leasehold.connect(addresses)
+        lease = late.lock(name, ttl=600).acquire()
+        before = crowd_switches()
+        for _ in range(100):
+            late.holder(name)
+        print(crowd_switches() - before, lease.owned())
+    """)
+    assert program.line() == "0"
+    switches, is_owned = program.line().split()
+    assert int(switches) >= 20 and is_owned == "True"
+    assert program.end() == (0, "")
+    # The end of the process has released the lease.
+    assert client.lock(name).acquire(blocking=False)

@@ -84,7 +84,7 @@ def test_cancelled_start_leaves_no_agent(monkeypatch):
     def start_again():
         try:
             return from_env(listen=address, discover=address)
-        except leasehold.Rejected:
+        except leasehold.Unavailable:
             return None
 
     task = asyncio.run(cancel())

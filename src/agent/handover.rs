@@ -1,4 +1,4 @@
-//! A leader hands over if it is much slower than a healthy majority, or if its state machine hangs.
+//! A leader hands over if it is much slower than a healthy majority, if its slow links flap, or if its state machine hangs.
 //!
 //! The measure is the [commit time](Consensus::commit_time): that of the leader, and the one that each other voter would have. The
 //! disks of an idle cluster say nothing, so the leader first commits an entry without effect. The successor then has a majority
@@ -53,6 +53,17 @@ pub(super) async fn run(context: NodeContext) {
             hand_over_if_still_at(applied, &context).await;
             continue;
         }
+
+        if let Some(successor) = consensus.successor_if_flapping().filter(|_| may_hand_over(consensus)) {
+            tracing::warn!(
+                to = consensus.agent_of(successor),
+                "this leader loses most messages to the other voters, and hands over; check its network"
+            );
+            consensus.transfer_leadership_to(successor).await;
+            runtime::sleep(ANSWER_TIME_MAX).await;
+            continue;
+        }
+
         looks = if faster_voter(consensus).is_some() { looks + 1 } else { 0 };
         if looks < LOOKS {
             continue;
@@ -71,12 +82,14 @@ pub(super) async fn run(context: NodeContext) {
     }
 }
 
+/// Whether this leader is slow, and has not just taken over.
+fn may_hand_over(consensus: &Consensus) -> bool {
+    consensus.commits_slowly() && consensus.time_since_transfer() >= HOLD_OFF
+}
+
 /// The fastest of the other voters, with its commit time, if this leader should make room for it.
 fn faster_voter(consensus: &Consensus) -> Option<(NodeId, Duration)> {
-    if !consensus.commits_slowly()
-        || !consensus.has_recent_quorum_ack()
-        || consensus.time_since_transfer() < HOLD_OFF
-    {
+    if !may_hand_over(consensus) || !consensus.has_recent_quorum_ack() {
         return None;
     }
     let own = consensus.commit_time()?;

@@ -125,6 +125,13 @@ impl Consensus {
         self.commit_time().is_some_and(|time| self.is_slow_commit(time))
     }
 
+    /// The voter that should take over, if the links of this leader flap.
+    pub(crate) fn successor_if_flapping(&self) -> Option<NodeId> {
+        self.with_voters(|elections, now, term, voters| {
+            elections.peers.successor_if_flapping(now, term, voters)
+        })
+    }
+
     /// See [`Elections::is_slow_commit`].
     pub(crate) fn is_slow_commit(&self, commit_time: Duration) -> bool {
         self.elections.lock().is_slow_commit(commit_time)

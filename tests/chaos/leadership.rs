@@ -198,6 +198,42 @@ fn leader_whose_state_machine_hangs_stays_while_no_other_could_be_elected() {
     cluster(0, None).start_no_agents().run(script).unwrap();
 }
 
+/// Cuts the leader off and connects it again, for 12 s. Returns whether it has stayed in office.
+fn leader_outlasts_flapping(round_trip: Duration, period: Duration, crashes_follower: bool) -> bool {
+    let script = async move |sim: Sim| {
+        roles(&sim).await;
+        sim.nemesis(NemesisOp::LinkConditions(links(round_trip)));
+        sim.sleep(8 * S).await;
+        let [leader, one, other] = roles(&sim).await;
+        if crashes_follower {
+            sim.nemesis(NemesisOp::Crash(other));
+        }
+
+        let term = || sim.agent(one).unwrap().status().term;
+        let first_term = term();
+        let end = sim.now() + 12 * S;
+        while sim.now() < end {
+            for op in [NemesisOp::Isolate(leader), NemesisOp::Rejoin(leader)] {
+                sim.nemesis(op);
+                sim.sleep(period).await;
+            }
+        }
+
+        sim.sleep(3 * S).await;
+        term() == first_term
+    };
+    cluster(0, None).run(script).unwrap().value
+}
+
+/// Each outage is too short for an election, and the time between two is too short for an acquire.
+#[test]
+fn leader_whose_slow_links_flap_hands_over_if_the_others_are_a_majority() {
+    for (round_trip, period) in variants([(680 * MS, S), (1_400 * MS, S), (300 * MS, 400 * MS)]) {
+        assert!(!leader_outlasts_flapping(round_trip, period, false), "{round_trip:?}");
+        assert!(leader_outlasts_flapping(round_trip, period, true), "{round_trip:?}");
+    }
+}
+
 /// The leader fails, and a moment later all other voters stand still until their turns have come. Returns the number of elections.
 fn elections_after_a_stall(
     seed: u64,

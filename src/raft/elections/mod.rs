@@ -175,6 +175,11 @@ impl Elections {
         let has_quorum = peers.may_have_quorum(now, term, voters);
         let resumes = peers.set_silenced(!has_quorum) && has_quorum;
 
+        // Only a slow leader probes the voters that are on time, too. The losses of another one are no fair sample.
+        if !is_slow {
+            peers.forget_lost_probes();
+        }
+
         let is_late = |node: &NodeId| peers.is_late(now, term, *node);
         let is_silent = |node: &NodeId| peers.is_silent(now, term, *node);
         let voters = voters.iter().flatten().filter(|voter| is_slow || is_late(voter));

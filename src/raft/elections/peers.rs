@@ -10,6 +10,9 @@
 //! A leader without contact to a quorum is *silenced*: it sends no heartbeats, which would keep the others from electing another
 //! one. It goes on probing, and speaks again when a quorum answers.
 //!
+//! If its links flap, a leader may always be back before an election ends. On slow links, no request and its commit fit between two
+//! outages. Such a leader loses most of its probes, and should hand over.
+//!
 //! Each message has a number. An answer confirms the leadership only for its own message, however late it is.
 
 use std::{
@@ -67,6 +70,8 @@ struct Following {
     /// The last message after which it had voted in no later term.
     confirmed_message: u64,
     has_later_term: bool,
+    /// A bit for each of the last probes that have ended. It is set if there was no answer.
+    lost_probes: u64,
 }
 
 /// A message that is being sent.
@@ -207,6 +212,7 @@ impl Peers {
         member.fastest_round_trip = Some(took.min(fastest + took.saturating_sub(fastest) / 16));
         member.report = reply.map(|reply| (reply, now));
         let following = &mut member.following;
+        following.lost_probes <<= 1;
         match reply {
             _ if contact.is_none() => {}
             Some(reply) if Some(reply.term) > sent.term => following.has_later_term = true,
@@ -217,6 +223,17 @@ impl Peers {
             }
             None => following.contact = following.contact.max(contact),
         }
+    }
+
+    /// A probe has got no answer.
+    pub(in crate::raft) fn note_lost_probe(&mut self, peer: NodeId) {
+        if let Some(Measurements { following, .. }) = self.members.get_mut(&peer) {
+            following.lost_probes = following.lost_probes << 1 | 1;
+        }
+    }
+
+    pub(super) fn forget_lost_probes(&mut self) {
+        self.members.values_mut().for_each(|member| member.following.lost_probes = 0);
     }
 
     /// The member has answered a pre-vote.
@@ -322,6 +339,25 @@ impl Peers {
         start.term.is_some_and(|term| {
             self.is_quorum(sets, |voter| self.following(term, voter).confirmed_message > start.number)
         })
+    }
+
+    /// The voter that should take over, if every quorum of this leader has a member that misses most probes.
+    pub(in crate::raft) fn successor_if_flapping(
+        &self,
+        now: Moment,
+        term: u64,
+        sets: &VoterSets,
+    ) -> Option<NodeId> {
+        let is_steady = |voter| self.following(term, voter).lost_probes.count_ones() <= u64::BITS / 2;
+        if self.is_quorum(sets, is_steady) {
+            return None;
+        }
+
+        // The others must be a quorum without this node.
+        let round_trip = |voter| self.delay(now, voter).map_or(Duration::MAX, |delay| delay.round_trip);
+        of_quorum(sets, round_trip)?;
+
+        sets.last()?.iter().copied().min_by_key(|voter| round_trip(*voter))
     }
 
     /// The round trip to the fastest quorum. Zero if it is unknown.

@@ -393,6 +393,21 @@ fn leader_without_a_quorum_falls_silent_and_speaks_again() {
 }
 
 #[test]
+fn leader_that_loses_most_probes_to_all_has_a_successor_until_it_is_fast() {
+    let mut script = Script::new(1);
+    script.lead();
+    let mut lose = |member, probes| {
+        script.answer_probe(member, TERM);
+        (0..probes).for_each(|_| script.elections.peers.note_lost_probe(node(member)));
+        script.elections.peers.successor_if_flapping(script.now(), TERM, &script.view.voters)
+    };
+    assert_eq!([lose(2, 40), lose(3, 32), lose(3, 1)], [None, None, Some(node(2))]);
+
+    script.lead();
+    assert_eq!(script.elections.peers.successor_if_flapping(script.now(), TERM, &script.view.voters), None);
+}
+
+#[test]
 fn silent_leader_sends_a_heartbeat_to_a_member_with_a_later_term() {
     let mut script = Script::new(1);
     script.lead();

@@ -215,21 +215,26 @@ impl OlderLeaseWait {
 /// The addresses to which this agent passes a report on.
 async fn recipients(context: &NodeContext) -> Vec<String> {
     let members = context.consensus.membership().members;
+    let has_log = !members.is_empty();
     let mut all: Vec<String> = members.into_values().map(|seat| seat.member.addr).collect();
-    if all.is_empty() {
+    if !has_log {
         all = context.live.known_addresses();
     }
 
     // Every survivor of a lost cluster brings a report, so in a large fleet all would call all. Only a voter can lead.
     if all.len() > FOUNDERS_MAX {
-        let voters = find_voters(context).await;
-        if !voters.is_empty() && !voters.contains_key(&context.node_id) {
+        let mut voters = find_voters(context).await;
+        let own_as_voter = voters.remove(&context.node_id);
+
+        // A voter tells all members. Until it has a log, its cluster is new, and has no other members than the voters.
+        let tells_learners = own_as_voter.is_some() && has_log;
+        if !voters.is_empty() && !tells_learners {
             return voters.into_values().collect();
         }
 
         // A leader that told itself would prolong its wait each time.
         let own_address = context.live.address.get();
-        all.retain(|address| *address != own_address && voters.get(&context.node_id) != Some(address));
+        all.retain(|address| *address != own_address && own_as_voter.as_ref() != Some(address));
     }
     all
 }

@@ -351,7 +351,8 @@ impl ClusterView<'_> {
     /// The best learner that may take this vote. An agent that has come back as a new member gets its own vote back.
     fn learner_for(&self, voter: NodeId, newer_self: Option<NodeId>) -> Option<NodeId> {
         let may_take = |node: &NodeId| !self.takes_needed_vote(&[*node].into(), &[voter].into());
-        self.candidates().filter(may_take).min_by_key(|node| Some(*node) != newer_self)
+        let own = newer_self.filter(|newer| self.candidates().any(|node| node == *newer));
+        own.into_iter().chain(self.candidates()).find(may_take)
     }
 
     /// Replaces a voter that is not dead yet.

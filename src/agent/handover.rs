@@ -1,10 +1,13 @@
 //! A leader hands over if it is much slower than a healthy majority, if its slow links flap, or if its state machine hangs.
 //!
-//! The measure is the [commit time](Consensus::commit_time): that of the leader, and the one that each other voter would have. The
+//! The measure of slowness is the [commit time](Consensus::commit_time): that of the leader, and the one that each other voter would have. The
 //! disks of an idle cluster say nothing, so the leader first commits an entry without effect. The successor then has a majority
 //! that has just synced.
 //!
 //! The leadership doesn't go back and forth: the successor must be several times faster, and keeps it for a while.
+//!
+//! A leader whose links flap can't wait for such an entry (`src/raft/elections/peers.rs`). Its request to take over may be lost, too.
+//! It has fallen silent then, and the others elect a leader.
 //!
 //! A state machine waits for the disk when the format version rises. Its leader then still commits, but can answer no request.
 

@@ -45,7 +45,7 @@ impl Consensus {
                 Err(CallError::Refused { refusal, .. }) if refusal.code == RequestRefusal::NO_SUCH_METHOD => {
                     None
                 }
-                Err(_) => return elections.lock().peers.note_lost_probe(member),
+                Err(_) => return elections.lock().peers.note_lost_probe(member, sent),
             };
             elections.note_answer(|elections, now| elections.peers.note_probe(now, member, sent, reply));
         });

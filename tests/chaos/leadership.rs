@@ -2,7 +2,7 @@
 
 use std::{panic::catch_unwind, time::Duration};
 
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt as _, future::try_join_all};
 use leasehold::{
     MemberRole,
     chaos::{DiskFault, InjectedBug, NemesisOp, Sim},
@@ -198,8 +198,8 @@ fn leader_whose_state_machine_hangs_stays_while_no_other_could_be_elected() {
     cluster(0, None).start_no_agents().run(script).unwrap();
 }
 
-/// Cuts the leader off and connects it again, for 12 s. Returns whether it has stayed in office.
-fn leader_outlasts_flapping(round_trip: Duration, period: Duration, crashes_follower: bool) -> bool {
+/// Cuts the leader off and connects it again, for 24 s. Returns the number of elections, and whether a follower got a lease meanwhile.
+fn flap_leader(round_trip: Duration, period: Duration, crashes_follower: bool) -> (u64, bool) {
     let script = async move |sim: Sim| {
         roles(&sim).await;
         sim.nemesis(NemesisOp::LinkConditions(links(round_trip)));
@@ -209,18 +209,21 @@ fn leader_outlasts_flapping(round_trip: Duration, period: Duration, crashes_foll
             sim.nemesis(NemesisOp::Crash(other));
         }
 
-        let term = || sim.agent(one).unwrap().status().term;
-        let first_term = term();
-        let end = sim.now() + 12 * S;
+        let agent = sim.ready(one).await;
+        let first_term = agent.status().term;
+        let request =
+            async move { agent.lease("a").ttl(60 * S).wait_at_most(60 * S).acquire().await.is_ok() };
+        let is_granted = sim.spawn_on(one, request);
+
+        let end = sim.now() + 24 * S;
         while sim.now() < end {
             for op in [NemesisOp::Isolate(leader), NemesisOp::Rejoin(leader)] {
                 sim.nemesis(op);
                 sim.sleep(period).await;
             }
         }
-
-        sim.sleep(3 * S).await;
-        term() == first_term
+        let elections = sim.ready(one).await.status().term - first_term;
+        (elections, is_granted.now_or_never().is_some_and(Result::unwrap))
     };
     cluster(0, None).run(script).unwrap().value
 }
@@ -229,8 +232,8 @@ fn leader_outlasts_flapping(round_trip: Duration, period: Duration, crashes_foll
 #[test]
 fn leader_whose_slow_links_flap_hands_over_if_the_others_are_a_majority() {
     for (round_trip, period) in variants([(680 * MS, S), (1_400 * MS, S), (300 * MS, 400 * MS)]) {
-        assert!(!leader_outlasts_flapping(round_trip, period, false), "{round_trip:?}");
-        assert!(leader_outlasts_flapping(round_trip, period, true), "{round_trip:?}");
+        assert_eq!(flap_leader(round_trip, period, false), (1, true), "{round_trip:?}");
+        assert_eq!(flap_leader(round_trip, period, true).0, 0, "{round_trip:?}");
     }
 }
 

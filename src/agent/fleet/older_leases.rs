@@ -224,11 +224,12 @@ async fn recipients(context: &NodeContext) -> Vec<String> {
     // Every survivor of a lost cluster brings a report, so in a large fleet all would call all. Only a voter can lead.
     if all.len() > FOUNDERS_MAX {
         let mut voters = find_voters(context).await;
+        let knows_voters = !voters.is_empty();
         let own_as_voter = voters.remove(&context.node_id);
 
         // A voter tells all members. Until it has a log, its cluster is new, and has no other members than the voters.
         let tells_learners = own_as_voter.is_some() && has_log;
-        if !voters.is_empty() && !tells_learners {
+        if knows_voters && !tells_learners {
             return voters.into_values().collect();
         }
 

@@ -226,8 +226,10 @@ impl Peers {
     }
 
     /// A probe has got no answer.
-    pub(in crate::raft) fn note_lost_probe(&mut self, peer: NodeId) {
-        if let Some(Measurements { following, .. }) = self.members.get_mut(&peer) {
+    pub(in crate::raft) fn note_lost_probe(&mut self, peer: NodeId, sent: Sent) {
+        if sent.term == Some(self.term)
+            && let Some(Measurements { following, .. }) = self.members.get_mut(&peer)
+        {
             following.lost_probes = following.lost_probes << 1 | 1;
         }
     }
@@ -353,8 +355,11 @@ impl Peers {
             return None;
         }
 
-        // The others must be a quorum without this node.
-        let round_trip = |voter| self.delay(now, voter).map_or(Duration::MAX, |delay| delay.round_trip);
+        // The others must be able to elect a leader without this node.
+        let round_trip = |voter| match self.delay(now, voter) {
+            Some(delay) if !delay.disk.hangs() => delay.round_trip,
+            _ => Duration::MAX,
+        };
         of_quorum(sets, round_trip)?;
 
         sets.last()?.iter().copied().min_by_key(|voter| round_trip(*voter))

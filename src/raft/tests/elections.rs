@@ -137,6 +137,19 @@ impl Script {
         self.elections.peers.note_probe(self.now(), node(member), sent, Some(reply));
     }
 
+    /// The member answers one probe, and misses these of this term.
+    fn lose_probes(&mut self, member: u64, term: u64, count: usize) {
+        self.answer_probe(member, TERM);
+        for _ in 0..count {
+            let sent = self.elections.peers.begin_message(self.now(), Some(term));
+            self.elections.peers.note_lost_probe(node(member), sent);
+        }
+    }
+
+    fn successor(&self) -> Option<NodeId> {
+        self.elections.peers.successor_if_flapping(self.now(), TERM, &self.view.voters)
+    }
+
     fn may_send(&mut self, member: u64, has_entries: bool) -> bool {
         self.elections.peers.begin_append(self.now(), TERM, node(member), has_entries).is_some()
     }
@@ -396,15 +409,30 @@ fn leader_without_a_quorum_falls_silent_and_speaks_again() {
 fn leader_that_loses_most_probes_to_all_has_a_successor_until_it_is_fast() {
     let mut script = Script::new(1);
     script.lead();
-    let mut lose = |member, probes| {
-        script.answer_probe(member, TERM);
-        (0..probes).for_each(|_| script.elections.peers.note_lost_probe(node(member)));
-        script.elections.peers.successor_if_flapping(script.now(), TERM, &script.view.voters)
-    };
-    assert_eq!([lose(2, 40), lose(3, 32), lose(3, 1)], [None, None, Some(node(2))]);
+    script.lose_probes(2, TERM, 40);
+    script.lose_probes(3, TERM, 32);
+    script.lose_probes(3, TERM - 1, 5);
+    assert_eq!(script.successor(), None);
+
+    script.lose_probes(3, TERM, 1);
+    assert_eq!(script.successor(), Some(node(2)));
 
     script.lead();
-    assert_eq!(script.elections.peers.successor_if_flapping(script.now(), TERM, &script.view.voters), None);
+    assert_eq!(script.successor(), None);
+}
+
+#[test]
+fn leader_that_loses_most_probes_stays_while_a_needed_disk_hangs() {
+    let mut script = Script::new(1);
+    script.lead();
+    script.lose_probes(2, TERM, 40);
+    script.lose_probes(3, TERM, 40);
+
+    let sent = script.elections.peers.begin_message(script.now(), Some(TERM));
+    let disk = DiskDelay { stalled_for: ms(60_000), ..DiskDelay::default() };
+    let reply = ProbeReply { term: TERM, disk, commit_time: None };
+    script.elections.peers.note_probe(script.now(), node(3), sent, Some(reply));
+    assert_eq!(script.successor(), None);
 }
 
 #[test]

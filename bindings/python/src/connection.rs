@@ -48,6 +48,12 @@ pub(crate) struct OpenConnections {
     open: Mutex<BTreeMap<u64, AgentOrClient>>,
 }
 
+impl OpenConnections {
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.open).len()
+    }
+}
+
 /// Marks all agents and clients of this process as closing.
 #[pyfunction]
 pub(crate) fn begin_close_all(py: Python<'_>) -> PyResult<()> {

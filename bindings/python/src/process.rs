@@ -8,7 +8,7 @@
 //! [`ProcessBound`] ensures this, and [`Process::current`] gives the child a runtime of its own.
 //!
 //! All calls of the library run on this runtime, never on a thread of Python. Agents and clients share it, unless there is a
-//! [crowd of clients](Process::runtime_for_next_client). Random numbers depend on this: a
+//! [crowd of clients](Process::connect_client). Random numbers depend on this: a
 //! generator belongs to a thread, and a fork copies that of the thread that forks. Then several children
 //! would draw the same lease ids, and the cluster would refuse them. Only the end of a lease begins on a thread of
 //! Python; it needs no random number.
@@ -16,8 +16,8 @@
 use std::{
     mem,
     sync::{
-        Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering},
     },
     thread::{self, ThreadId},
     time::{Duration, Instant},
@@ -28,7 +28,10 @@ use pyo3::{exceptions::PyOSError, prelude::*};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::{
+    call::Call,
     connection::OpenConnections,
+    errors::Failure,
+    handle,
     log::{Messages, log_to},
     recorder,
 };
@@ -113,8 +116,8 @@ pub(crate) struct Process {
     id: ProcessId,
     pub(crate) runtime: Runtime,
     crowd_runtime: OnceLock<Runtime>,
-    /// How many clients have begun to connect. A count of the open ones would miss thousands that connect at once.
-    clients: AtomicUsize,
+    /// Each client that is connecting has a clone, which counts them. Thousands may connect at once.
+    connecting: Arc<()>,
     pub(crate) events: &'static Events,
     pub(crate) messages: &'static Messages,
     pub(crate) connections: OpenConnections,
@@ -139,7 +142,7 @@ impl Process {
                     id: ProcessId::current(),
                     runtime,
                     crowd_runtime: OnceLock::new(),
-                    clients: AtomicUsize::new(0),
+                    connecting: Arc::default(),
                     events,
                     messages,
                     connections: OpenConnections::default(),
@@ -150,9 +153,23 @@ impl Process {
         }
     }
 
-    /// The runtime on which the next client connects, and then stays. A crowd of clients gets one with more workers.
-    pub(crate) fn runtime_for_next_client(&self) -> PyResult<&Runtime> {
-        if self.clients.fetch_add(1, Ordering::Relaxed) < CLIENTS_ON_ONE_WORKER {
+    /// Connects a client on the runtime where it then stays. A crowd of clients gets one with more workers.
+    pub(crate) fn connect_client(
+        &self,
+        py: Python<'_>,
+        connect: impl Future<Output = Result<handle::Handle, Failure>> + Send + 'static,
+    ) -> PyResult<Call> {
+        let connecting = Arc::clone(&self.connecting);
+        Call::start_on(py, self.runtime_for_next_client()?, async move {
+            let _counted = connecting;
+            connect.await
+        })
+    }
+
+    fn runtime_for_next_client(&self) -> PyResult<&Runtime> {
+        // One reference is that of the process.
+        let connecting = Arc::strong_count(&self.connecting) - 1;
+        if self.connections.count() + connecting <= CLIENTS_ON_ONE_WORKER {
             return Ok(&self.runtime);
         }
         if let Some(runtime) = self.crowd_runtime.get() {

@@ -117,7 +117,7 @@ impl ClientSettings {
 pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
     let names = setting_names(settings.from_env);
     let (process, builder) = (Process::current(py)?, settings.builder(py)?);
-    Call::start_on(py, process.runtime_for_next_client()?, async move {
+    process.connect_client(py, async move {
         let client = builder.connect().await.map_err(|error| Failure::with_names(error, names));
         client.map(|client| Handle::new(process, AgentOrClient::Client(client)))
     })
@@ -138,7 +138,7 @@ pub(crate) fn connect_local(
     if let Some(program) = program {
         local = local.program(program);
     }
-    Call::start_on(py, process.runtime_for_next_client()?, async move {
+    process.connect_client(py, async move {
         #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
         let connected = tokio::time::timeout(within, local.connect(name)).await;
         let client = connected.map_err(|_| {
@@ -160,7 +160,7 @@ pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: Pa
         .program(program)
         .share_runtime(true)
         .with(name, PerHost::name);
-    Call::start_on(py, process.runtime_for_next_client()?, async move {
+    process.connect_client(py, async move {
         let client = host.connect().await.map_err(|error| Failure::with_names(error, setting_names(true)));
         client.map(|client| Handle::new(process, AgentOrClient::Client(client)))
     })

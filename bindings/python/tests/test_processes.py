@@ -210,9 +210,15 @@ def test_only_a_crowd_of_clients_gets_more_workers(client: Client, name: str, ru
                     count += sum(int(line.split()[1]) for line in lines if "ctxt_switches" in line)
             return count
 
-        for _ in range(1000):
+        for _ in range(1001):
             leasehold.connect(addresses).close()
         print(crowd_switches())
+
+        # A client counts until it is dropped. Closed ones need no sockets.
+        crowd = []
+        for _ in range(1000):
+            crowd.append(leasehold.connect(addresses))
+            crowd[-1].close()
 
         late = leasehold.connect(addresses)
         lease = late.lock(name, ttl=600).acquire()

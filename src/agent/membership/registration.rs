@@ -64,7 +64,7 @@ pub(crate) enum RegistrationError {
 #[derive(Default)]
 struct FailedPass {
     failures: Hindrances,
-    /// Whether the leader has answered that its cluster is too new.
+    /// Whether the leader has answered that its cluster is too new. The asked agent has then repeated the request until its timeout.
     is_bootstrap_wait: bool,
 }
 
@@ -189,7 +189,7 @@ impl Registration {
                     self.request_registration(&mut registrars, &membership, is_silent, &mut pass).await?;
                 if has_answer {
                     accepted_at = Some(now);
-                } else {
+                } else if !pass.is_bootstrap_wait {
                     failed_passes += 1;
                     if failed_passes > QUICK_PASSES && registrars.is_large_fleet() {
                         pause = CHECK_PAUSE;
@@ -303,6 +303,12 @@ impl Registration {
 
             pass.is_bootstrap_wait |=
                 matches!(&answer, Ok(Err(error)) if error.cause() == Cause::OlderLeases);
+
+            // Any other member would get the same answer from the leader, and would first call the whole fleet back.
+            if pass.is_bootstrap_wait && registrars.is_large_fleet() {
+                break;
+            }
+
             let failure = match answer {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),

@@ -56,7 +56,8 @@ mod local;
 mod metrics;
 mod open_files;
 mod partial_effects;
-#[cfg(target_os = "linux")]
+// A static program ignores LD_PRELOAD.
+#[cfg(all(target_os = "linux", not(target_feature = "crt-static")))]
 mod power_loss;
 mod readme;
 #[path = "../common/recorded_log.rs"]

@@ -39,6 +39,7 @@ fn wait_also_limits_the_connection_to_the_local_cluster() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(target_feature = "crt-static", ignore = "a static program ignores LD_PRELOAD")]
 fn agent_with_a_hung_disk_ends_after_a_signal_and_names_the_disk() {
     let (dir, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
     let (library, delay) = (dir.path().join("slow.so"), dir.path().join("delay"));

@@ -1,7 +1,8 @@
 //! `migrate`: data directories of format 3, which the real old program wrote.
 
 mod cluster;
-#[cfg(target_os = "linux")]
+// A static program ignores LD_PRELOAD.
+#[cfg(all(target_os = "linux", not(target_feature = "crt-static")))]
 mod crashes;
 mod fixture;
 

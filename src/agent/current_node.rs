@@ -175,7 +175,7 @@ impl CurrentNode {
     /// Waits until the agent has stopped, and returns the reason. Cancel-safe.
     pub(super) async fn wait_until_stopped(&self) -> String {
         let reason = self.wait_until_node_stopped().await;
-        self.tasks.dropped_runtime().map_or(reason, str::to_owned)
+        self.tasks.probe_dropped_runtime().map_or(reason, str::to_owned)
     }
 
     async fn wait_until_node_stopped(&self) -> String {
@@ -235,6 +235,10 @@ impl Requester for CurrentNode {
             Slot::Empty(None) => self.is_stopping().then(|| StartError::Stopped.to_string()),
         };
         self.tasks.dropped_runtime().map(str::to_owned).or(reason)
+    }
+
+    fn probe_dropped_runtime(&self) -> Option<&'static str> {
+        self.tasks.probe_dropped_runtime()
     }
 
     fn usual_answers(&self) -> UsualAnswers {

@@ -455,6 +455,10 @@ impl Requester for FailoverClient {
         self.tasks.is_stopping().then(|| self.tasks.dropped_runtime().unwrap_or(CLOSED).to_owned())
     }
 
+    fn probe_dropped_runtime(&self) -> Option<&'static str> {
+        self.tasks.probe_dropped_runtime()
+    }
+
     fn takes_batches(&self) -> bool {
         lock(&self.batch_refused).is_none_or(|since| since.elapsed() > WITHOUT_BATCHES)
     }

@@ -70,9 +70,15 @@ pub(crate) trait Requester: Send + Sync + 'static {
         None
     }
 
+    /// See [`Tasks::probe_dropped_runtime`](crate::runtime::Tasks::probe_dropped_runtime).
+    fn probe_dropped_runtime(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The error of a request that a stop has ended.
     fn stop_error(&self) -> RequestError {
-        RequestError::Stopped(self.stop_reason().unwrap_or_else(|| "it is being stopped".to_owned()))
+        let reason = self.probe_dropped_runtime().map(str::to_owned).or_else(|| self.stop_reason());
+        RequestError::Stopped(reason.unwrap_or_else(|| "it is being stopped".to_owned()))
     }
 
     /// Fails after a stop, with an error that promises no effect. So call it only before the first request of a public call.

@@ -132,6 +132,11 @@ impl Spawner {
             }
         }
     }
+
+    /// Whether the runtime has begun to drop its tasks. Never in a simulation, where the callers end with their process.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        matches!(&self.0, SpawnerKind::Tokio(spawner) if spawner.is_shutting_down())
+    }
 }
 
 /// Whether the time of this thread is simulated. Then it passes without waiting for other threads.

@@ -89,6 +89,13 @@ impl Tasks {
         self.is_runtime_dropped.load(Ordering::Acquire).then_some(RUNTIME_DROPPED)
     }
 
+    /// The same, but it also asks the runtime, which costs a task. A runtime drops its tasks in any order, so a caller whose
+    /// task is gone can wake before the guard has noticed anything.
+    pub(crate) fn probe_dropped_runtime(&self) -> Option<&'static str> {
+        let is_cause = !self.is_stopping() && self.spawner.is_shutting_down();
+        is_cause.then_some(RUNTIME_DROPPED).or_else(|| self.dropped_runtime())
+    }
+
     /// Whether [`stop`](Self::stop) was called.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stop.is_cancelled()

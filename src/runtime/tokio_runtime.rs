@@ -50,6 +50,15 @@ impl Spawner {
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         self.0.spawn(task);
     }
+
+    /// Whether the runtime has begun to drop its tasks.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        // tokio has no getter for this. But from then on, `spawn` ends each task before it returns.
+        let probe = self.0.spawn(std::future::pending::<()>());
+        let is_refused = probe.is_finished();
+        probe.abort();
+        is_refused
+    }
 }
 
 /// Runs blocking work, such as file access, on a thread of its own.

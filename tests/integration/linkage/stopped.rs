@@ -1,6 +1,9 @@
 //! Calls on an agent or client that has stopped, or whose runtime was dropped.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, OnceLock, mpsc},
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
 use leasehold::{Agent, Client, ClusterHandle, Error, Lease, errors::AcquireError};
@@ -112,6 +115,52 @@ fn calls_end_with_the_cause_when_the_runtime_of_a_client_is_dropped() {
         with_timeout("the close", client.close()).await;
         other.check().unwrap_err();
     });
+}
+
+/// Renews a lease when its task is dropped, and sends the error.
+struct RenewOnDrop(Arc<OnceLock<Lease>>, mpsc::Sender<String>);
+
+impl Drop for RenewOnDrop {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.0.get().unwrap().renew().now_or_never() {
+            self.1.send(error.to_string()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn calls_end_with_the_cause_while_the_runtime_drops_its_tasks() {
+    let elsewhere = runtime();
+    let cluster = elsewhere.block_on(Cluster::start_durable(1));
+    let other_cluster = Cluster::new_durable(1);
+    for is_client in [true, false] {
+        let host = runtime();
+        let lease = Arc::new(OnceLock::new());
+        let (sender, errors) = mpsc::channel();
+        // The runtime drops some of these tasks before any of the library's.
+        for _ in 0..16 {
+            let renewal = RenewOnDrop(lease.clone(), sender.clone());
+            host.spawn(async move {
+                let _renewal = renewal;
+                std::future::pending::<()>().await;
+            });
+        }
+
+        let (client, agent);
+        let handle: &ClusterHandle = if is_client {
+            client = host.block_on(Client::builder("c").agents(&cluster.addresses).connect()).unwrap();
+            &client
+        } else {
+            agent = host.block_on(other_cluster.builder(0).share_runtime(true).start()).unwrap();
+            &agent
+        };
+        lease.set(host.block_on(handle.lease("held").ttl(LONG).acquire()).unwrap()).unwrap();
+        drop(host);
+
+        let errors: Vec<String> = errors.try_iter().collect();
+        assert_eq!(errors.len(), 16);
+        assert!(errors.iter().all(|error| error.contains(DROPPED)), "{errors:#?}");
+    }
 }
 
 #[test]

@@ -27,12 +27,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # `install` tests the files of `release`, so the two share a machine. The steps `extended-build…` test nothing: they only
+      # `install` tests the files of `release`, so the two share a machine. The steps with `-build` test nothing: they only
       # keep the builds out of the time limits of later steps.
       - id: list
         run: |
           steps=$(.ci/full --list | cut -d ' ' -f 1 |
-            sed -e '/^extended-build/d' -e '/^release$/d' -e 's/^install$/release install/' |
+            sed -e '/-build/d' -e '/^release$/d' -e 's/^install$/release install/' |
             jq --raw-input --null-input --compact-output '[inputs]')
           echo "steps=$steps" >>"$GITHUB_OUTPUT"
 

@@ -148,7 +148,8 @@ fn calls_end_with_the_cause_while_the_runtime_drops_its_tasks() {
 
         let (client, agent);
         let handle: &ClusterHandle = if is_client {
-            client = host.block_on(Client::builder("c").agents(&cluster.addresses).connect()).unwrap();
+            let builder = Client::builder("c").agents(&cluster.addresses).share_runtime(true);
+            client = host.block_on(builder.connect()).unwrap();
             &client
         } else {
             agent = host.block_on(other_cluster.builder(0).share_runtime(true).start()).unwrap();

@@ -250,6 +250,8 @@ impl Diagnose for ConfigFault {
                 .help(text![
                     "give all agents a DNS name or addresses that list them",
                     set_by("AgentBuilder::discover"),
+                    " and the number to wait for",
+                    set_by("AgentBuilder::expect"),
                     ", or the same founders",
                     set_by("AgentBuilder::founders")
                 ]),

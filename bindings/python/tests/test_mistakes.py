@@ -27,12 +27,12 @@ def test_agent_without_settings_names_arguments_or_variables() -> None:
         "  no address to listen on\n"
         "  the agent has no way to find its cluster\n"
         "  it has nothing to discover, and neither founders nor members to join\n"
-        "help: give one as host:port ({}); give all agents a DNS name or addresses that list them ({}), "
-        "or the same founders ({})"
+        "help: give one as host:port ({}); give all agents a DNS name or addresses that list them ({}) "
+        "and the number to wait for ({}), or the same founders ({})"
     )
-    assert message(leasehold.Agent) == text.format("listen=", "discover=", "founders=")
+    assert message(leasehold.Agent) == text.format("listen=", "discover=", "expect=", "founders=")
     assert message(leasehold.Agent.from_env) == text.format(
-        "LEASEHOLD_LISTEN", "LEASEHOLD_DISCOVER", "LEASEHOLD_FOUNDER"
+        "LEASEHOLD_LISTEN", "LEASEHOLD_DISCOVER", "LEASEHOLD_EXPECT", "LEASEHOLD_FOUNDER"
     )
 
 

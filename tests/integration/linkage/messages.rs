@@ -49,8 +49,9 @@ async fn missing_setting_is_named_by_its_method_and_its_variable() {
         format!("{error:?}"),
         "the agent has no way to find its cluster\n  \
            it has nothing to discover, and neither founders nor members to join\n\
-         help: give all agents a DNS name or addresses that list them (AgentBuilder::discover), or the same founders \
-         (AgentBuilder::founders) (from_env reads LEASEHOLD_DISCOVER, LEASEHOLD_FOUNDER)"
+         help: give all agents a DNS name or addresses that list them (AgentBuilder::discover) and the number to wait for \
+         (AgentBuilder::expect), or the same founders (AgentBuilder::founders) \
+         (from_env reads LEASEHOLD_DISCOVER, LEASEHOLD_EXPECT, LEASEHOLD_FOUNDER)"
     );
 }
 

@@ -120,8 +120,8 @@ fn sample_of_longer_histories() {
 }
 
 #[test]
-fn one_history_of_each_source_and_layout_ends_as_the_manual_says() {
-    check(&Vec::from_iter((0..12).flat_map(sampled)));
+fn one_history_of_each_source_ends_as_the_manual_says() {
+    check(&Vec::from_iter((0..SOURCES.len() as u64).flat_map(sampled)));
 }
 
 #[test]

@@ -191,6 +191,16 @@ impl CurrentNode {
         }
     }
 
+    /// A node only knows that one of its tasks is gone. If the runtime has dropped it, the error must say so.
+    pub(super) fn name_dropped_runtime(&self, failure: RequestError) -> RequestError {
+        match failure {
+            RequestError::Stopped(reason) => {
+                RequestError::Stopped(self.tasks.probe_dropped_runtime().map_or(reason, str::to_owned))
+            }
+            other => other,
+        }
+    }
+
     /// The status of the agent.
     pub(super) fn status(&self) -> StatusReport {
         match self.get() {
@@ -287,7 +297,8 @@ impl Requester for CurrentNode {
             let answer = node.router().ask(request, left(), patience).await;
             let has_stopped = matches!(answer.result, Err(RequestError::Stopped(_)));
             if !has_stopped || !node.lifecycle().has_lost_cluster() || self.is_stopping() {
-                return answer;
+                let result = answer.result.map_err(|failure| self.name_dropped_runtime(failure));
+                return Answer { result, ..answer };
             }
             Answer::for_old_cluster(self.lost("ask again"), false)
         })

@@ -458,7 +458,9 @@ impl Agent {
             if self.shared.current.is_stopping() {
                 self.shared.current.check_running()?;
             }
-            node.leave_and_stop().await?;
+            node.leave_and_stop()
+                .await
+                .map_err(|failure| self.shared.current.name_dropped_runtime(failure))?;
             node.lifecycle().refuse_requests(LEFT_REASON);
             self.shutdown().await;
             Ok(())

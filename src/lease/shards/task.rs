@@ -79,9 +79,7 @@ struct EndOnDrop(Arc<WorkerContext>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        let reason = self.0.cluster.requester().stop_reason();
-        let detail =
-            reason.unwrap_or_else(|| "it was shut down or closed, or its runtime was dropped".to_owned());
+        let detail = self.0.cluster.requester().stop_error().to_string();
         self.0.inbox.close(Err(ShardError::Stopped { detail }));
         self.0.state.send_replace(WorkerState::default());
         self.0.ended.cancel();

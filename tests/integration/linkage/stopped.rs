@@ -117,51 +117,72 @@ fn calls_end_with_the_cause_when_the_runtime_of_a_client_is_dropped() {
     });
 }
 
-/// Renews a lease when its task is dropped, and sends the error.
-struct RenewOnDrop(Arc<OnceLock<Lease>>, mpsc::Sender<String>);
+type Calls = Box<dyn Fn() + Send + Sync>;
 
-impl Drop for RenewOnDrop {
+struct CallOnDrop(Arc<OnceLock<Calls>>);
+
+impl Drop for CallOnDrop {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.0.get().unwrap().renew().now_or_never() {
-            self.1.send(error.to_string()).unwrap();
-        }
+        self.0.get().unwrap()();
     }
 }
 
+fn error_at_once<T, E: ToString>(call: impl Future<Output = Result<T, E>>) -> Option<String> {
+    Some(call.now_or_never()?.err()?.to_string())
+}
+
+/// Makes the calls in the middle of the drop of a runtime. All that fail must name it.
+fn check_calls_during_the_drop<C>(start: impl AsyncFnOnce() -> C)
+where
+    C: Fn() -> Vec<Option<String>> + Send + Sync + 'static,
+{
+    const TASKS: usize = 16;
+    let host = runtime();
+    let on_drop: Arc<OnceLock<Calls>> = Arc::default();
+    // The runtime drops some of these tasks before any of the library's.
+    for _ in 0..TASKS {
+        let caller = CallOnDrop(on_drop.clone());
+        host.spawn(async move {
+            let _caller = caller;
+            std::future::pending::<()>().await;
+        });
+    }
+
+    let calls = host.block_on(start());
+    let (sender, errors) = mpsc::channel();
+    assert!(on_drop.set(Box::new(move || sender.send(calls()).unwrap())).is_ok());
+    drop(host);
+
+    let errors: Vec<String> = errors.try_iter().flatten().flatten().collect();
+    assert!(errors.len() >= TASKS && errors.iter().all(|error| error.contains(DROPPED)), "{errors:#?}");
+}
+
 #[test]
-fn calls_end_with_the_cause_while_the_runtime_drops_its_tasks() {
+fn calls_of_an_agent_end_with_the_cause_while_its_runtime_drops_its_tasks() {
+    let cluster = Cluster::new_durable(1);
+    check_calls_during_the_drop(async || {
+        let agent = cluster.builder(0).share_runtime(true).start().await.unwrap();
+        let lease = agent.lease("held").ttl(LONG).acquire().await.unwrap();
+        move || {
+            vec![
+                error_at_once(lease.renew()),
+                error_at_once(agent.holder("held")),
+                error_at_once(agent.leave()),
+            ]
+        }
+    });
+}
+
+#[test]
+fn calls_of_a_client_end_with_the_cause_while_its_runtime_drops_its_tasks() {
     let elsewhere = runtime();
     let cluster = elsewhere.block_on(Cluster::start_durable(1));
-    let other_cluster = Cluster::new_durable(1);
-    for is_client in [true, false] {
-        let host = runtime();
-        let lease = Arc::new(OnceLock::new());
-        let (sender, errors) = mpsc::channel();
-        // The runtime drops some of these tasks before any of the library's.
-        for _ in 0..16 {
-            let renewal = RenewOnDrop(lease.clone(), sender.clone());
-            host.spawn(async move {
-                let _renewal = renewal;
-                std::future::pending::<()>().await;
-            });
-        }
-
-        let (client, agent);
-        let handle: &ClusterHandle = if is_client {
-            let builder = Client::builder("c").agents(&cluster.addresses).share_runtime(true);
-            client = host.block_on(builder.connect()).unwrap();
-            &client
-        } else {
-            agent = host.block_on(other_cluster.builder(0).share_runtime(true).start()).unwrap();
-            &agent
-        };
-        lease.set(host.block_on(handle.lease("held").ttl(LONG).acquire()).unwrap()).unwrap();
-        drop(host);
-
-        let errors: Vec<String> = errors.try_iter().collect();
-        assert_eq!(errors.len(), 16);
-        assert!(errors.iter().all(|error| error.contains(DROPPED)), "{errors:#?}");
-    }
+    check_calls_during_the_drop(async || {
+        let client =
+            Client::builder("c").agents(&cluster.addresses).share_runtime(true).connect().await.unwrap();
+        let lease = client.lease("held").ttl(LONG).acquire().await.unwrap();
+        move || vec![error_at_once(lease.renew()), error_at_once(client.holder("held"))]
+    });
 }
 
 #[test]

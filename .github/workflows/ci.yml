@@ -51,7 +51,7 @@ jobs:
           if grep -F '*** SKIPPED: chaos exec' "$RUNNER_TEMP/log"; then exit 1; fi
 
   macos:
-    name: the tests of the README on macOS
+    name: the demo, the simulations and the public interface on macOS
     runs-on: macos-15
     timeout-minutes: 60
     steps:

@@ -263,7 +263,7 @@ pub(super) fn transfer_targets(
 ///
 /// A member that moves announces its new address to all members it knows. The membership can record it only when there is
 /// a leader. Until then the announced address counts here; otherwise a majority that moved at once could not elect a
-/// leader. Safety does not depend on addresses: the handshake verifies the node id.
+/// leader. An address that leads to another node does no harm: the handshake verifies the node id.
 #[derive(Clone, Default)]
 pub(crate) struct AddressBook {
     /// Empty until the node is built. It holds a receiver, because the node owns this book.
@@ -333,14 +333,21 @@ impl AddressBook {
     }
 
     /// Remembers the address that a member announces. Ignored for a node that is no member.
-    pub(super) fn announce(&self, node: NodeId, address: &str) {
+    pub(super) fn announce(&self, node: NodeId, start_number: u64, address: &str) {
         let Some(metrics) = self.metrics.get() else { return };
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
         announced
             .retain(|node, old| membership.get_node(node).is_some_and(|member| member.addr == old.listed));
-        let Some(listed) = membership.get_node(&node).map(|member| member.addr.clone()) else { return };
+        let Some(member) = membership.get_node(&node) else { return };
+
+        // An agent whose copy has taken its place has the same node id, but lacks the copy's votes and log entries.
+        if member.start_number > start_number {
+            return;
+        }
+
+        let listed = member.addr.clone();
         if listed == address {
             announced.remove(&node);
         } else {

@@ -290,9 +290,9 @@ impl Consensus {
     }
 
     /// Remembers the address that a member announces. The membership may still have the old one.
-    pub(crate) fn remember_address(&self, node: NodeId, address: &str) {
+    pub(crate) fn remember_address(&self, node: NodeId, start_number: u64, address: &str) {
         injected!(NewAddressIgnored => return);
-        self.addresses.announce(node, address);
+        self.addresses.announce(node, start_number, address);
     }
 
     /// The addresses of the members, for calls to them.

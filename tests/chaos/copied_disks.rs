@@ -260,7 +260,7 @@ fn agents_refuse_to_start_if_a_majority_has_old_copies() {
 /// that when it is back.
 #[test]
 fn agent_stops_when_another_one_has_started_with_a_copy_of_its_disk() {
-    for seed in seeds(1, 4) {
+    for seed in seeds(3, 30) {
         let script = async |sim: Sim| {
             let original = ready(&sim, 0).await;
             let lease = original.acquire("orders.db").await.unwrap();

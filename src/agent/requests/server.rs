@@ -167,10 +167,10 @@ impl AgentServer {
                     return Err(RequestRefusal::new(code::NOT_PERMITTED, text));
                 }
                 let kind = self.start.settings.backends.address_kind();
-                if let Request::Join { agent, address, .. } = &request
+                if let Request::Join { agent, address, start_number, .. } = &request
                     && kind.normalize(address).as_ref() == Some(address)
                 {
-                    node.consensus().remember_address(*member, address);
+                    node.consensus().remember_address(*member, *start_number, address);
                     if let Err(error) =
                         check_new_address(node.consensus(), &**transport, *member, agent, (address, kind))
                             .await

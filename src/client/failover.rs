@@ -156,14 +156,12 @@ impl FailoverClient {
         address: &str,
         request: &Request,
         timeout: Duration,
-    ) -> Response {
+    ) -> Result<Response, CallError> {
         let result = try_ask_once(connection.transport.as_ref(), address, request, timeout).await;
-        result.unwrap_or_else(|error| {
-            if is_from_other_cluster(&error) {
-                self.found_other_cluster.notify_one();
-            }
-            Response::Failed(RequestError::from(&error))
-        })
+        if result.as_ref().is_err_and(is_from_other_cluster) {
+            self.found_other_cluster.notify_one();
+        }
+        result
     }
 
     /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
@@ -202,7 +200,13 @@ impl FailoverClient {
             Some(wait_time) => left.min(wait_time + HEDGE_DELAY_MAX.max(2 * self.usual_answers().other)),
             None => left.min(ANSWER_TIME_MAX),
         };
-        let response = async { self.ask_over(connection, at, request, timeout).await.into_result() };
+        let mut is_unreachable = false;
+        let response = async {
+            let response = self.ask_over(connection, at, request, timeout).await;
+            is_unreachable =
+                matches!(&response, Err(CallError::NotSent { reason, .. }) if reason.is_unreachable());
+            response.map_err(|error| RequestError::from(&error))?.into_result()
+        };
         let began = Stopwatch::start();
         let result = self.answer_times.measure(request, response).await;
         let is_acquire = Class::of(request) == Class::Acquire;
@@ -220,8 +224,9 @@ impl FailoverClient {
             }
             Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
             Ok(_) | Err(RequestError::Refused(_)) => {}
-            // Others were asked long ago, and the agent may have recovered since.
-            Err(_) if request.wait_time().is_none() && began.elapsed() > hedge_delay => {}
+            // Others were asked long ago, and the agent may have recovered since. But one without a connection is left, or each
+            // request would spend its time on the same few agents.
+            Err(_) if !is_unreachable && request.wait_time().is_none() && began.elapsed() > hedge_delay => {}
             Err(failure) => {
                 if let Some(seen) = seen.filter(|_| !failure.is_overload()) {
                     self.reconnections.start(&self.tasks, &connection.transport, at, seen);

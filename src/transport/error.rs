@@ -180,6 +180,11 @@ pub(crate) enum NotSentReason {
 }
 
 impl NotSentReason {
+    /// No process has accepted the connection.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::ConnectTimedOut { .. })
+    }
+
     /// The agent at the address belongs to another cluster.
     pub(crate) fn is_other_cluster(&self) -> bool {
         let is_rejection = matches!(self, Self::Rejected { code: RejectionCode::Cluster, .. });

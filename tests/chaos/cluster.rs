@@ -562,3 +562,22 @@ async fn watch_from(after: u64, sim: &Sim) {
     lease.release().await.unwrap();
     assert!(matches!(watch.next().await.unwrap().kind, ChangeKind::Ended { .. }));
 }
+
+#[test]
+fn client_finds_an_agent_behind_more_silent_ones_than_one_request_can_ask() {
+    const AGENTS: usize = 9;
+    const CLIENT: usize = AGENTS;
+    let script = async |sim: Sim| {
+        let client = sim.client(CLIENT, "client").connect().await.unwrap();
+        let cut_at = sim.now();
+        for agent in 0..AGENTS - 1 {
+            sim.nemesis(NemesisOp::Cut { from: CLIENT, to: agent });
+        }
+
+        assert!(client.holder("orders.db").await.is_err(), "the first request has reached all agents");
+        while client.holder("orders.db").await.is_err() {
+            assert!(sim.now() - cut_at < 30 * S, "each request asks the same agents");
+        }
+    };
+    sim(1, AGENTS).spares(1).run(script).unwrap();
+}

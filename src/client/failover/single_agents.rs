@@ -34,7 +34,8 @@ impl FailoverClient {
         call: &Call<R>,
         timeout: Duration,
     ) -> Result<R, RequestError> {
-        call.reply(self.ask_over(&self.connection(), address, call.request(), timeout).await)
+        let response = self.ask_over(&self.connection(), address, call.request(), timeout).await;
+        call.reply(response.map_err(|error| RequestError::from(&error))?)
     }
 
     /// The status of the agent at this address, also if it belongs to another cluster.

@@ -108,15 +108,11 @@ pub(super) async fn connect(
         match connect_to_any(shared, address, as_texts(hosts), class).await {
             // Whoever has the old address now says nothing about the name.
             Ok(connected) if are_old && connected.callee.cluster != cluster => {}
-            Err(reason) if are_old && !is_silence(&reason) => {}
+            Err(reason) if are_old && !reason.is_unreachable() => {}
             result => return result,
         }
     }
     connect_to_any(shared, address, settings.hosts(address).await.map_err(unresolved)?, class).await
-}
-
-fn is_silence(reason: &NotSentReason) -> bool {
-    matches!(reason, NotSentReason::Unreachable { .. } | NotSentReason::ConnectTimedOut { .. })
 }
 
 async fn connect_to_any(
@@ -127,7 +123,7 @@ async fn connect_to_any(
 ) -> Result<Connected, NotSentReason> {
     let mut hosts = hosts.into_iter();
     let mut attempts = FuturesUnordered::new();
-    let mut failure = None;
+    let mut failure: Option<NotSentReason> = None;
     loop {
         attempts.extend(hosts.next().map(|host| connect_to(shared, host, class)));
         let has_more = hosts.len() > 0;
@@ -140,7 +136,7 @@ async fn connect_to_any(
             }
             Either::First(Some(Err(reason))) => {
                 // The reason of a host that answered says more than the silence of others.
-                failure = Some(failure.filter(|first| !is_silence(first)).unwrap_or(reason));
+                failure = Some(failure.filter(|first| !first.is_unreachable()).unwrap_or(reason));
             }
             Either::First(None) => {
                 let unresolved =

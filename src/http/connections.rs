@@ -6,12 +6,12 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     runtime::{
@@ -26,7 +26,7 @@ use crate::{
 pub(super) struct Connections {
     slots: Arc<Semaphore>,
     idle: Mutex<IdleConnections>,
-    has_new_idle: Notify,
+    idle_changed: Notify,
     /// A connection is not replaced before it has been idle for this time.
     idle_min: Duration,
 }
@@ -35,22 +35,23 @@ pub(super) struct Connections {
 #[derive(Default)]
 struct IdleConnections {
     last_number: u64,
-    by_number: BTreeMap<u64, (Moment, CancellationToken)>,
+    by_number: BTreeMap<u64, (Moment, Arc<Notify>)>,
 }
 
 /// A connection. It counts until this is dropped.
 pub(super) struct Connection {
     connections: Arc<Connections>,
-    evicted: CancellationToken,
+    /// Notified when a new connection needs its place.
+    eviction: Arc<Notify>,
     /// `None` while it has a request.
     idle_number: Mutex<Option<u64>>,
-    _slot: Option<OwnedSemaphorePermit>,
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Connections {
     pub(super) fn new(connections_max: usize, idle_min: Duration) -> Arc<Self> {
         let slots = Arc::new(Semaphore::new(connections_max));
-        Arc::new(Self { slots, idle: Mutex::default(), has_new_idle: Notify::new(), idle_min })
+        Arc::new(Self { slots, idle: Mutex::default(), idle_changed: Notify::new(), idle_min })
     }
 
     /// Waits until there is room for a new connection, and makes room as soon as another one is idle.
@@ -58,37 +59,63 @@ impl Connections {
         let new_slot = self.slots.clone().acquire_owned();
         let slot = match select2(new_slot, self.evict_longest_idle()).await {
             Either::First(slot) => slot.ok(),
-            Either::Second(()) => self.slots.clone().acquire_owned().await.ok(),
+            Either::Second(never) => match never {},
         };
-        let (evicted, idle_number) = (CancellationToken::new(), Mutex::new(None));
-        let connection = Connection { connections: self.clone(), evicted, idle_number, _slot: slot };
+        let connection = Connection {
+            connections: self.clone(),
+            eviction: Arc::default(),
+            idle_number: Mutex::new(None),
+            slot,
+        };
         connection.set_idle();
         connection
     }
 
-    /// Waits until a connection can be replaced, and evicts the one that is idle for longest.
-    async fn evict_longest_idle(&self) {
+    /// Asks the connection that is idle for longest to end, and the next one if that has found a request. Runs until it is dropped.
+    async fn evict_longest_idle(&self) -> Infallible {
         loop {
-            let left = lock(&self.idle).by_number.first_entry().map(|longest_idle| {
-                let left = self.idle_min.saturating_sub(SystemClock.now().since(longest_idle.get().0));
-                if left.is_zero() {
-                    longest_idle.remove().1.cancel();
+            let longest_idle = lock(&self.idle).by_number.values().next().cloned();
+            if let Some((since, eviction)) = longest_idle {
+                let left = self.time_until_replaceable(since);
+                if !left.is_zero() {
+                    sleep(left).await;
+                    continue;
                 }
-                left
-            });
-            match left {
-                Some(Duration::ZERO) => return,
-                Some(left) => sleep(left).await,
-                None => self.has_new_idle.notified().await,
+                eviction.notify_one();
             }
+            self.idle_changed.notified().await;
         }
+    }
+
+    fn time_until_replaceable(&self, idle_since: Moment) -> Duration {
+        self.idle_min.saturating_sub(SystemClock.now().since(idle_since))
     }
 }
 
 impl Connection {
-    /// Waits until a new connection needs the place of this one. Cancel-safe.
-    pub(super) async fn evicted(&self) {
-        self.evicted.cancelled().await;
+    /// Serves this connection. `None` if a new connection has needed its place.
+    pub(super) async fn run_until_evicted<T>(&self, serving: impl Future<Output = T>) -> Option<T> {
+        // Serving comes first, because a busy process may not have read a request that arrived in time.
+        match select2(serving, self.evicted()).await {
+            Either::First(result) => Some(result),
+            Either::Second(()) => None,
+        }
+    }
+
+    /// Waits until a new connection needs the place of this one, and this one is still idle. Cancel-safe.
+    async fn evicted(&self) {
+        loop {
+            self.eviction.notified().await;
+            if self.is_replaceable() {
+                return;
+            }
+        }
+    }
+
+    fn is_replaceable(&self) -> bool {
+        let idle = lock(&self.connections.idle);
+        let entry = lock(&self.idle_number).and_then(|number| idle.by_number.get(&number));
+        entry.is_some_and(|(since, _)| self.connections.time_until_replaceable(*since).is_zero())
     }
 
     /// The connection waits for a request.
@@ -96,11 +123,11 @@ impl Connection {
         let mut idle = lock(&self.connections.idle);
         idle.last_number += 1;
         let number = idle.last_number;
-        idle.by_number.insert(number, (SystemClock.now(), self.evicted.clone()));
+        idle.by_number.insert(number, (SystemClock.now(), self.eviction.clone()));
         if let Some(old) = lock(&self.idle_number).replace(number) {
             idle.by_number.remove(&old);
         }
-        self.connections.has_new_idle.notify_one();
+        self.connections.idle_changed.notify_one();
     }
 
     /// The connection has a request.
@@ -108,12 +135,15 @@ impl Connection {
         let mut idle = lock(&self.connections.idle);
         if let Some(number) = lock(&self.idle_number).take() {
             idle.by_number.remove(&number);
+            self.connections.idle_changed.notify_one();
         }
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
+        // In this order, the new connection finds the free place before it evicts another one.
+        self.slot = None;
         self.set_busy();
     }
 }
@@ -146,6 +176,26 @@ mod tests {
         assert!(is_evicted(&next) && !is_evicted(&later) && !is_evicted(&busy));
         drop((busy, later, next));
         assert!(lock(&connections.idle).by_number.is_empty());
+    }
+
+    #[tokio::test]
+    async fn connection_with_an_unread_request_stays_and_the_next_one_is_replaced() {
+        let connections = Connections::new(2, Duration::ZERO);
+        let unread = connections.admit().await;
+        let idle = connections.admit().await;
+        let mut next = Box::pin(connections.admit());
+        assert!(next.as_mut().now_or_never().is_none());
+
+        let serving = async {
+            unread.set_busy();
+            std::future::pending::<()>().await;
+        };
+        assert!(unread.run_until_evicted(serving).now_or_never().is_none());
+
+        assert!(next.as_mut().now_or_never().is_none());
+        assert!(idle.evicted().now_or_never().is_some());
+        drop(idle);
+        next.await;
     }
 
     #[tokio::test]

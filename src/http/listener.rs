@@ -192,7 +192,7 @@ impl HttpListener {
                         let connection = Arc::new(connection);
                         let serving =
                             serve(&security, permits_plaintext, stream, router, connection.clone(), is_spare);
-                        if let Either::Second(Err(reason)) = select2(connection.evicted(), serving).await {
+                        if let Some(Err(reason)) = connection.run_until_evicted(serving).await {
                             tracing::debug!(%remote, reason, "a connection for HTTP has ended");
                         }
                     });

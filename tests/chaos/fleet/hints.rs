@@ -97,8 +97,14 @@ fn peers_without_a_majority_wait_and_name_the_cluster() {
         fleet.start(3..6);
         fleet.sleep(15 * S).await;
         assert_eq!(fleet.voters(0), [0, 1, 2]);
-        let wait = fleet.handle(3).unwrap().waiting_for().unwrap();
-        assert!(wait.contains(&cluster.to_string()) && !wait.contains("init"), "{wait}");
+
+        // A peer that met the leader before it missed its majority has begun to join. It starts again about now, and asks anew.
+        let names_the_cluster = || {
+            let wait = fleet.handle(3).unwrap().waiting_for().unwrap();
+            assert!(!wait.contains("init"), "{wait}");
+            wait.contains(&cluster.to_string())
+        };
+        fleet.until(5 * S, "the peer names the cluster", names_the_cluster).await;
     });
 }
 

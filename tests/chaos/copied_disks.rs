@@ -1,6 +1,8 @@
 //! An agent starts with a disk that is not the newest state of its member: a restored backup, an old snapshot of a volume,
 //! or an image of another agent's machine.
 
+use std::time::Duration;
+
 use leasehold::{
     Agent, MemberRole, NodeId, Token,
     chaos::{CopyMethod, InjectedBug, NemesisOp, Sim, SimBuilder, check},
@@ -256,38 +258,58 @@ fn agents_refuse_to_start_if_a_majority_has_old_copies() {
     );
 }
 
-/// The copy can't be told from the original, which is cut off. So the copy takes its place, and the original must notice
+/// The copy can't be told from the original, which doesn't answer. So the copy takes its place, and the original must notice
 /// that when it is back.
+fn replace_absent_agent_with_a_copy(
+    seed: u64,
+    fault: NemesisOp,
+    absence: Duration,
+    repair: NemesisOp,
+    patience: Duration,
+) {
+    let script = async |sim: Sim| {
+        let original = ready(&sim, 0).await;
+        let lease = original.acquire("orders.db").await.unwrap();
+        sim.nemesis(fault);
+        sim.sleep(absence).await;
+
+        sim.nemesis(NemesisOp::CopyDisk(0));
+        sim.nemesis(NemesisOp::RestoreDisk { agent: SPARE, from: 0, method: CopyMethod::Volume });
+        let copy = ready(&sim, SPARE).await;
+        assert_eq!(copy.status().node, original.status().node);
+        assert!(grant(&copy).await > lease.token());
+
+        sim.nemesis(repair);
+        let start = sim.now();
+        let reason = loop {
+            if let Some(reason) = original.status().stopped {
+                break reason;
+            }
+            // After twenty election timeouts without a leader, it asks whether it is still a member.
+            assert!(sim.now() - start < patience, "seed {seed}");
+            sim.sleep(100 * MS).await;
+        };
+        assert!(reason.contains("another agent has started with a copy of its data directory"), "{reason}");
+        wait_until_healthy(&sim, &[0, 1, 2, SPARE]).await;
+    };
+    Sim::builder().seed(seed).agents(AGENTS).spares(1).run(script).unwrap();
+}
+
 #[test]
 fn agent_stops_when_another_one_has_started_with_a_copy_of_its_disk() {
     for seed in seeds(3, 30) {
-        let script = async |sim: Sim| {
-            let original = ready(&sim, 0).await;
-            let lease = original.acquire("orders.db").await.unwrap();
-            sim.nemesis(NemesisOp::Isolate(0));
-            sim.sleep(S).await;
-            sim.nemesis(NemesisOp::CopyDisk(0));
-            sim.nemesis(NemesisOp::RestoreDisk { agent: SPARE, from: 0, method: CopyMethod::Volume });
-            let copy = ready(&sim, SPARE).await;
-            assert_eq!(copy.status().node, original.status().node);
-            assert!(grant(&copy).await > lease.token());
-            sim.nemesis(NemesisOp::Rejoin(0));
-            let start = sim.now();
-            let reason = loop {
-                if let Some(reason) = original.status().stopped {
-                    break reason;
-                }
-                // After twenty election timeouts without a leader, it asks whether it is still a member.
-                assert!(sim.now() - start < 15 * S);
-                sim.sleep(100 * MS).await;
-            };
-            assert!(
-                reason.contains("another agent has started with a copy of its data directory"),
-                "{reason}"
-            );
-            wait_until_healthy(&sim, &[0, 1, 2, SPARE]).await;
-        };
-        Sim::builder().seed(seed).agents(AGENTS).spares(1).run(script).unwrap();
+        replace_absent_agent_with_a_copy(seed, NemesisOp::Isolate(0), S, NemesisOp::Rejoin(0), 15 * S);
+    }
+}
+
+/// When it wakes, its next start number is due. The read before that can take ten seconds to fail.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn agent_that_slept_for_long_does_not_overtake_the_copy_of_its_disk() {
+    for seed in seeds(4, 10) {
+        for fault in [NemesisOp::Pause(0), NemesisOp::Suspend(0)] {
+            replace_absent_agent_with_a_copy(seed, fault, 610 * S, NemesisOp::Resume(0), 25 * S);
+        }
     }
 }
 

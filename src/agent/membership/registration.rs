@@ -30,9 +30,11 @@ use crate::{
         lifecycle::Lifecycle,
         live_state::LiveState,
         progress_log::ProgressLog,
+        requests::router::Router,
         settings::{AgentSettings, StartMode},
     },
-    lease::{Requester, call_once, try_call_once},
+    config::timers::ANSWER_TIME_MAX,
+    lease::{call_once, try_call_once},
     raft::{Consensus, FLEET_VERSION, Member, Membership},
     rpc::{Call, Cause, JoinReply, MemberStatus, RequestError},
     runtime::{self, injected_bug::injected},
@@ -95,11 +97,11 @@ pub(crate) struct Registration {
     lifecycle: Arc<Lifecycle>,
     consensus: Consensus,
     transport: Arc<dyn Transport>,
-    requester: Arc<dyn Requester>,
+    router: Arc<Router>,
 }
 
 impl Registration {
-    pub(crate) fn new(context: &NodeContext, requester: Arc<dyn Requester>, start: MemberStart) -> Self {
+    pub(crate) fn new(context: &NodeContext, router: Arc<Router>, start: MemberStart) -> Self {
         let NodeContext { settings, live, node_id, cluster, lifecycle, consensus, transport, .. } =
             context.clone();
         let MemberStart { number, is_founder, identity_store } = start;
@@ -118,7 +120,7 @@ impl Registration {
             lifecycle,
             consensus,
             transport,
-            requester,
+            router,
         }
     }
 
@@ -256,9 +258,7 @@ impl Registration {
             }
             sleep_between(RETRY_PAUSE).await;
         }
-        self.join_call(&self.consensus.membership())
-            .send(&*self.requester, crate::config::timers::ANSWER_TIME_MAX)
-            .await;
+        self.join_call(&self.consensus.membership()).send(&*self.router, ANSWER_TIME_MAX).await;
     }
 
     /// Asks the agents of one pass to register this one, until one of them succeeds. Returns false if none does.
@@ -273,7 +273,7 @@ impl Registration {
     ) -> Result<bool, RegistrationError> {
         if self.consensus.has_recent_quorum_ack() {
             // Only the leader can register a member, and that is this agent itself.
-            return match self.join_call(membership).send(&*self.requester, REQUEST_TIMEOUT).await.result {
+            return match self.join_call(membership).send(&*self.router, REQUEST_TIMEOUT).await.result {
                 Ok(JoinReply::Registered) => Ok(true),
                 Ok(JoinReply::Superseded) => Err(RegistrationError::Superseded),
                 Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
@@ -430,6 +430,20 @@ impl Registration {
         }
     }
 
+    /// Whether a linearizable read shows no later start of this member. Cancel-safe.
+    ///
+    /// While this process was suspended, a copy of its disk may have taken its place. A new start number could overtake that of the copy.
+    async fn is_latest_start(&self) -> bool {
+        // Without a leader, the read would only delay the registration.
+        if !self.is_listed_and_led() {
+            return false;
+        }
+
+        // The last message of the leader proves nothing, because it may have waited in the socket.
+        self.router.leader().catch_up(ANSWER_TIME_MAX).await.is_ok()
+            && !self.consensus.membership().has_start_after(self.node_id, self.start_number())
+    }
+
     /// Checks the registration from time to time, and renews it if necessary. Returns only if another agent has started as
     /// this member.
     pub(crate) async fn renew_until_superseded(&self) {
@@ -438,7 +452,7 @@ impl Registration {
         loop {
             self.consensus.pause_between_checks(CHECK_PAUSE.1).await;
             let now = self.settings.clock.now();
-            if now.since(last_renewal) >= START_NUMBER_INTERVAL {
+            if now.since(last_renewal) >= START_NUMBER_INTERVAL && self.is_latest_start().await {
                 last_renewal = now;
                 self.renew_start_number().await;
             }

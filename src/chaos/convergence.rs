@@ -108,7 +108,11 @@ async fn recover_membership(sim: &Sim, alive: &[usize], voters_max: usize) -> (V
         {
             let member = |agent: usize| Some((sim.cluster().node(agent)?, sim.cluster().may_vote(agent)));
             let expected: BTreeMap<NodeId, bool> = alive.iter().filter_map(|agent| member(*agent)).collect();
-            match check::wrong_members(&members, &expected, voters_max) {
+
+            // Until the copy of a disk is recognized, its agent would count as one more voter that may be killed.
+            let has_copy = alive.iter().filter_map(|agent| member(*agent)).count() > expected.len();
+            let copy_error = has_copy.then(|| "two agents have the disk of one member".to_owned());
+            match check::wrong_members(&members, &expected, voters_max).or(copy_error) {
                 None => {
                     let at = Some(sim.now());
                     let recovery =

@@ -83,6 +83,12 @@ fn seed_that_found_a_fault_of_the_checker() {
     run(1_790, None, FaultPlan::swarm()).unwrap();
 }
 
+/// When the faults end, a spare agent still has the copy of a voter's disk.
+#[test]
+fn workload_does_not_count_the_copy_of_a_voter_when_it_kills_agents() {
+    run(989, None, FaultPlan::swarm()).unwrap();
+}
+
 /// The rules that are broken when a script takes a subtree and a name below it.
 fn rules_broken_by_a_script(bug: Option<InjectedBug>) -> Vec<&'static str> {
     let cluster = Sim::builder().agents(1);

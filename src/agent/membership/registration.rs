@@ -414,13 +414,17 @@ impl Registration {
     }
 
     /// Draws a new start number, if this node votes and there are other members. Then copies of the data directory from
-    /// before are recognized.
-    async fn renew_start_number(&self) {
+    /// before are recognized. Returns `false` if the renewal is still due, because this start may not be the latest.
+    async fn renew_start_number(&self) -> bool {
         let members = self.consensus.membership().members;
         let is_voter = members.get(&self.node_id).is_some_and(|seat| seat.is_voter);
         let Some(store) = self.identity_store.clone().filter(|_| is_voter && members.len() > 1) else {
-            return;
+            return true;
         };
+        if !self.is_latest_start().await {
+            return false;
+        }
+
         match runtime::spawn_blocking(move || store.next_start_number()).await {
             Ok(Ok(number)) => self.start_number.store(number, Ordering::Release),
             Ok(Err(error)) => {
@@ -428,6 +432,7 @@ impl Registration {
             }
             Err(_) => {}
         }
+        true
     }
 
     /// Whether a linearizable read shows no later start of this member. Cancel-safe.
@@ -452,9 +457,8 @@ impl Registration {
         loop {
             self.consensus.pause_between_checks(CHECK_PAUSE.1).await;
             let now = self.settings.clock.now();
-            if now.since(last_renewal) >= START_NUMBER_INTERVAL && self.is_latest_start().await {
+            if now.since(last_renewal) >= START_NUMBER_INTERVAL && self.renew_start_number().await {
                 last_renewal = now;
-                self.renew_start_number().await;
             }
 
             // `register` would wake again, to see the next heartbeat.

@@ -107,12 +107,16 @@ async fn recover_membership(sim: &Sim, alive: &[usize], voters_max: usize) -> (V
             && let Some(Ok(members)) = give_up_after(sim, RECOVERY_TIME / 10, agent.members()).await
         {
             let member = |agent: usize| Some((sim.cluster().node(agent)?, sim.cluster().may_vote(agent)));
-            let expected: BTreeMap<NodeId, bool> = alive.iter().filter_map(|agent| member(*agent)).collect();
+            let nodes: Vec<(NodeId, bool)> = alive.iter().filter_map(|agent| member(*agent)).collect();
+            let expected: BTreeMap<NodeId, bool> = nodes.iter().copied().collect();
 
             // Until the copy of a disk is recognized, its agent would count as one more voter that may be killed.
-            let has_copy = alive.iter().filter_map(|agent| member(*agent)).count() > expected.len();
-            let copy_error = has_copy.then(|| "two agents have the disk of one member".to_owned());
-            match check::wrong_members(&members, &expected, voters_max).or(copy_error) {
+            let error = if nodes.len() > expected.len() {
+                Some("two agents have the disk of one member".to_owned())
+            } else {
+                check::wrong_members(&members, &expected, voters_max)
+            };
+            match error {
                 None => {
                     let at = Some(sim.now());
                     let recovery =

@@ -35,7 +35,11 @@ use crate::{
     reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; the alternative needs CMake"
 )]
 pub(crate) fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+
+    // rustls prefers P-384, whose key exchange costs much more. After a failover, all clients connect at once.
+    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
+    provider
 }
 
 /// The ALPN protocol. It keeps clients of other services out before the handshake of this library.
@@ -390,4 +394,16 @@ fn server_config(
 
 fn unusable(error: VerifierBuilderError) -> rustls::Error {
     rustls::Error::General(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    /// A client sends a key share only for its first group. The servers of other systems may demand the others.
+    #[test]
+    fn key_exchange_prefers_x25519() {
+        use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
+
+        let groups = super::crypto_provider().kx_groups;
+        assert_eq!(Vec::from_iter(groups.iter().map(|group| group.name())), [X25519, secp256r1, secp384r1]);
+    }
 }

@@ -8,7 +8,7 @@ import pytest
 from conftest import QUIET, free_addresses, wait_until
 
 STARTS = """
-from blockbuster import BlockBuster
+from blockbuster import blockbuster_ctx
 
 os.chdir(folder)
 os.environ.update(HOME=folder, LEASEHOLD_LOCAL_DIR=folder + "/local", LEASEHOLD_SECRET_FILE="secret")
@@ -30,8 +30,9 @@ async def main():
         leasehold._program.installed_program.cache_clear()
         leasehold.local().close()
 
-BlockBuster().activate()
-asyncio.run(main())
+# Its patches must be gone before the exit: Python 3.11 crashes when it closes a buffered output with them.
+with blockbuster_ctx():
+    asyncio.run(main())
 """
 
 

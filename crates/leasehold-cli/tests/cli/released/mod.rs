@@ -1,4 +1,4 @@
-//! What releases 0.1.0 to 0.1.5 accept, print and store. Every later release must pass these tests, so none of their
+//! What releases 0.1.0 to 0.1.6 accept, print and store. Every later release must pass these tests, so none of their
 //! lists may lose or change an entry.
 
 pub(crate) mod data_directory;

@@ -1,7 +1,8 @@
 // The README defines its links for readers of the repository. In this documentation they lead to its own pages, because
 // the first definition of a link counts.
-#![doc = include_str!("manual_links.md")]
-#![doc = include_str!("../README.md")]
+// Only rustdoc reads the documents, so an edit of one compiles nothing.
+#![cfg_attr(any(doc, doctest), doc = include_str!("manual_links.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
 //!
 //! ## Where to start
 //!
@@ -26,10 +27,6 @@
 
 // Only tests may panic. All other code returns an error that says what to do.
 #![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
-#![cfg_attr(
-    all(test, not(extended_tests)),
-    allow(dead_code, reason = "only the model checker, which is an extended test, uses some test helpers")
-)]
 
 mod admission;
 mod agent;
@@ -54,7 +51,7 @@ pub mod metrics;
 mod metrics;
 mod migration;
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "a part of the tests")]
-#[cfg(all(test, extended_tests))]
+#[cfg(test)]
 #[path = "tests/model/mod.rs"]
 mod model;
 mod raft;
@@ -140,8 +137,9 @@ pub use crate::transport::{Certificate, Secret, Ticket, Tls};
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
 macro_rules! pages {
     ($($module:ident: $file:literal,)*) => {$(
-        #[doc = include_str!("manual_links.md")]
-        #[doc = include_str!(concat!("../docs/", $file))]
+        #[cfg_attr(any(doc, doctest), doc = include_str!("manual_links.md"))]
+        #[cfg_attr(any(doc, doctest), doc = include_str!(concat!("../docs/", $file)))]
+        #[cfg_attr(not(any(doc, doctest)), doc = concat!("See `docs/", $file, "`."))]
         pub mod $module {}
     )*};
 }

@@ -1,10 +1,9 @@
 //! Quotas, and a client that floods the cluster: it sends every type of request over many connections to three
 //! agents, while a hundred other clients hold leases. None of them may lose its lease.
 //!
-//! This is an extended test. It has its own binary because it uses all processor time. It runs longer with
-//! `LEASEHOLD_FLOOD_SECONDS=60 RUSTFLAGS="--cfg extended_tests" cargo test --release --test flood -- --nocapture`.
+//! These tests have their own binary because they use all processor time. They run longer with
+//! `LEASEHOLD_FLOOD_SECONDS=60 cargo test --profile soak --test flood -- --ignored --nocapture`.
 
-#![cfg(extended_tests)]
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -101,6 +100,7 @@ async fn send_requests(client: Client, number: u64, request_count: Arc<AtomicU64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs optimisation and a quiet machine; .ci/full runs it"]
 async fn flood_from_one_client_costs_no_other_client_its_lease() {
     let _machine = MACHINE.lock().await;
     let (agents, addresses) = start_agents(Quotas::default()).await;
@@ -188,6 +188,7 @@ async fn post(address: SocketAddr, path: &str, body: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs optimisation and a quiet machine; .ci/full runs it"]
 async fn flood_over_http_costs_nobody_a_lease() {
     let _machine = MACHINE.lock().await;
     let (agents, addresses) = start_agents(Quotas::default()).await;
@@ -236,6 +237,7 @@ async fn flood_over_http_costs_nobody_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs optimisation and a quiet machine; .ci/full runs it"]
 async fn request_beyond_a_quota_is_refused_and_other_clients_are_not() {
     let _machine = MACHINE.lock().await;
     let mut quotas = Quotas::default();

@@ -472,6 +472,6 @@ mod reference_model;
 #[cfg(test)]
 #[path = "tests/leader.rs"]
 mod tests;
-#[cfg(all(test, extended_tests))]
+#[cfg(test)]
 #[path = "tests/leader_view.rs"]
 pub(crate) mod view;

@@ -103,7 +103,7 @@ pub enum Migration {
 /// # Ok::<(), leasehold::StorageError>(())
 /// ```
 ///
-#[doc = include_str!("renames.md")]
+#[cfg_attr(any(doc, doctest), doc = include_str!("renames.md"))]
 pub fn migrate(data_dir: impl AsRef<Path>) -> Result<Migration, StorageError> {
     migrate_path(data_dir.as_ref())
 }

@@ -254,7 +254,7 @@ fn window_in_tokio_code_lets_a_token_decrease_within_ten_seeds() {
 #[test]
 #[ignore = "slow without optimisation; `.ci/full` runs it"]
 fn fenced_workers_pass_as_tokio_code() {
-    run_seeds(seeds(6, 60), |seed| {
+    run_seeds(seeds(6, 300), |seed| {
         let shape = SHAPES[seed as usize % SHAPES.len()];
         let (numbers, _) = run_service(seed, shape, Fenced::ReadsAndWrites);
         if !numbers.is_empty() && are_consecutive(&numbers) {

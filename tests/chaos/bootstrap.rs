@@ -207,7 +207,7 @@ async fn run_with_early_end(sim: Sim, rule: FailpointRule) -> (BTreeSet<String>,
 #[test]
 fn founders_bootstrap_one_cluster_wherever_one_of_them_ends() {
     let all = Failpoint::ALL.len() as u64;
-    run_seeds(seeds(all, 8 * all), |seed| {
+    run_seeds(seeds(all as u32, 8 * all as u32), |seed| {
         let effect = [FailpointEffect::Crash, FailpointEffect::PowerLoss][(seed / all % 2) as usize];
         let at = Some(Failpoint::ALL[(seed % all) as usize]);
         let rule = FailpointRule { at, one_in: 1 + seed / all / 2 % 4, times_max: 1, effect };

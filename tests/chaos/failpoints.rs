@@ -93,7 +93,7 @@ fn an_agent_can_end_at_every_failpoint() {
 }
 
 #[test]
-#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn a_founder_can_end_at_every_failpoint() {
     for failpoint in Failpoint::ALL.into_iter().filter(|failpoint| failpoint.is_of_bootstrap()) {
         for (seed, effect) in (0..).zip([FailpointEffect::Crash, FailpointEffect::PowerLoss]) {
@@ -213,7 +213,7 @@ fn failpoints_alone_find_what_is_not_persisted() {
 
 /// Each seed has one failpoint and one effect.
 #[test]
-#[ignore = "takes long without optimisation; .ci/run and .ci/full run it"]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn all_rules_hold_with_faults_at_one_failpoint() {
     let failpoints: Vec<Failpoint> =
         Failpoint::ALL.into_iter().filter(|failpoint| !failpoint.is_of_bootstrap()).collect();

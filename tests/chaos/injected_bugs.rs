@@ -275,7 +275,7 @@ fn chosen_bugs() -> Vec<InjectedBug> {
 
 /// Prints the number of seeds that each bug needs.
 #[test]
-#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_bug_is_found() {
     let mut missed = Vec::new();
     for bug in chosen_bugs() {

@@ -54,7 +54,7 @@ fn check_passes_without_faults_and_finds_each_kind_of_violation() {
 
 #[test]
 fn progress_goes_on_with_lasting_faults() {
-    run_seeds(seeds(1, 200), |seed| {
+    run_seeds(seeds(1, 1_000), |seed| {
         let report = run(seed, FaultPlan::lasting()).map_err(|failure| {
             let faults: Vec<String> = failure.history.faults.iter().map(ToString::to_string).collect();
             format!("{failure}\n{}\n{:?}", faults.join("\n"), failure.history.lasting)

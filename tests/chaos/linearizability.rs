@@ -499,6 +499,7 @@ mod tests {
 
     /// Changes one response in a valid history.
     #[test]
+    #[ignore = "takes long without optimisation; .ci/full runs it"]
     fn a_changed_response_is_found() {
         let cluster = crate::swarm::cluster(1, leasehold::chaos::FaultPlan::swarm());
         let valid = *cluster.workload(workload::leases).run().unwrap().history;
@@ -561,6 +562,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long without optimisation; .ci/full runs it"]
     fn stale_and_early_responses_are_found() {
         for (bug, seeds) in FOUND_BY_RESPONSES.into_iter().filter(|(_, seeds)| *seeds <= 2) {
             // The number of seeds can differ from build to build.
@@ -570,6 +572,7 @@ mod tests {
 
     /// With debug assertions, openraft panics because of a lost vote, before a client gets a wrong response.
     #[test]
+    #[ignore = "takes long without optimisation; .ci/full runs it"]
     fn every_bug_in_responses_is_found() {
         let panics = |bug| matches!(bug, InjectedBug::LeaderKeepsTermOnRestart | InjectedBug::VoteNotSaved);
         let found = |(bug, _): &(InjectedBug, u64)| !(cfg!(debug_assertions) && panics(*bug));

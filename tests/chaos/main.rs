@@ -57,6 +57,8 @@ mod cancellation;
 mod cluster;
 mod copied_disks;
 mod deployment;
+#[path = "../common/effort.rs"]
+mod effort;
 mod failpoints;
 mod failure_reports;
 mod fleet;
@@ -64,7 +66,6 @@ mod graceful_stops;
 mod injected_bugs;
 mod lasting;
 mod leadership;
-#[cfg(extended_tests)]
 mod linearizability;
 mod loss_before_grant;
 mod many_agents;

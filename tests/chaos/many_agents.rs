@@ -13,7 +13,7 @@ const VOTERS: usize = 5;
 const AGENTS: usize = 200;
 
 #[test]
-#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn two_hundred_agents_join_use_leases_and_get_a_new_leader() {
     let cluster = Sim::builder().seed(1).agents(VOTERS).spares(AGENTS - VOTERS);
     let report = cluster.run(|sim| async move {

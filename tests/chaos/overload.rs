@@ -27,7 +27,7 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<Report<()>, Box
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn progress_goes_on_in_an_overload() {
-    run_seeds(seeds(2, 20), |seed| {
+    run_seeds(seeds(2, 200), |seed| {
         let history =
             run(seed, None).map_err(|failure| format!("{failure}\n{:?}", failure.history.lasting))?.history;
         let is_of_flood = |kind: &ChangeKind| matches!(kind, ChangeKind::Granted { name, .. } if name.as_str().starts_with("flood"));

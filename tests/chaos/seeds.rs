@@ -13,18 +13,20 @@ use std::{
 
 use leasehold::chaos::Seeds;
 
-/// The seeds to run: the first `few` in every `cargo test`, the first `many` in the extended tests, or those in the
-/// environment variable `LEASEHOLD_SEEDS`.
-pub(crate) fn seeds(few: u64, many: u64) -> Range<u64> {
+use crate::effort::{Effort, count, effort};
+
+/// The seeds to run: from the first `quick` to the first `full`, as [`count`] chooses, or those in the environment variable
+/// `LEASEHOLD_SEEDS`.
+pub(crate) fn seeds(quick: u32, full: u32) -> Range<u64> {
     match env::var("LEASEHOLD_SEEDS") {
         Ok(range) => range.parse::<Seeds>().unwrap().0,
-        Err(_) => 0..if cfg!(extended_tests) { many } else { few },
+        Err(_) => 0..count(quick, full).into(),
     }
 }
 
 /// The variants of one story to run: the first in every `cargo test`, and all wherever [`seeds`] has more.
 pub(crate) fn variants<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
-    let runs_all = cfg!(extended_tests) || env::var_os("LEASEHOLD_SEEDS").is_some();
+    let runs_all = effort() != Effort::Quick || env::var_os("LEASEHOLD_SEEDS").is_some();
     all.into_iter().take(if runs_all { N } else { 1 })
 }
 

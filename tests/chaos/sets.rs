@@ -60,7 +60,7 @@ pub(crate) fn run(
 
 #[test]
 fn sets_exclude_each_other_with_random_faults() {
-    let range = seeds(1, 500);
+    let range = seeds(1, 2_000);
     let must_reach_all_goals = range.end - range.start >= 100;
     let goals = Mutex::new(BTreeMap::new());
     run_seeds(range, |seed| {

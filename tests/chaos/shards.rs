@@ -172,7 +172,7 @@ pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) {
 
 #[test]
 fn shards_have_one_owner_and_become_even_with_the_fewest_moves() {
-    run_seeds(seeds(1, 200), |seed| {
+    run_seeds(seeds(1, 500), |seed| {
         run(seed, None);
         Ok(())
     });

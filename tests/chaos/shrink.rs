@@ -26,7 +26,7 @@ fn check(bug: InjectedBug) -> (Box<Failure>, Vec<usize>) {
 }
 
 #[test]
-#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn a_failing_seed_is_shrunk_to_the_faults_that_it_needs() {
     let (original, faults) = check(InjectedBug::NoDriftMargin);
     // It needs clocks that differ. The seed decides which other faults make the right agent the leader, and cut it off.

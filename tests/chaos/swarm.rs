@@ -19,9 +19,10 @@ use leasehold::{
     },
 };
 
-#[cfg(extended_tests)]
-use crate::linearizability;
-use crate::seeds::{run_seeds, seeds};
+use crate::{
+    linearizability,
+    seeds::{run_seeds, seeds},
+};
 
 const AGENTS: usize = 5;
 
@@ -37,14 +38,12 @@ fn faults(seed: u64) -> FaultPlan {
 
 fn run(seed: u64) -> Result<Report<()>, Box<Failure>> {
     let run = cluster(seed, faults(seed)).workload(workload::leases);
-    #[cfg(extended_tests)]
-    let run = run.check(|report| linearizability::check(&report.history));
-    run.run()
+    run.check(|report| linearizability::check(&report.history)).run()
 }
 
 #[test]
 fn all_rules_hold_with_random_faults() {
-    let range = seeds(1, 200);
+    let range = seeds(1, 1_000);
     let must_reach_all_goals = range.end - range.start >= 200;
     let summary = Mutex::new(Summary::default());
     run_seeds(range, |seed| match run(seed) {

@@ -45,6 +45,8 @@ mod aliases;
 mod certificate_chains;
 mod client;
 mod cluster;
+#[path = "../common/effort.rs"]
+mod effort;
 mod environment;
 mod errors;
 mod fault_proxy;

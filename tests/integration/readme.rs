@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     process::Stdio,
+    sync::LazyLock,
 };
 
 use leasehold::Secret;
@@ -10,7 +11,9 @@ use tokio::process::Command;
 
 use crate::cluster::fixture::{free_addresses, with_timeout};
 
-const README: &str = include_str!("../../README.md");
+/// Read at run time, so that an edit compiles nothing.
+static README: LazyLock<String> =
+    LazyLock::new(|| fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap());
 
 mod cluster {
     include!("readme/cluster.rs");

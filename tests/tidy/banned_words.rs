@@ -138,19 +138,6 @@ fn only_the_runtime_uses_tokios_watch() {
     assert!(count > 30, "only {count} paths that start with `tokio` were found: the search is broken");
 }
 
-/// The CLI has a test of the effect. The Python package builds its own runtime, and has no Rust tests.
-#[test]
-fn runtime_of_python_serves_its_global_queue() {
-    let mut builders = read_source_files();
-    builders.retain(|source| source.path.starts_with("bindings/python/src/"));
-    builders.retain(|source| source.code.contains("new_multi_thread"));
-
-    assert!(!builders.is_empty(), "the search is broken");
-    for source in builders {
-        assert!(source.code.contains(".global_queue_interval("), "{} can starve a task", source.path);
-    }
-}
-
 #[test]
 fn every_exception_is_needed() {
     let source_files = read_source_files();

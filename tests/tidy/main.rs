@@ -5,7 +5,7 @@
 //! | `alerts.rs` | the alert rules use only metrics that exist |
 //! | `import_order.rs` | a file imports only from folders above its own |
 //! | `banned_words.rs` | some words may occur only in certain files |
-//! | `code_style.rs` | short files, whitespace, limits |
+//! | `code_style.rs` | short files, whitespace |
 //! | `docs.rs` | the documents name only things that exist, and have no broken links |
 //! | `front_page.rs` | the documentation shows every public type, and few on its front page |
 //! | `versions.rs` | all workspaces use the same versions, and pinned ones are exact |

@@ -88,12 +88,8 @@ pub(crate) fn read_source_files() -> Vec<SourceFile> {
 }
 
 /// Attributes of modules for tests. The fuzzer also uses the modules with the last two.
-const TEST_ATTRIBUTES: [&str; 4] = [
-    "#[cfg(test)]",
-    "#[cfg(all(test, extended_tests))]",
-    "#[cfg(feature = \"test-support\")]",
-    "#[cfg(any(test, feature = \"test-support\"))]",
-];
+const TEST_ATTRIBUTES: [&str; 3] =
+    ["#[cfg(test)]", "#[cfg(feature = \"test-support\")]", "#[cfg(any(test, feature = \"test-support\"))]"];
 
 /// The paths of the modules that this file declares under one of [`TEST_ATTRIBUTES`], without `.rs`.
 fn test_modules(source: &SourceFile) -> Vec<String> {

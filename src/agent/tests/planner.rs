@@ -342,7 +342,7 @@ fn apply(members: &mut BTreeMap<NodeId, MemberView>, change: &MembershipChange) 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 20_000 } else { 300 }, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::testing::effort::count(300, 20_000), ..ProptestConfig::default() })]
 
     /// No change can cost the quorum, each names existing members only, and the planner converges.
     #[test]

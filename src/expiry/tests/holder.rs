@@ -342,7 +342,7 @@ impl HolderAndLeader {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(extended_tests) { 100_000 } else { 300 }))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::effort::count(300, 100_000)))]
 
     /// The core of the guarantee that a name has one holder (rule L1). Each clock is faster or slower than
     /// the true time, by up to the drift bound, and its rate changes. Messages are delayed, reordered and

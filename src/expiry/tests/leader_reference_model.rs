@@ -104,7 +104,7 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(extended_tests) { 20_000 } else { 200 }))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::effort::count(200, 20_000)))]
 
     #[test]
     fn leader_expiry_behaves_like_its_reference_model(calls in prop::collection::vec(call(), 1..80)) {

@@ -1,4 +1,4 @@
-use std::{thread, time::Instant};
+use std::thread;
 
 use proptest::prelude::*;
 
@@ -223,27 +223,6 @@ fn only_one_of_several_concurrent_ends_succeeds() {
     }
 }
 
-/// Prints the time that a check takes: `cargo test --release measure_check -- --ignored --nocapture`.
-#[test]
-#[ignore = "a measurement"]
-#[expect(clippy::disallowed_methods, reason = "measures with another clock")]
-fn measure_check() {
-    let clock = SystemClock;
-    let lease =
-        LeaseState::new(Arc::new(clock), HolderExpiry::new(clock.now(), Duration::from_secs(3_600), drift()));
-    for measured in ["clock alone", "check"] {
-        let start = Instant::now();
-        for _ in 0..1_000_000 {
-            if measured == "check" {
-                lease.check().unwrap();
-            } else {
-                std::hint::black_box(lease.clock.now());
-            }
-        }
-        println!("{measured}: {} ns", start.elapsed().as_nanos() / 1_000_000);
-    }
-}
-
 #[derive(Debug, Clone)]
 enum Step {
     AdvanceClock(u64),
@@ -268,7 +247,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(extended_tests) { 20_000 } else { 300 }))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::effort::count(300, 20_000)))]
 
     /// `HolderExpiry` is the specification.
     #[test]

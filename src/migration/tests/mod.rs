@@ -1,12 +1,13 @@
 //! Looks inside migrated directories. The tests of `leasehold migrate` run agents on them, and interrupt it.
 
-use std::{collections::BTreeMap, io::Read as _, process::Command};
+use std::{collections::BTreeMap, io::Read as _};
 
 use tempfile::TempDir;
 
 use super::{lease_table::BUDGET_BYTES, *};
 use crate::{
     state_machine::{self, Acquire, Entry, LeaseTable, Outcome},
+    testing::archive,
     types::{
         Token,
         limits::{AGENT_NAME_BYTES_MAX, LEASES_MAX, METADATA_BYTES_MAX, NAME_BYTES_MAX},
@@ -15,10 +16,7 @@ use crate::{
 
 /// Unpacks directories that the old program wrote. `make.py` beside them says what they contain.
 fn fixture(name: &str) -> TempDir {
-    let archive = format!("{}/tests/fixtures/format-3/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
-    let root = tempfile::tempdir().unwrap();
-    assert!(Command::new("tar").args(["-xJf", &archive, "-C"]).arg(root.path()).status().unwrap().success());
-    root
+    archive::unpack(format!("{}/tests/fixtures/format-3/{name}.tar.xz", env!("CARGO_MANIFEST_DIR")))
 }
 
 fn migrated(root: &TempDir, agent: &str) -> RecoveredState {

@@ -104,7 +104,7 @@ fn compare((limits, first_token, operations): (TableLimits, Option<u8>, Vec<Oper
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 4_000 } else { 50 }, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::testing::effort::count(50, 4_000), ..ProptestConfig::default() })]
 
     #[test]
     fn table_behaves_like_its_reference_model(run in run()) {

@@ -36,13 +36,13 @@ impl LeaseTable {
     }
 
     /// A table that remembers this many ended lease ids.
-    #[cfg(all(test, extended_tests))]
+    #[cfg(test)]
     pub(crate) fn with_ended_ids_max(ended_ids: usize) -> Self {
         Self::with_limits(TableLimits { ended_ids, ..TableLimits::default() })
     }
 
     /// The ended lease ids that are remembered, with the index at which each ended, the oldest first.
-    #[cfg(all(test, extended_tests))]
+    #[cfg(test)]
     pub(crate) fn ended_ids(&self) -> impl Iterator<Item = (u64, LeaseId)> + '_ {
         self.tombstones.iter().map(|(index, id, _)| (index, id))
     }

@@ -111,6 +111,7 @@ fn find_violation(config: ModelConfig, rule: &'static str) -> Option<(usize, Str
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn rules_hold_when_the_leader_changes() {
     let budget = EventBudget { elections: 1, ..EventBudget::default() };
     let must_reach = WITH_ELECTION.to_vec();
@@ -120,6 +121,7 @@ fn rules_hold_when_the_leader_changes() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn rules_hold_when_messages_are_reordered() {
     let must_reach = vec![
         Situation::ResponseAfterDeadline,
@@ -144,6 +146,7 @@ fn rules_hold_when_messages_are_reordered() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn rules_hold_when_rare_events_happen() {
     let budget =
         EventBudget { stalls: 1, expiry_failures: 1, quorum_losses: 1, cancels: 1, ..EventBudget::default() };
@@ -250,6 +253,7 @@ fn config_for(mutant: Mutant) -> (ModelConfig, &'static str) {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_mutant_violates_a_rule() {
     for mutant in Mutant::ALL {
         let (config, rule) = config_for(mutant);
@@ -261,6 +265,7 @@ fn every_mutant_violates_a_rule() {
 /// This is why the other tests use clocks that drift. With exact clocks, the margins for drift make no difference.
 /// The other mistakes are found with exact clocks, too.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn drift_mutants_are_not_found_when_all_clocks_are_exact() {
     let missed = Mutant::ALL.into_iter().filter(|mutant| {
         let (config, rule) = config_for(*mutant);
@@ -271,6 +276,7 @@ fn drift_mutants_are_not_found_when_all_clocks_are_exact() {
 
 /// So the mutants are found because of their mistakes, and not because of these configurations.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn rules_hold_in_the_configurations_of_the_mutants() {
     for mutant in Mutant::ALL {
         let (config, _) = config_for(mutant);
@@ -281,6 +287,7 @@ fn rules_hold_in_the_configurations_of_the_mutants() {
 /// The model checker visits only one of several equal states. So they must have the same futures, and violate the
 /// same rules.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn equal_states_have_the_same_future() {
     let all_events = EventBudget {
         elections: 1,

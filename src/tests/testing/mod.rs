@@ -15,3 +15,10 @@ pub use self::support::*;
 #[cfg(test)]
 #[path = "../../../tests/common/certificates.rs"]
 pub(crate) mod certificates;
+
+#[cfg(test)]
+#[path = "../../../tests/common/archive.rs"]
+pub(crate) mod archive;
+#[cfg(test)]
+#[path = "../../../tests/common/effort.rs"]
+pub(crate) mod effort;

@@ -1,11 +1,10 @@
-//! The contract of [`Transport`], tested on each implementation, misbehaving peers over TCP, and performance.
+//! The contract of [`Transport`], tested on each implementation, and misbehaving peers over TCP.
 
 mod golden_files;
 mod hostile_peer;
 mod in_process;
 mod many_clients;
 mod names;
-mod performance;
 #[cfg(feature = "chaos")]
 mod simulated;
 mod streams;

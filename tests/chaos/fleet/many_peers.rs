@@ -317,7 +317,7 @@ fn check_bounds(size: usize, source: Source, storage: Storage, last_phase: Phase
 }
 
 fn large_size() -> usize {
-    env::var(AGENTS_VAR).map_or(200, |agents| agents.parse().unwrap())
+    env::var(AGENTS_VAR).map_or(crate::effort::count(40, 200) as usize, |agents| agents.parse().unwrap())
 }
 
 #[test]

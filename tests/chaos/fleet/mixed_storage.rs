@@ -85,7 +85,7 @@ fn founder_keeps_its_vote_in_a_short_restart_and_takes_it_back_after_a_long_one(
 }
 
 #[test]
-#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn disks_that_join_a_fleet_in_memory_get_a_majority_of_the_votes() {
     tell_with_lists(async |fleet| {
         configure(fleet, "mmmdd", 3);
@@ -130,7 +130,7 @@ fn founders_in_memory_keep_their_votes_also_as_new_members() {
 }
 
 #[test]
-#[cfg_attr(not(extended_tests), ignore = "an extended test")]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn voters_stop_changing_although_a_disk_fails_once_a_minute() {
     tell_with_hints(async |fleet| {
         configure(fleet, "ddmm", 3);

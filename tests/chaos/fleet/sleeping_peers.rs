@@ -113,7 +113,7 @@ async fn sleep_in_turn(fleet: &Fleet) {
 
 #[test]
 fn cluster_survives_a_voter_that_vanishes_every_ten_seconds() {
-    run_seeds(seeds(1, 50), |seed| {
+    run_seeds(seeds(1, 500), |seed| {
         let storage = if seed.is_multiple_of(2) { Storage::Disks } else { Storage::Memory };
         Setup { seed, storage, bug: None }.run_with_hints(sleep_in_turn)
     });

@@ -33,6 +33,7 @@ use leasehold::{
 };
 
 use self::disk::{DiskModel, Loss};
+use crate::effort::{Effort, effort};
 
 /// The number of calls that a child makes if it isn't killed.
 const CALLS: u64 = 400;
@@ -293,8 +294,7 @@ struct TestBench {
 }
 
 impl TestBench {
-    /// Returns `None` and prints a message if there is no C compiler.
-    fn new() -> Option<Self> {
+    fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("leasehold-power-").tempdir().unwrap();
         let shim = dir.path().join("shim.so");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/power_loss/shim.c");
@@ -303,18 +303,8 @@ impl TestBench {
             .args([&shim, &source])
             .args(["-lpthread"])
             .status();
-        match built {
-            Ok(status) => {
-                assert!(status.success(), "cc can't compile {source:?}");
-                Some(Self { dir, shim })
-            }
-            Err(error) => {
-                eprintln!(
-                    "\n*** SKIPPED: the power-loss test needs a C compiler, and `cc` can't run: {error} ***\n"
-                );
-                None
-            }
-        }
+        assert!(built.unwrap().success(), "cc can't compile {source:?}");
+        Self { dir, shim }
     }
 
     /// Runs a child on this data directory, and makes its changes to the disk. Returns the number of the last
@@ -478,8 +468,8 @@ const ROUNDS_PER_DIRECTORY: usize = 10;
 /// `LEASEHOLD_POWER_CUTS` sets the number of power losses, `LEASEHOLD_POWER_SEED` the first seed.
 #[test]
 fn acknowledged_writes_survive_power_loss() {
-    let Some(bench) = TestBench::new() else { return };
-    let rounds = if cfg!(extended_tests) { 60 } else { 10 };
+    let bench = TestBench::new();
+    let rounds = if effort() == Effort::Full { 60 } else { 10 };
     let directories = number_from_env("LEASEHOLD_POWER_CUTS", rounds).div_ceil(ROUNDS_PER_DIRECTORY as u64);
     let first = number_from_env("LEASEHOLD_POWER_SEED", 1);
     let mut statistics = Statistics::default();
@@ -500,7 +490,7 @@ fn acknowledged_writes_survive_power_loss() {
 #[test]
 fn acknowledged_writes_are_lost_without_fdatasync() {
     const DIRECTORIES: u64 = 10;
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     let mut statistics = Statistics::default();
     let error = (1..=DIRECTORIES)
         .map(|seed| FaultPlan::several(Mode::NoFdatasync, seed, 4))
@@ -511,9 +501,9 @@ fn acknowledged_writes_are_lost_without_fdatasync() {
 
 #[test]
 fn nothing_is_acknowledged_after_a_failed_write() {
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     let mut statistics = Statistics::default();
-    let rounds = if cfg!(extended_tests) { 30 } else { 10 };
+    let rounds = if effort() == Effort::Full { 30 } else { 10 };
     let directories =
         number_from_env("LEASEHOLD_POWER_FAILURES", rounds).div_ceil(ROUNDS_PER_DIRECTORY as u64);
     for seed in 1..=directories {
@@ -531,7 +521,7 @@ fn nothing_is_acknowledged_after_a_failed_write() {
 /// The error for damaged files advises to give up the data. The child fails if it gets that error.
 #[test]
 fn failed_write_during_opening_is_not_reported_as_damage() {
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     // The operations before these create the files.
     for fail in 30..=60 {
         let plan = FaultPlan { fail, errno: libc_errno::EIO, ..FaultPlan::power_loss(0, 1) };
@@ -542,7 +532,7 @@ fn failed_write_during_opening_is_not_reported_as_damage() {
 /// sled truncates and syncs its file on a thread of its own, and ignores the result at first.
 #[test]
 fn nothing_is_acknowledged_after_a_failed_sync_of_sled() {
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     for seed in 4..7 {
         let plan = FaultPlan::failed_sync("sled-io", 1, seed);
         run_rounds(&bench, &[plan], &mut Statistics::default()).unwrap();
@@ -553,7 +543,7 @@ fn nothing_is_acknowledged_after_a_failed_sync_of_sled() {
 /// that isn't on the device.
 #[test]
 fn restart_after_a_failed_sync_makes_the_data_durable() {
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     let failure = FaultPlan { loss: Loss::None, ..FaultPlan::failed_sync("leasehold-stora", 30, 1) };
     let power_loss = FaultPlan::power_loss(80, 2);
     let mut statistics = Statistics::default();
@@ -565,8 +555,8 @@ fn restart_after_a_failed_sync_makes_the_data_durable() {
 fn nothing_is_lost_with_the_power_during_opening() {
     /// Opening takes fewer file operations.
     const OPERATIONS: u64 = 60;
-    let Some(bench) = TestBench::new() else { return };
-    let step = if cfg!(extended_tests) { 1 } else { 5 };
+    let bench = TestBench::new();
+    let step = if effort() == Effort::Full { 1 } else { 5 };
     for cut in (step..=OPERATIONS).step_by(step as usize) {
         // The first process leaves writes that were never synced. The next one loses power while it opens them.
         let ended = FaultPlan { loss: Loss::None, ..FaultPlan::power_loss(115 + cut / 4, 1) };
@@ -578,7 +568,7 @@ fn nothing_is_lost_with_the_power_during_opening() {
 /// The next process finds the new snapshot and removes the old one.
 #[test]
 fn snapshot_survives_if_its_process_ended_before_its_name_was_durable() {
-    let Some(bench) = TestBench::new() else { return };
+    let bench = TestBench::new();
     let cut_after = Some("snapshot-0000000000000002");
     let ended = FaultPlan { cut_after, loss: Loss::None, ..FaultPlan::power_loss(0, 1) };
     let power_loss = FaultPlan { loss: Loss::NewNames, ..FaultPlan::power_loss(60, 2) };

@@ -41,6 +41,11 @@ static const char *fail_sync_of, *cut_after;
 enum { DESCRIPTORS = 1024 };
 static char unreported[DESCRIPTORS];
 
+static void give_up(const char *why) {
+    dprintf(2, "power loss shim: %s\n", why);
+    abort();
+}
+
 __attribute__((constructor)) static void start(void) {
     const char *r = getenv("POWER_ROOT"), *t = getenv("POWER_TRACE"), *c = getenv("POWER_CUT");
     const char *f = getenv("POWER_FAIL"), *e = getenv("POWER_ERRNO");
@@ -55,13 +60,9 @@ __attribute__((constructor)) static void start(void) {
     /* A process that hangs must not outlive the test. */
     alarm(60);
     int fd = syscall(SYS_openat, AT_FDCWD, t, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    trace = fcntl(fd, F_DUPFD_CLOEXEC, 500);
+    trace = fcntl(fd, F_DUPFD_CLOEXEC, 200);
+    if (trace < 0) give_up("can't open the trace; it needs a limit of more than 200 open files");
     syscall(SYS_close, fd);
-}
-
-static void give_up(const char *why) {
-    dprintf(2, "power loss shim: %s\n", why);
-    abort();
 }
 
 static int ours(const char *path) {

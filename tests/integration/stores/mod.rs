@@ -9,7 +9,7 @@
 //!
 //! The tests in `servers/` need the cargo feature of the system. `.ci/with-stores` starts the servers; without it, they fail.
 //!
-//! The tests of slow name servers need root. Writers compete for 10 seconds, and for a minute in the extended tests.
+//! The tests of slow name servers need root. Writers compete for 10 seconds, and for a minute with the full effort.
 //! `LEASEHOLD_CONTENTION_SECONDS` chooses another time.
 //!
 //! # Testing a new provider
@@ -36,6 +36,8 @@ use std::{path::Path, time::Duration};
 
 use leasehold::{StoreLease, WriteLease};
 
+use crate::effort::{Effort, effort};
+
 /// The ttl of this system's leases. A server must answer within a quarter of it, also on a busy machine.
 fn ttl(system: &str) -> Duration {
     Duration::from_secs(match system {
@@ -48,7 +50,7 @@ fn ttl(system: &str) -> Duration {
 
 /// How long writers compete. `LEASEHOLD_CONTENTION_SECONDS` sets another time.
 fn contention() -> Duration {
-    let default = if cfg!(extended_tests) { 60 } else { 10 };
+    let default = if effort() == Effort::Full { 60 } else { 10 };
     let seconds = std::env::var("LEASEHOLD_CONTENTION_SECONDS").map(|text| text.parse().unwrap());
     Duration::from_secs(seconds.unwrap_or(default))
 }

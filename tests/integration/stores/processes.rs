@@ -74,7 +74,9 @@ impl Writer {
     }
 
     pub(super) fn signal(&self, signal: &str) {
-        let status = Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap();
+        // The shell's own `kill`, because a minimal system lacks that program.
+        let status =
+            Command::new("sh").args(["-c", &format!("kill {signal} {}", self.child.id())]).status().unwrap();
         assert!(status.success());
         // A signal arrives a little later than it is sent.
         #[cfg(target_os = "linux")]

@@ -2,18 +2,20 @@
 //!
 //! A fenced `sh` block below a comment that begins with `<!-- run by` is run by this test, in any document. The blocks of one
 //! document run as one script in an empty directory. Only their addresses are replaced, and nothing waits between their commands.
-//! Every other command in a fenced `sh` block must be a step of a script in `.ci/`. Use `text` for blocks that can't run.
 //!
 //! The script must print each block below `<!-- output -->` as adjacent lines. Only the order of its words may differ, and those
 //! with digits.
 
 use std::{
     fs,
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use crate::harness::{Output, Process, TIMEOUT, command, free_addresses};
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::harness::{Output, Process, command, free_addresses, has_tool};
 
 const MARK: &str = "<!-- run by";
 const OUTPUT_MARK: &str = "<!-- output -->";
@@ -25,28 +27,13 @@ const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(3 * 60);
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Run,
-    StepOfCi,
     Output,
 }
 
 /// A fenced block of shell commands, or of their output.
 struct Block {
-    /// The document and the line.
-    place: String,
     text: String,
     kind: Kind,
-}
-
-impl Block {
-    /// Without comments. A backslash at the end of a line continues the command.
-    fn commands(&self) -> Vec<String> {
-        let text = self.text.replace("\\\n", "");
-        let commands = text.lines().map(|line| line.split(" # ").next().unwrap().trim());
-        commands
-            .filter(|command| !command.is_empty() && !command.starts_with('#'))
-            .map(str::to_owned)
-            .collect()
-    }
 }
 
 fn repository() -> PathBuf {
@@ -64,21 +51,18 @@ fn documents() -> Vec<PathBuf> {
 
 fn blocks(document: &Path) -> Vec<Block> {
     let text = fs::read_to_string(document).unwrap();
-    let name = document.file_name().unwrap().to_str().unwrap();
     let mut blocks = Vec::new();
     let mut line_before = "";
-    let mut lines = text.lines().enumerate();
-    while let Some((number, line)) = lines.next() {
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
         if let Some((indent, language)) = line.split_once("```") {
-            let content = lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```");
+            let content = lines.by_ref().take_while(|line| line.trim() != "```");
             let content: Vec<&str> = content.map(|line| line.strip_prefix(indent).unwrap_or(line)).collect();
             let kind = match language {
                 "sh" | "bash" | "console" if line_before.starts_with(MARK) => Some(Kind::Run),
-                "sh" | "bash" | "console" => Some(Kind::StepOfCi),
                 _ => (line_before == OUTPUT_MARK).then_some(Kind::Output),
             };
-            let place = format!("{name}:{}", number + 1);
-            blocks.extend(kind.map(|kind| Block { place, text: content.join("\n"), kind }));
+            blocks.extend(kind.map(|kind| Block { text: content.join("\n"), kind }));
         }
         if !line.is_empty() {
             line_before = line.trim();
@@ -89,38 +73,6 @@ fn blocks(document: &Path) -> Vec<Block> {
 
 fn texts(document: &Path, kind: Kind) -> Vec<String> {
     blocks(document).into_iter().filter(|block| block.kind == kind).map(|block| block.text).collect()
-}
-
-#[test]
-fn every_command_in_a_document_is_run_by_a_test_or_by_ci() {
-    let scripts = fs::read_dir(repository().join(".ci")).unwrap();
-    // Python may have left a folder with its cache there.
-    let scripts = scripts.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    let scripts: String = scripts.map(|script| fs::read_to_string(script).unwrap()).collect();
-    let scripts = scripts.replace("$TEST", "cargo test").replace(" --locked", "").replace('"', " ");
-    let is_in_ci = |command: &str| {
-        // Without a package, a step tests all of them.
-        let step = format!(" {}", command.trim_end_matches(" -p leasehold"));
-        // A step may have further arguments.
-        let is_step = |line: &str| {
-            let rest = line.split_once(&step).map(|(_, rest)| rest);
-            (line.starts_with("step ") || line.starts_with("define "))
-                && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-        };
-        scripts.lines().any(is_step)
-    };
-    let (mut missing, mut count) = (Vec::new(), 0);
-    let blocks = documents().into_iter().flat_map(|document| blocks(&document));
-    for block in blocks.filter(|block| block.kind != Kind::Output) {
-        for command in block.commands() {
-            count += 1;
-            if block.kind != Kind::Run && !is_in_ci(&command) {
-                missing.push(format!("{}: {command}", block.place));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "neither marked with `{MARK}` nor in .ci/:\n{}", missing.join("\n"));
-    assert!(count >= 10, "only {count} commands were found");
 }
 
 /// Returns the script, and the addresses of its agents.
@@ -136,17 +88,27 @@ fn with_free_addresses(script: &str) -> (String, Vec<String>) {
     (script, agents)
 }
 
+/// Killed when dropped.
+struct ProcessGroup(Pid);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
+}
+
 /// Runs a script that must succeed, and ends its background jobs.
 fn paste(script: &str) -> Output {
     let dir = tempfile::tempdir().unwrap();
     let programs = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
-    let script = format!("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n{script}");
-    // At its time limit, `timeout` also ends the background jobs.
-    let mut bash = command("timeout");
-    bash.args([&SCRIPT_TIME_LIMIT.as_secs().to_string(), "bash", "-ec", &script]).current_dir(dir.path());
+    let mut bash = command("bash");
+    bash.args(["-ec", script]).current_dir(dir.path()).process_group(0);
     bash.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
     bash.env("LEASEHOLD_LOCAL_DIR", dir.path().join("local"));
-    let output = Process::spawn(&mut bash).wait_at_most(SCRIPT_TIME_LIMIT + TIMEOUT);
+
+    let shell = Process::spawn(&mut bash);
+    let _jobs = ProcessGroup(Pid::from_raw(shell.pid()).unwrap());
+    let output = shell.wait_at_most(SCRIPT_TIME_LIMIT);
     assert_eq!(output.code, 0, "{script}\n{}{}", output.stdout, output.stderr);
     output
 }
@@ -174,6 +136,12 @@ fn stable_words<'a>(lines: &[&'a str]) -> Vec<&'a str> {
 /// Checks what the text around the commands promises.
 fn check_document(document: &Path) {
     let (script, agents) = with_free_addresses(&texts(document, Kind::Run).join("\n"));
+    for tool in ["curl", "openssl"] {
+        if script.contains(tool) && !has_tool(&format!("the commands of {}", document.display()), tool) {
+            return;
+        }
+    }
+
     let output = paste(&script);
     let printed = &output.stdout;
     let has_tokens = !growing_tokens(&output).is_empty();

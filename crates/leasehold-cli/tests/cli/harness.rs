@@ -88,6 +88,15 @@ pub(crate) fn report_skipped(test: &str, reason: &str) {
     let _ = writeln!(io::stderr(), "\n*** SKIPPED: {test}: {reason} ***");
 }
 
+/// Whether an outside program is installed. Otherwise it reports the test as skipped.
+pub(crate) fn has_tool(test: &str, tool: &str) -> bool {
+    let is_installed = command(tool).arg("--version").output().is_ok();
+    if !is_installed {
+        report_skipped(test, &format!("needs {tool}"));
+    }
+    is_installed
+}
+
 /// Polls until the closure returns something. It pauses longer after a slow poll, such as one that starts a process, which would
 /// take the processor from what it waits for.
 #[track_caller]

@@ -10,15 +10,17 @@
 )]
 
 mod aliases;
+#[path = "../../../../tests/common/archive.rs"]
+mod archive;
 mod certs;
-#[cfg(target_os = "linux")]
-mod chaos_exec;
 mod cluster;
 mod config_file;
 mod copied_directories;
 mod crashed_holder;
 mod disaster_recovery;
 mod documented_commands;
+#[path = "../../../../tests/common/effort.rs"]
+mod effort;
 mod errors;
 mod fleet;
 mod fleet_operations;
@@ -54,7 +56,6 @@ mod nested_runs;
 mod network;
 mod network_partition;
 mod once_per;
-mod open_files;
 mod openssl;
 mod output_streams;
 mod partial_effects;

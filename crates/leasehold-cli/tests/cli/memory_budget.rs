@@ -1,7 +1,7 @@
 //! One client asks for as many leases as it gets, with as much metadata as possible, while the memory of each agent is
 //! limited. An agent that exceeds the limit is aborted.
 //!
-//! The extended test does the same with the default budget, and takes minutes.
+//! The ignored test does the same with the default budget, and takes minutes.
 
 use std::{
     sync::{
@@ -122,8 +122,8 @@ fn one_client_fills_the_memory_budget_and_no_agent_exceeds_its_memory() {
     fill_memory_budget(16, 200);
 }
 
-#[cfg(extended_tests)]
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn one_client_fills_the_default_memory_budget_and_no_agent_exceeds_its_memory() {
     fill_memory_budget(256, 1_024);
 }

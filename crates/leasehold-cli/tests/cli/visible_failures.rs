@@ -11,7 +11,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    harness::{NO_EARLIER_CLUSTER, Output, Process, leasehold, report_skipped, wait_for},
+    effort::{Effort, effort},
+    harness::{NO_EARLIER_CLUSTER, Output, Process, has_tool, leasehold, report_skipped, wait_for},
     network::{Network, address, agent_address},
 };
 
@@ -22,7 +23,7 @@ use certificates::{Authority, Issued};
 
 const HOSTS: usize = 3;
 const HTTP_PORT: u16 = 7180;
-/// Checked only in extended tests, because a busy machine may need longer.
+/// Checked only with the full effort, because a busy machine may need longer.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(10);
 /// The life of the certificate that expires, from the start of its test.
 const CERTIFICATE_SECONDS: u64 = 15;
@@ -37,6 +38,9 @@ struct Fixture {
 impl Fixture {
     /// `issue_last` makes the certificate of the last host. `None` if this machine can't have the network.
     fn start(test: &str, issue_last: impl Fn(&Authority, &str) -> Issued) -> Option<Self> {
+        if !has_tool("visible failures", "curl") {
+            return None;
+        }
         let network = match Network::create(test, HOSTS) {
             Ok(network) => network,
             Err(reason) => {
@@ -154,7 +158,10 @@ impl Fixture {
         });
         let elapsed = start.elapsed();
         println!("{what}: visible after {elapsed:?}\n  page:   {problem}\n  status: {line}");
-        assert!(!cfg!(extended_tests) || elapsed < VISIBLE_WITHIN, "{what}: visible only after {elapsed:?}");
+        assert!(
+            effort() != Effort::Full || elapsed < VISIBLE_WITHIN,
+            "{what}: visible only after {elapsed:?}"
+        );
         let silent = format!("agent agent-{host} at {} didn't answer", agent_address(host));
         wait_for(&silent, || {
             let Output { code, stderr, .. } = self.query("history");

@@ -63,7 +63,7 @@ fn agent() {
 }
 
 #[test]
-#[ignore = "runs for a minute; `.ci/full real-processes` runs it"]
+#[ignore = "runs for a minute; `.ci/full real-hosts` runs it"]
 fn no_rule_is_broken_when_processes_networks_and_disks_fail() {
     if !harness::is_isolated() {
         return run_isolated("no_rule_is_broken_when_processes_networks_and_disks_fail");

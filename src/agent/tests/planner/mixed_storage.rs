@@ -186,7 +186,7 @@ fn leaving_disk_takes_a_vote_in_memory_along_if_the_disks_need_the_stopped_one()
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: if cfg!(extended_tests) { 50_000 } else { 3_000 }, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::testing::effort::count(3_000, 50_000), ..ProptestConfig::default() })]
 
     #[test]
     fn voters_stop_changing_and_a_healthy_voter_is_replaced_only_for_a_majority_on_disks(

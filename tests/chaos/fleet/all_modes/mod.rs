@@ -174,7 +174,7 @@ fn run_case(seed: u64, source: Source, storage: Storage, history: History) -> Re
 
 #[test]
 fn agents_of_one_fleet_end_in_one_cluster() {
-    run_seeds(seeds(2, 560), run);
+    run_seeds(seeds(2, 1_000), run);
 }
 
 /// The first seeds of the test above don't reach these histories.

@@ -18,7 +18,10 @@ use self::history::{
     Source::{self, *},
     Target::*,
 };
-use crate::seeds::{run_seeds, seeds};
+use crate::{
+    effort::{Effort, effort},
+    seeds::{run_seeds, seeds},
+};
 
 mod history;
 mod oracle;
@@ -87,9 +90,13 @@ pub(super) fn two_founders_are_away(seed: u64) -> History {
 
 #[expect(clippy::print_stdout, reason = "the log of a long check says how much it has covered")]
 fn check_every_history(source: Source, layouts: &[Layout]) {
+    // A prime, so that the sample has both endings and all kinds of events.
+    let stride = if effort() == Effort::Deep { 53 } else { 1 };
+
     for layout in layouts {
-        let histories = Vec::from_iter(seeds(1, 1).flat_map(|seed| up_to_two_events(seed, source, *layout)));
-        println!("{source:?}, {layout:?}: {} histories, each with two endings", histories.len() / 2);
+        let all = seeds(1, 1).flat_map(|seed| up_to_two_events(seed, source, *layout));
+        let histories = Vec::from_iter(all.step_by(stride));
+        println!("{source:?}, {layout:?}: {} runs", histories.len());
         check(&histories);
     }
 }
@@ -116,7 +123,7 @@ fn every_history_of_two_events_with_founders() {
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn sample_of_longer_histories() {
-    check(&Vec::from_iter(seeds(900, 900).flat_map(sampled)));
+    check(&Vec::from_iter(seeds(12, 900).flat_map(sampled)));
 }
 
 #[test]

@@ -11,7 +11,10 @@ use tempfile::TempDir;
 use super::fixture::{
     Fixture, PARTS, assert_needs_migration, files, migrate, on_directory, repository_file, survey,
 };
-use crate::harness::{Output, Process, command, leasehold, report_skipped};
+use crate::{
+    effort::{Effort, effort},
+    harness::{Output, Process, command, leasehold, report_skipped},
+};
 
 const KILLED: i32 = 128 + 9;
 /// These include all operations from the commit of the new content on.
@@ -84,7 +87,7 @@ fn check_and_finish(fixture: &Fixture, untouched: &Fixture) -> Content {
 ///
 /// Most of them only write the new content beside the old one. Of those, only the long tests take each.
 fn for_each_operation(mut interrupt: impl FnMut(usize) -> Option<Content>) {
-    let step = if cfg!(extended_tests) { 1 } else { 23 };
+    let step = if effort() == Effort::Full { 1 } else { 23 };
     let end = (1..).step_by(step).find(|operation| interrupt(*operation).is_none()).unwrap();
     let from_the_end = (1..end).rev().filter_map(interrupt);
     let contents: Vec<Content> = from_the_end.take(LAST_OPERATIONS).collect();

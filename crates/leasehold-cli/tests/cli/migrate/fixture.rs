@@ -10,7 +10,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Output, Process, command, leasehold},
+    archive,
+    harness::{Output, Process, leasehold},
     released::data_directory::contains,
 };
 
@@ -25,12 +26,7 @@ pub(super) struct Fixture(TempDir);
 
 impl Fixture {
     pub(super) fn unpack(name: &str) -> Self {
-        let archive = repository_file(&format!("tests/fixtures/format-3/{name}.tar.xz"));
-        let root = tempfile::tempdir().unwrap();
-        assert!(
-            command("tar").arg("-xJf").arg(archive).arg("-C").arg(root.path()).status().unwrap().success()
-        );
-        Self(root)
+        Self(archive::unpack(repository_file(&format!("tests/fixtures/format-3/{name}.tar.xz"))))
     }
 
     pub(super) fn dir(&self, agent: &str) -> PathBuf {

@@ -1,10 +1,25 @@
 //! `chaos exec`: short runs, and their end after `kill -9`. `.ci/planted-bugs` has the long runs.
+//!
+//! These tests have their own binary because they fill all cores. Beside them, a renewal can take longer than the short ttl of
+//! another test.
+
+#![cfg(target_os = "linux")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a test observes other processes in real time, and fails by a panic"
+)]
+
+#[expect(dead_code, reason = "the binary `cli` uses the rest")]
+#[path = "../cli/harness.rs"]
+mod harness;
 
 use std::{fs, path::Path};
 
 use rustix::process::Signal;
 
-use crate::harness::{Process, command, leasehold, report_skipped, wait_for};
+use crate::harness::{Process, command, has_tool, leasehold, report_skipped, wait_for};
 
 /// The exit code on a system that can't create hosts.
 const NO_HOSTS: i32 = 69;
@@ -102,11 +117,10 @@ const WRITER: &str = r#"exec "$0" run job -- python3 store.py write"#;
 
 /// Runs with `--service-faults` until the first request is held back. `None` if the test is skipped.
 fn start_with_store(dir: &Path, length: &str, service: &str, script: &str) -> Option<Process> {
-    if command("python3").arg("--version").output().is_err() {
-        report_skipped("chaos exec --service-faults", "python3 is missing");
+    if !has_tool("chaos exec --service-faults", "python3") {
         return None;
     }
-    fs::write(dir.join("store.py"), include_str!("chaos_exec_store.py")).unwrap();
+    fs::write(dir.join("store.py"), include_str!("store.py")).unwrap();
 
     let flags = [
         "--agents",

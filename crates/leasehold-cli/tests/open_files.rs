@@ -1,9 +1,23 @@
 //! Clients can't use up the open files that storage and members need, and operators get in when an agent is full.
+//!
+//! Each test opens many files in its own process, too. So they have their own binary, and take turns.
+
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a test observes other processes in real time, and fails by a panic"
+)]
+
+#[expect(dead_code, reason = "the binary `cli` uses the rest")]
+#[path = "cli/harness.rs"]
+mod harness;
 
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     process::Command,
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -30,10 +44,14 @@ struct LimitedAgent {
     process: Process,
     dir: TempDir,
     runtime: Runtime,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl LimitedAgent {
     fn start(commands: &str, options: &[&str]) -> Self {
+        static TURN: Mutex<()> = Mutex::new(());
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+
         let [address, http] = free_addresses();
         let dir = tempfile::tempdir().unwrap();
         let mut agent = leasehold_after(commands);
@@ -41,7 +59,7 @@ impl LimitedAgent {
         let process =
             Process::spawn(agent.args(NO_EARLIER_CLUSTER).args(options).arg("--data-dir").arg(dir.path()));
         wait_for("the agent", || process.stdout().starts_with("ready ").then_some(()));
-        Self { address, http, process, dir, runtime: Runtime::new().unwrap() }
+        Self { address, http, process, dir, runtime: Runtime::new().unwrap(), _turn: turn }
     }
 
     /// A client that has its connection, or the reason of a refusal because the agent is full.

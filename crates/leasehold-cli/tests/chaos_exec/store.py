@@ -1,4 +1,4 @@
-"""For chaos_exec.rs: a store that appends each line to a ledger, and jobs without a fence."""
+"""A store that appends each line to a ledger, and jobs without a fence."""
 
 import itertools
 import os

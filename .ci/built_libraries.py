@@ -5,14 +5,14 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-# cargo's arguments for the two builds of the library.
-FOR_TESTS = ("--features=leasehold/redis", "--test=integration")
-AS_SHIPPED = ("--package=leasehold-cli",)
+# The commands for two builds of the library.
+FOR_TESTS = ("cargo", "test", "--locked", "--no-run", "--test=integration")
+AS_SHIPPED = (".ci/shipped", "build", "--bin=leasehold")
 
 
 def libraries(build: tuple[str, ...]) -> dict[str, Path]:
     """The file of each library, by its name. Builds the missing ones."""
-    command = ["cargo", "test", "--locked", "--no-run", *build, "--message-format=json-render-diagnostics"]
+    command = [*build, "--message-format=json-render-diagnostics"]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
     artifacts = [message for message in messages if "filenames" in message]
     files = {}

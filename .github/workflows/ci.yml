@@ -19,14 +19,13 @@ jobs:
   linux:
     name: ${{ matrix.command }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         command:
           - .ci/run
-          - .ci/full oldest-rust
-          - .ci/full newest-dependencies
+          - .ci/full versions
           - .ci/full python-versions
           - .ci/tool cargo-deny --workspace --locked check advisories
     steps:
@@ -39,9 +38,9 @@ jobs:
       # Ubuntu 24.04 forbids them by default. Without root, `chaos exec` and its tests need them.
       - name: Allow user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Install the servers for the tests of fences
+      - name: Install the tools and servers of the tests
         if: matrix.command == '.ci/run'
-        run: sudo apt-get update && sudo apt-get install -y mariadb-server-core nftables pgbouncer postgresql redis-server
+        run: sudo apt-get update && sudo apt-get install -y less mariadb-server-core nftables pgbouncer postgresql redis-server rsync
       # With the name of the shell, a failure in a pipe fails the step.
       - run: ${{ matrix.command }} 2>&1 | tee "$RUNNER_TEMP/log"
         shell: bash

@@ -1,4 +1,4 @@
-# Runs the steps of `.ci/full`, each on a machine of its own. A new step needs no change here, unless it uses the files of another.
+# Runs the steps of `.ci/full`, each on a machine of its own. A new step needs no change here.
 name: Long checks
 
 on:
@@ -27,26 +27,23 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # `install` tests the files of `release`, so the two share a machine. The steps with `-build` test nothing: they only
-      # keep the builds out of the time limits of later steps.
+      # Other steps have the seeds of `deep`.
       - id: list
         run: |
-          steps=$(.ci/full --list | cut -d ' ' -f 1 |
-            sed -e '/-build/d' -e '/^release$/d' -e 's/^install$/release install/' |
-            jq --raw-input --null-input --compact-output '[inputs]')
+          steps=$(.ci/full --list | cut -d ' ' -f 1 | grep -vx deep | jq --raw-input --null-input --compact-output '[inputs]')
           echo "steps=$steps" >>"$GITHUB_OUTPUT"
 
   check:
-    name: ${{ matrix.steps }}
+    name: ${{ matrix.step }}
     needs: list
     runs-on: ubuntu-24.04
-    timeout-minutes: 135
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       # Leaves runners for pull requests.
       max-parallel: 10
       matrix:
-        steps: ${{ fromJSON(needs.list.outputs.steps) }}
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -61,13 +58,11 @@ jobs:
           # Root reads and clones the checkout, and some tests run its programs as other users.
           sudo git config --system --add safe.directory '*'
           chmod o+rx "$HOME"
-          # The step `image` installs Debian into a folder, and verifies it with these keys.
+          # The step `containers` installs Debian into a folder, and verifies it with these keys.
           sudo apt-get update
           sudo apt-get install -y debian-archive-keyring nftables
-      # As root, for network namespaces, mounts and packages. Each step first builds from nothing, so it gets more time.
-      - name: Run .ci/full ${{ matrix.steps }}
+      # As root, for network namespaces, mounts and packages.
+      - name: Run .ci/full ${{ matrix.step }}
         env:
-          STEPS: ${{ matrix.steps }}
-        run: |
-          read -ra steps <<<"$STEPS"
-          sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" STEP_MINUTES_MAX=60 .ci/full "${steps[@]}"
+          STEP: ${{ matrix.step }}
+        run: sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" OPENRAFT_CHECKS=true .ci/full "$STEP"

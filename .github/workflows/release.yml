@@ -19,7 +19,7 @@ jobs:
       - uses: ./.github/actions/tools
       - name: Check that the tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid -p leasehold | sed 's/.*[#@]//')"
-      - run: .ci/full release install
+      - run: .ci/full release
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     version::{TLS12, TLS13},
 };
@@ -274,7 +273,7 @@ fn client_config_with_chain(
 ) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap()).unwrap();
-    let builder = ClientConfig::builder_with_provider(ring::default_provider().into())
+    let builder = ClientConfig::builder_with_provider(crate::transport::tls::crypto_provider().into())
         .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(roots);

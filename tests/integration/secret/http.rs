@@ -1,5 +1,7 @@
 //! The HTTP port of an agent with a secret: for probes, port-forwards, browsers and programs.
 
+#![allow(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative needs CMake")]
+
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};

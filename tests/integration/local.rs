@@ -15,7 +15,7 @@ use leasehold::{
 const LONG: Duration = Duration::from_secs(3_600);
 
 async fn connect(dir: &Path, name: &str) -> Result<Client, LocalError> {
-    crate::open_files::raise_limit();
+    crate::open_files::reserve();
     Local::new().directory(dir.join("local")).connect(name).await
 }
 

@@ -12,7 +12,7 @@ use leasehold::{
 };
 use tokio::time::timeout;
 
-use crate::cluster::fixture::wait_for_renewal;
+use crate::cluster::fixture::{start_test_cluster, wait_for_renewal};
 
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(3_600);
@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 async fn clusters_of_every_size_grant_long_leases_without_a_wait() {
     for size in [3, 1, 2, 5, 9] {
         let begin = Instant::now();
-        let cluster = TestCluster::start(size).await.unwrap();
+        let cluster = start_test_cluster(size).await;
         let lease = cluster.agent(size - 1).unwrap().lease("a").ttl(LONG).acquire().await.unwrap();
         println!("the first lease of {size} agents took {:?}", begin.elapsed());
         let client = Client::builder("outside").agents(cluster.addresses()).connect().await.unwrap();
@@ -39,7 +39,7 @@ async fn clusters_of_every_size_grant_long_leases_without_a_wait() {
 
 #[tokio::test]
 async fn partitioned_leader_loses_its_lease_and_returns_after_the_heal() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let old = cluster.leader().await.unwrap();
     let lease = cluster.agent(old).unwrap().lease("a").ttl(SHORT).acquire().await.unwrap();
     cluster.partition(&[old]).unwrap();
@@ -58,7 +58,7 @@ async fn partitioned_leader_loses_its_lease_and_returns_after_the_heal() {
 
 #[tokio::test]
 async fn partitioned_client_loses_its_lease_and_others_are_served() {
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let (first, second) = (cluster.client("first").await.unwrap(), cluster.client("second").await.unwrap());
     let lease = first.lease("a").ttl(SHORT).acquire().await.unwrap();
     cluster.partition_client("first");
@@ -72,7 +72,7 @@ async fn partitioned_client_loses_its_lease_and_others_are_served() {
 
 #[tokio::test]
 async fn killed_agent_releases_nothing_until_it_is_restarted() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let old = cluster.leader().await.unwrap();
     let lease = cluster.agent(old).unwrap().lease("a").ttl(LONG).acquire().await.unwrap();
     cluster.kill(old).await.unwrap();
@@ -90,7 +90,7 @@ async fn killed_agent_releases_nothing_until_it_is_restarted() {
 
 #[tokio::test]
 async fn lease_of_a_client_survives_the_kill_and_restart_of_all_agents() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let client = cluster.client("holder").await.unwrap();
     let lease = client.lease("a").ttl(LONG).acquire().await.unwrap();
     for index in 0..3 {
@@ -110,7 +110,7 @@ async fn wrong_sizes_and_indexes_are_errors() {
     for size in [0, 10, usize::MAX] {
         assert!(matches!(TestCluster::start(size).await, Err(TestClusterError::Size { .. })));
     }
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let errors = [
         cluster.agent(1).unwrap_err(),
         cluster.partition(&[0, 1]).unwrap_err(),
@@ -133,7 +133,7 @@ async fn wrong_sizes_and_indexes_are_errors() {
 
 /// A cluster of two needs both agents for each grant, so it can't avoid a fault.
 async fn pair() -> (TestCluster, usize, usize) {
-    let cluster = TestCluster::start(2).await.unwrap();
+    let cluster = start_test_cluster(2).await;
     let leader = cluster.leader().await.unwrap();
     (cluster, leader, 1 - leader)
 }
@@ -177,7 +177,7 @@ async fn cut_link_holds_its_messages_until_it_is_healed() {
 
 #[tokio::test]
 async fn cut_link_leaves_the_other_links_alone() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     cluster.cut_link(0, 1).unwrap();
     time_of_an_acquire(&cluster, 2, "a").await;
     cluster.kill(2).await.unwrap();
@@ -188,7 +188,7 @@ async fn cut_link_leaves_the_other_links_alone() {
 #[tokio::test]
 async fn link_that_is_cut_one_way_passes_requests_in_the_other_direction() {
     for is_leader_heard in [true, false] {
-        let cluster = TestCluster::start(3).await.unwrap();
+        let cluster = start_test_cluster(3).await;
         let leader = cluster.leader().await.unwrap();
         let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
         cluster.cut_link(follower, third).unwrap();
@@ -222,7 +222,7 @@ async fn slow_disk_delays_each_write() {
 
 #[tokio::test]
 async fn stalled_disk_finishes_its_writes_when_it_is_healed() {
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     cluster.stall_disk(0).unwrap();
     assert_acquire_waits_for(&cluster, 0, || cluster.heal_disk(0).unwrap()).await;
     cluster.shutdown().await;
@@ -230,7 +230,7 @@ async fn stalled_disk_finishes_its_writes_when_it_is_healed() {
 
 #[tokio::test]
 async fn restart_and_shutdown_do_not_wait_for_a_stalled_disk() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let leader = cluster.leader().await.unwrap();
     (0..3).for_each(|index| cluster.stall_disk(index).unwrap());
     assert!(timeout(SHORT, cluster.agent(leader).unwrap().acquire("a")).await.is_err());
@@ -243,7 +243,7 @@ async fn restart_and_shutdown_do_not_wait_for_a_stalled_disk() {
 /// More than the work that an agent does for one client, and more than the places of its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_keeps_its_lease_while_its_changes_wait_for_stalled_disks() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let client = cluster.client("busy").await.unwrap();
     let held = client.acquire("held").await.unwrap();
     let names: Vec<String> = (0..600).map(|number| format!("dropped/{number}")).collect();
@@ -286,7 +286,7 @@ fn dropped_cluster_logs_no_error_and_leaves_no_files() {
     tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).init();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for is_busy in [false, true] {
-            let cluster = TestCluster::start(3).await.unwrap();
+            let cluster = start_test_cluster(3).await;
             let agents = [0, 1, 2].map(|index| cluster.agent(index).unwrap());
             let mut acquires = futures_util::stream::FuturesUnordered::new();
             if is_busy {

@@ -5,7 +5,10 @@
 
 use std::{future::Future, path::PathBuf, time::Duration};
 
-use leasehold::{Agent, AgentBuilder, Client, ClientBuilder, InProcessNetwork, Lease, MemberRole, Timing};
+use leasehold::{
+    Agent, AgentBuilder, Client, ClientBuilder, InProcessNetwork, Lease, MemberRole, Timing,
+    test_cluster::TestCluster,
+};
 
 use crate::{addresses, open_files};
 
@@ -24,7 +27,7 @@ pub fn simulate_time() {
 
 /// Addresses that no other test uses. Also makes room for the files of their agents.
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
-    open_files::raise_limit();
+    open_files::reserve();
     addresses::free_addresses(count)
 }
 
@@ -255,4 +258,10 @@ impl Cluster {
         })
         .await;
     }
+}
+
+/// Starts a [`TestCluster`], once there is room for its files.
+pub async fn start_test_cluster(size: usize) -> TestCluster {
+    open_files::reserve();
+    TestCluster::start(size).await.unwrap()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX, test_cluster::TestCluster};
+use leasehold::{AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -10,13 +10,13 @@ use tokio::{
 };
 
 use super::{
-    fixture::{wait_until, with_timeout},
+    fixture::{start_test_cluster, wait_until, with_timeout},
     http::{LEASE_IDS, TOKEN, acquire_body, post_request},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_agent_refuses_limited_acquires_lets_others_wait_and_renews() {
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let listener = HttpApi::new(&cluster.agent(0).unwrap()).token(TOKEN).listen("127.0.0.1:0").await.unwrap();
     let (http, mut tasks) = (listener.address(), JoinSet::new());
     let server = tokio::spawn(async { match listener.run().await {} });
@@ -74,7 +74,7 @@ async fn full_agent_refuses_limited_acquires_lets_others_wait_and_renews() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_with_more_waiters_than_places_learns_of_the_last_ones_grant() {
     const WAITERS: usize = REQUESTS_IN_FLIGHT_MAX + 100;
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let (agent, client) = (cluster.agent(0).unwrap(), cluster.client("crowd").await.unwrap());
     let ttl = Duration::from_secs(60);
     let (_popular, rare) = (

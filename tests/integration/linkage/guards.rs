@@ -7,10 +7,10 @@ use std::{path::Path, time::Duration};
 
 use leasehold::{
     Access, AcquireError, Client, Error, LeaseGuard, RaftLease, StoreLease, WriteLease,
-    WriteLeaseProvider as _, local::Local, test_cluster::TestCluster,
+    WriteLeaseProvider as _, local::Local,
 };
 
-use crate::cluster::fixture::{Cluster, ask_until, wait_until};
+use crate::cluster::fixture::{Cluster, ask_until, start_test_cluster, wait_until};
 
 const LONG: Duration = Duration::from_secs(3_600);
 
@@ -19,7 +19,7 @@ fn assert_held(acquired: leasehold::Result<LeaseGuard>) {
 }
 
 async fn connect_locally(dir: &Path) -> Client {
-    crate::open_files::raise_limit();
+    crate::open_files::reserve();
     Local::new().directory(dir.join("local")).connect("writer").await.unwrap()
 }
 
@@ -50,7 +50,7 @@ async fn guard_survives_a_restart_of_its_agent_while_a_client_sends_the_heartbea
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn restart_of_a_killed_agent_frees_the_lease_of_access_but_no_bare_guard() {
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_test_cluster(3).await;
     let lease = |name| RaftLease::new(&cluster.agent(0).unwrap(), name).unwrap().ttl(LONG);
     let access = || Access::read_write(WriteLease::Raft(lease("access")));
     let guard = lease("bare").acquire().await.unwrap();

@@ -14,7 +14,7 @@ use super::{
 use crate::{rpc::MemberRole, runtime};
 
 /// An agent that stopped is restarted after this time.
-const RESTART_DELAY: Duration = Duration::from_millis(700);
+pub(super) const RESTART_DELAY: Duration = Duration::from_millis(700);
 /// The interval at which the nemesis checks for stopped agents.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// An agent that ended at a failpoint is restarted after a random time between these.

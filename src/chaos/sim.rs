@@ -71,6 +71,9 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// stand in for a database. [`SystemClock`](crate::SystemClock) shows the true simulated time. So the faults of an
 /// agent's clock for leases affect only the guards of `RaftLease`.
 ///
+/// A [watchdog](crate::LeaseRequest::watchdog) crashes the simulated process that has acquired its lease. For a lease of the
+/// script, it crashes the process on the machine of the lease's agent or client, and the script goes on.
+///
 /// # Tokio
 ///
 /// The script and each agent's process have a runtime of their own. So `tokio::time`, `tokio::spawn`, `JoinSet` and cancellation

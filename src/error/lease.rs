@@ -121,6 +121,12 @@ pub enum AcquireError {
     /// *No effect*: the names can't be requested together, or not with these options.
     #[error(transparent)]
     InvalidSet(#[from] SetError),
+    /// *Nothing is held*: a [watchdog](crate::LeaseRequest::watchdog) couldn't keep its promise in this process, or with this ttl.
+    #[non_exhaustive]
+    Watchdog {
+        /// The cause and the remedy.
+        detail: String,
+    },
 }
 
 impl Diagnose for AcquireError {
@@ -157,6 +163,7 @@ impl Diagnose for AcquireError {
             }
             Self::Stopped { detail } => describe_stop(detail),
             Self::InvalidSet(error) => error.diagnostic(),
+            Self::Watchdog { detail } => text!["the watchdog can't protect this lease"].because(Diagnostic::new(detail)),
         }
     }
 }
@@ -227,6 +234,10 @@ pub async fn find_other_total(
 }
 
 impl AcquireError {
+    pub(crate) fn watchdog(cause: Diagnostic) -> Self {
+        Self::Watchdog { detail: cause.to_string() }
+    }
+
     /// Whether the cluster has answered that it waits for the leases of an older one. Only for the `leasehold` program.
     #[doc(hidden)]
     #[must_use]

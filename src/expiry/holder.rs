@@ -22,6 +22,7 @@
 
 use std::time::Duration;
 
+use super::watchdog;
 use crate::{
     runtime::injected_bug::injected,
     types::{AgentName, Diagnose, Diagnostic, Drift, Moment, Name, Token, text, user},
@@ -40,7 +41,8 @@ const LONGEST_PAUSE_DIVISOR: u32 = 6;
 #[error("{}", self.diagnostic())]
 pub enum LossReason {
     /// No renewal was answered for a whole ttl. The process couldn't reach a majority of the agents (or
-    /// another provider of its lease), or it was suspended.
+    /// another provider of its lease), or it was suspended. With a [watchdog](crate::LeaseRequest::watchdog), 70 % of the
+    /// ttl are enough.
     RenewalTimeout {
         /// The ttl of the lease.
         ttl: Duration,
@@ -81,7 +83,7 @@ pub enum LossReason {
     ClusterLost,
     /// The client in this process was closed, so nothing renews its leases.
     ClientClosed,
-    /// The [`Access`](crate::Access) of the lease was closed, which released the lease.
+    /// The [`Access`](crate::Access) of the lease was closed. Without a watchdog, that has released the lease.
     AccessClosed,
     /// The holder released the lease.
     Released,
@@ -177,6 +179,7 @@ pub(crate) struct HolderExpiry {
     failures: u16,
     /// Whether no renewal is sent, because the program hangs. It changes only the reason of a loss.
     is_hung: bool,
+    has_watchdog: bool,
     /// The latest reading of the clock so far.
     latest: Moment,
     /// Boxed because most leases have not ended.
@@ -194,9 +197,21 @@ impl HolderExpiry {
             next_renewal: sent + ttl / RENEWALS_PER_TTL,
             failures: 0,
             is_hung: false,
+            has_watchdog: false,
             latest: sent,
             end_reason: None,
         }
+    }
+
+    /// For a new lease with a watchdog. It is renewed and lost as if its ttl were shorter.
+    pub(crate) fn with_watchdog(mut self) -> Self {
+        self.has_watchdog = true;
+        self.next_renewal = self.sent + self.usable_ttl() / RENEWALS_PER_TTL;
+        self
+    }
+
+    fn usable_ttl(&self) -> Duration {
+        if self.has_watchdog { watchdog::until_loss(self.ttl()) } else { self.ttl() }
     }
 
     pub(crate) fn ttl(&self) -> Duration {
@@ -235,7 +250,7 @@ impl HolderExpiry {
         injected!(HolderCountsFromAnswer => let sent = now);
         if self.check(now).is_ok() && sent > self.sent {
             self.sent = sent;
-            self.next_renewal = sent + self.ttl() / RENEWALS_PER_TTL;
+            self.next_renewal = sent + self.usable_ttl() / RENEWALS_PER_TTL;
             self.failures = 0;
         }
         self.check(now)
@@ -264,6 +279,17 @@ impl HolderExpiry {
 
     /// When the lease is lost without another renewal. This never moves to an earlier time.
     pub(crate) fn deadline(&self) -> Moment {
+        self.sent + self.drift.shorten(self.usable_ttl())
+    }
+
+    /// When a watchdog kills the process without another renewal.
+    pub(crate) fn kill_time(&self) -> Moment {
+        injected!(WatchdogWithoutMargin => return self.held_until());
+        self.sent + watchdog::until_kill(self.drift.shorten(self.ttl()))
+    }
+
+    /// Until when nobody else gets the lease, unless it is released. Without a watchdog, this is the deadline.
+    pub(crate) fn held_until(&self) -> Moment {
         self.sent + self.drift.shorten(self.ttl())
     }
 

@@ -3,6 +3,7 @@
 //! | question | file |
 //! | --- | --- |
 //! | When does the holder stop using its lease? | `holder.rs` |
+//! | When does a watchdog kill the holder? | `watchdog.rs` |
 //! | When does the leader expire a lease, a waiter or a lock delay? | `leader.rs` |
 //! | How does a new leader get its deadlines? | `leader/inheritance.rs` |
 //! | What happens when a lease expires? | `src/state_machine/expire.rs` |
@@ -12,3 +13,4 @@
 
 pub(crate) mod holder;
 pub(crate) mod leader;
+pub(crate) mod watchdog;

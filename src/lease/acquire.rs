@@ -33,13 +33,16 @@ use super::{
     renewer::{RenewalPolicy, Renewer},
     requested_names::RequestedNames,
     requester::Requester,
+    state::{LeaseState, watchdog_timer},
     time_limit::TimeLimit,
 };
 use crate::{
     config::TtlError,
     error::AcquireError,
+    expiry::holder::HolderExpiry,
+    runtime::KillTimer,
     types::{
-        AgentName, Mode, NameError, NameSet, ceil_ms, floor_ms,
+        AgentName, Mode, Moment, Name, NameError, NameSet, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
         look_alike,
     },
@@ -57,6 +60,7 @@ use crate::{
 /// | [`without_renewal`](Self::without_renewal) | renewed | leaves the renewals to the caller |
 /// | [`manual_release`](Self::manual_release) | automatic | leaves the release to the caller |
 /// | [`grace_period`](Self::grace_period) | none | how long a stop of the agent or client waits for the work |
+/// | [`watchdog`](Self::watchdog) | none | kills this process before anybody else gets a lease that it still has |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
@@ -75,6 +79,7 @@ pub struct LeaseRequest {
     metadata: Bytes,
     policy: RenewalPolicy,
     is_guard: bool,
+    has_watchdog: bool,
     grace_period: Duration,
     mode: Mode,
     lock_delay: Duration,
@@ -95,6 +100,7 @@ impl LeaseRequest {
             metadata: Bytes::new(),
             policy: RenewalPolicy { auto_renew: true, auto_release: true, has_grace_period: false },
             is_guard: false,
+            has_watchdog: false,
             grace_period: Duration::ZERO,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
@@ -191,6 +197,45 @@ impl LeaseRequest {
     pub fn grace_period(mut self, span: Duration) -> Self {
         self.policy.has_grace_period = true;
         self.grace_period = span.min(TTL_MAX);
+        self
+    }
+
+    /// Protects a resource that checks no tokens, such as an embedded database: *before anybody else gets this lease, the program has
+    /// given it up, or its process has been killed.*
+    ///
+    /// A timer of the kernel sends SIGKILL, also to a process that is stopped or never looks at its lease. Each renewal postpones it.
+    /// Without a renewal, the lease is lost after about 70 % of its ttl, with a warning, and the kill follows at about 85 %. Any
+    /// other loss, such as a revocation, ends the renewals, and so leads to the same kill.
+    ///
+    /// The program *gives the lease up* when it releases it, drops it, or transfers it successfully. **A program that keeps a lost
+    /// lease in a variable is killed.** A revocation, [`Lease::leave_to_expire`] and a stop of the agent or client neither disarm the
+    /// watchdog nor free the name, and the agent's data directory stays locked meanwhile.
+    ///
+    /// ```no_run
+    /// # struct Database;
+    /// # impl Database { fn open() -> Self { Self } async fn serve(&self) {} }
+    /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
+    /// let lease = agent.lease("orders.db").watchdog().acquire().await?;
+    /// let database = Database::open(); // declared after the lease, so an error closes it first
+    /// lease.guard(database.serve()).await?;
+    /// drop(database);
+    /// lease.release().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The acquire fails with [`AcquireError::Watchdog`] outside of Linux, in process 1 of a container, with a custom
+    /// [`Clock`](crate::Clock), and with a ttl below 2 s.
+    ///
+    /// # Hazards
+    ///
+    /// - The kill also ends an embedded agent and all other work of the process, so let a supervisor restart it. A stop in a debugger
+    ///   leads to the kill, and so does a fault in a test with real agents. In a simulation, only the simulated process crashes.
+    /// - The kill stops neither a child process nor a request that is on its way to another machine.
+    /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment.
+    /// - The promise excludes a release by the lease id from elsewhere, and the causes of
+    ///   [split brain](crate::guide::guarantees#split-brain), such as a paused virtual machine.
+    pub fn watchdog(mut self) -> Self {
+        self.has_watchdog = true;
         self
     }
 
@@ -378,13 +423,16 @@ impl LeaseRequest {
         {
             return Err(AcquireError::InvalidPeriod { period, mode: self.mode });
         }
+        let clock = self.context.requester.clock();
+        let kill_timer = if self.has_watchdog { Some(watchdog_timer(&**clock, ttl)?) } else { None };
+
         // Requests contain whole milliseconds. The delay is rounded up, so that it doesn't end early. The ttl is
         // rounded down, so that the holder never counts on more time than the leader.
         let lock_delay_ms = ceil_ms(span);
         let ttl_ms = floor_ms(ttl);
         let wait = wait && self.wait_at_most != Some(Duration::ZERO);
         Ok(Acquisition {
-            started_at: self.context.requester.clock().now(),
+            started_at: clock.now(),
             context: self.context,
             name,
             set,
@@ -396,6 +444,7 @@ impl LeaseRequest {
             metadata: self.metadata,
             policy: self.policy,
             is_guard: self.is_guard,
+            kill_timer,
             grace_period: self.grace_period,
             mode: self.mode,
             lock_delay_ms,
@@ -433,6 +482,24 @@ impl LeaseContext {
             grant_polls,
             heartbeat_recorder: OnceLock::new(),
         })
+    }
+
+    /// The state of a lease that counts from `sent`. With a timer it has a watchdog, and is `None` if no time is left.
+    pub(super) fn new_state(
+        &self,
+        name: &Name,
+        sent: Moment,
+        ttl: Duration,
+        kill_timer: Option<KillTimer>,
+    ) -> Option<Arc<LeaseState>> {
+        let clock = self.requester.clock().clone();
+        let expiry = HolderExpiry::new(sent, ttl, self.requester.timing().clock_drift_max);
+        let Some(timer) = kill_timer else { return Some(Arc::new(LeaseState::new(clock, expiry))) };
+
+        let description = format!("the lease on {name:?}");
+        let state = LeaseState::with_watchdog(clock, expiry, timer, description, self.renewer.file_lock());
+        state.check().ok()?;
+        Some(Arc::new(state))
     }
 }
 

@@ -58,17 +58,16 @@ use super::{
     acquire::LeaseContext,
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
     renewer::RenewalPolicy,
-    state::LeaseState,
     time_limit::TimeLimit,
 };
 use crate::{
     error::AcquireError,
-    expiry::holder::HolderExpiry,
+    expiry::watchdog,
     rpc::{
         RenewResult, RequestError,
         words::{UNTIL_OLDER_LEASES_END, stopped_before},
     },
-    runtime::{self, BoxFuture, Either, injected_bug::injected, lock},
+    runtime::{self, BoxFuture, Either, KillTimer, injected_bug::injected, lock},
     state_machine::{CommandError, LockDelayInfo, Outcome},
     types::{AgentName, LeaseId, Mode, Moment, Name, NameSet, Token},
 };
@@ -103,6 +102,8 @@ pub(super) struct Acquisition {
     pub(super) policy: RenewalPolicy,
     /// Whether its lease ids [say so](LeaseId::is_guard).
     pub(super) is_guard: bool,
+    /// `None` without a watchdog.
+    pub(super) kill_timer: Option<KillTimer>,
     pub(super) grace_period: Duration,
     pub(super) started_at: Moment,
     pub(super) mode: Mode,
@@ -346,6 +347,11 @@ impl Acquisition {
         sent <= now && now.since(sent) < age_max
     }
 
+    /// How long the program can use the lease without a renewal.
+    fn usable_ttl(&self) -> Duration {
+        if self.kill_timer.is_some() { watchdog::until_loss(self.ttl) } else { self.ttl }
+    }
+
     /// Returns a granted lease. It counts from `sent`, the clock before the acquire, if that is known and recent.
     async fn accept_grant(
         &self,
@@ -353,8 +359,9 @@ impl Acquisition {
         sent: Option<Moment>,
         cancel: CancelOnDrop,
     ) -> Result<Attempt, AcquireError> {
-        match sent.filter(|sent| !self.has_other_cluster(&cancel) && self.can_count_from(*sent, self.ttl / 3))
-        {
+        match sent.filter(|sent| {
+            !self.has_other_cluster(&cancel) && self.can_count_from(*sent, self.usable_ttl() / 3)
+        }) {
             Some(sent) => Ok(self.create_lease(grant, sent, cancel)),
             None => Box::pin(self.confirm(grant, cancel)).await,
         }
@@ -362,18 +369,20 @@ impl Acquisition {
 
     /// The lease was granted to a request that was sent at `sent`, and is valid from then on.
     fn create_lease(&self, grant: Grant, sent: Moment, mut cancel: CancelOnDrop) -> Attempt {
-        let requester = &self.context.requester;
-        let expiry = HolderExpiry::new(sent, self.ttl, requester.timing().clock_drift_max);
         #[cfg(feature = "chaos")]
         runtime::program_event::emit(|| runtime::program_event::ProgramEvent::Granted(grant.name().clone()));
-        let state = LeaseState::new(requester.clock().clone(), expiry);
+        let Some(state) = self.context.new_state(grant.name(), sent, self.ttl, self.kill_timer) else {
+            return Attempt::Retry;
+        };
+
         let Some(lease) = Lease::new(
             self.context.clone(),
             cancel.node,
             grant,
-            Arc::new(state),
+            state,
             self.policy,
             self.grace_period,
+            false,
         ) else {
             return Attempt::Retry;
         };
@@ -397,7 +406,8 @@ impl Acquisition {
     /// Renews the granted lease once. The deadline of the holder counts from this renewal.
     async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
         injected!(NoConfirmingRenewal => return Ok(self.create_lease(grant, self.now(), cancel)));
-        let (mut late_answers, mut age_max) = (0, self.ttl / 3);
+        let mut late_answers = 0;
+        let mut age_max = self.usable_ttl() / 3;
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -416,7 +426,7 @@ impl Acquisition {
                 Ok(RenewResult::Extended) => {
                     late_answers += 1;
                     // If answers are always this slow, the next renewal fits into the other half.
-                    age_max = if self.policy.auto_renew { self.ttl / 2 } else { age_max };
+                    age_max = if self.policy.auto_renew { self.usable_ttl() / 2 } else { age_max };
                     if late_answers == LATE_ANSWERS_MAX {
                         let ttl = self.ttl;
                         let detail = format!(

@@ -31,9 +31,10 @@ impl ClusterHandle {
     /// Revokes every lease that covers the name, with all of its other names. Returns the revoked holders; empty if the name
     /// was free.
     ///
-    /// A revoked lease can't be renewed any more. Its holder is notified ([`LossReason::Revoked`]) and stops, and the
-    /// next waiter gets the lease about a round trip later. A holder that can't be reached stops at its deadline. A client, and
-    /// an agent whose acquire has not returned yet, may learn of it only from the next renewal.
+    /// A revoked lease can't be renewed any more. Its holder is notified ([`LossReason::Revoked`]), and the lease is released at once,
+    /// also under running work. With a grace period, a manual release or a [watchdog](crate::LeaseRequest::watchdog), it stays until its
+    /// holder gives it up, or until it expires. The lease of a holder that can't be reached expires, too. A client, and an agent whose
+    /// acquire has not returned yet, may learn of the revocation only from the next renewal.
     ///
     /// Not cancel-safe: after dropping the future, the leases may be revoked or not. Calling it again is harmless.
     ///

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | What happens when `acquire` is called? | `acquire.rs`, then the files that it names |
 //! | Is a lease still valid? | `state.rs` |
+//! | What kills a holder that doesn't stop? | `state/watchdog.rs` |
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
@@ -61,7 +62,7 @@ pub(crate) use self::{
     renewer::Renewer,
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
-    state::LeaseState,
+    state::{LeaseState, check_watchdog_ttl, watchdog_timer},
 };
 pub use self::{
     acquire::LeaseRequest,
@@ -100,7 +101,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// an `Arc` to share it between tasks.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
-/// the resource, and let a [`Fence`] there reject smaller ones. Send it before your first read, too.
+/// the resource, and let a [`Fence`] there reject smaller ones. Send it before your first read, too. For a resource that
+/// knows no tokens, use a [watchdog](LeaseRequest::watchdog).
 ///
 /// A lease that is not kept in a variable protects nothing, and gets a warning:
 ///
@@ -175,8 +177,9 @@ impl Lease {
         state: Arc<LeaseState>,
         policy: RenewalPolicy,
         grace_period: Duration,
+        is_resumed: bool,
     ) -> Option<Self> {
-        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period) {
+        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period, is_resumed) {
             return None;
         }
         // Checked last, so that a lease can't be overlooked while the cluster changes.
@@ -356,6 +359,7 @@ impl Lease {
     /// # Errors
     /// See [`release`](Self::release). After an error, you can call this again.
     pub async fn release_lost(&self) -> Result<(), ReleaseError> {
+        self.state.disarm();
         // Before the request is sent (rule L1).
         self.state.end(LossReason::Released);
         self.release_ended().await.inspect_err(|_| self.needs_release.store(true, Ordering::Release))
@@ -368,6 +372,7 @@ impl Lease {
 
     fn release_with(&self, exit_code: i32) -> BoxFuture<'_, Result<Released, ReleaseError>> {
         Box::pin(async move {
+            self.state.disarm();
             if let Some(release) = self.begin_release(Some(exit_code)) {
                 self.wait_for_release(release).await?;
             }
@@ -436,11 +441,6 @@ impl Lease {
         let release = PendingRelease::begin(&self.context, name, self.grant.id);
         self.context.queue.push(Command::Release(release, exit_code), RELEASE_TIMEOUT).0
     }
-
-    /// Releases the lease without waiting for the result.
-    fn release_in_background(&self) {
-        drop(self.request_release(None));
-    }
 }
 
 /// Why the lease is lost, if the result of its renewal is not `Extended`.
@@ -454,6 +454,8 @@ fn loss_reason(result: Option<RenewResult>) -> LossReason {
 impl Drop for Lease {
     fn drop(&mut self) {
         crate::metrics::add_held_leases(-1.0);
+        self.state.disarm();
+
         // After a failed transfer, neither has an effect: another `Lease` has the same id, and its renewals go on.
         if self.policy.auto_release {
             self.begin_release(None);

@@ -6,6 +6,18 @@ use super::Lease;
 use crate::{expiry::holder::LossReason, runtime};
 
 impl Lease {
+    /// Whether it was requested with a [watchdog](crate::LeaseRequest::watchdog).
+    #[must_use]
+    pub fn has_watchdog(&self) -> bool {
+        self.state.has_watchdog()
+    }
+
+    /// From now on, a revocation ends the lease without releasing it. A drop or a stop still releases it. Only for the Python package.
+    #[doc(hidden)]
+    pub fn keep_if_revoked(&self) {
+        self.context.renewer.keep_if_revoked(&self.grant.id);
+    }
+
     /// Whether to stop working: the lease has ended, or it has a [grace period](crate::leases::LeaseRequest::grace_period) and its agent
     /// or client stops. In the second case it is still valid, so finish the work, and release or drop the lease.
     #[must_use]
@@ -22,7 +34,7 @@ impl Lease {
         }
     }
 
-    /// Gives the lease up without a release, because its work may still run. [`check`](Self::check) fails from now on, with
+    /// Ends the lease without a release, because its work may still run. [`check`](Self::check) fails from now on, with
     /// [`LossReason::Revoked`], and the next holder gets the name when the lease has expired. Nothing releases it afterwards: no call, no
     /// drop, and no stop of its agent or client.
     ///
@@ -31,6 +43,8 @@ impl Lease {
     /// Meanwhile an agent of another process fails to start, with [`StorageError::Locked`](crate::errors::StorageError::Locked).
     /// An agent of the same process starts, and lets the lease expire. After a reboot, and on systems other than Linux and macOS,
     /// a start ends no leases.
+    ///
+    /// A [watchdog](crate::LeaseRequest::watchdog) stays armed until the lease is dropped or released. So keep it while the work runs.
     ///
     /// Needs no runtime and no network. Does nothing after a release or a transfer.
     pub fn leave_to_expire(&self) {

@@ -4,6 +4,7 @@
 //! soon. If there is no response, it sends them again, with growing pauses, until the deadline of each lease. A late
 //! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
 
+mod cluster_events;
 mod hung_host;
 mod losses;
 mod stop;
@@ -27,7 +28,6 @@ use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
-    state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::{LeaseId, Moment, Name, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
 };
 
@@ -98,7 +98,13 @@ enum NextRenewal {
 
 enum Subject {
     /// Dropping the lease ends its renewals, because the reference is weak. `unreported` is its name, while a loss needs a warning.
-    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, grace_ms: u32, unreported: Option<Name> },
+    Lease {
+        state: Weak<LeaseState>,
+        policy: RenewalPolicy,
+        kept: Kept,
+        grace_ms: u32,
+        unreported: Option<Name>,
+    },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
 }
@@ -113,6 +119,15 @@ pub(super) struct RenewalPolicy {
     pub(super) auto_release: bool,
     /// Whether a stop recalls it. Then neither a stop nor a revocation releases it, because its work may still run.
     pub(super) has_grace_period: bool,
+}
+
+/// When the renewer leaves the release to the holder, whatever the policy says. A field of the policy would make each `Lease` larger.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kept {
+    Never,
+    IfRevoked,
+    /// For as long as the watchdog is armed.
+    ForWatchdog,
 }
 
 /// A waiter in the queue of a name. It protects nothing, so it has no deadline here. It is renewed until the leader
@@ -201,7 +216,17 @@ impl RenewalEntry {
 
     /// Whether the user releases or drops the lease, and the renewer never releases it.
     fn has_manual_release(&self) -> bool {
-        matches!(self.subject, Subject::Lease { policy, .. } if !policy.auto_release || policy.has_grace_period)
+        let Subject::Lease { state, policy, kept, .. } = &self.subject else { return false };
+        let is_armed = *kept == Kept::ForWatchdog && state.upgrade().is_some_and(|state| state.is_armed());
+        injected!(ReleasedUnderWatchdog => let is_armed = false);
+        !policy.auto_release || policy.has_grace_period || is_armed
+    }
+
+    fn kept(&self) -> Kept {
+        match self.subject {
+            Subject::Lease { kept, .. } => kept,
+            Subject::Waiter(_) => Kept::Never,
+        }
     }
 
     fn lease_with_grace_period(&self) -> Option<Arc<LeaseState>> {
@@ -232,44 +257,14 @@ impl RenewerState {
         }
     }
 
-    /// Notifies the holder of a revoked lease, and then releases the lease.
-    fn handle_revocation(&mut self, id: &LeaseId, revocation: &Revocation) {
-        self.end(id, revocation.into());
-        let Some(entry) = self.entries.get(id) else { return };
-        if entry.has_manual_release() {
-            return;
-        }
-        let ttl = entry.ttl();
-        self.remove(id);
-        self.to_release.push((*id, ttl));
-    }
-
     fn remove(&mut self, id: &LeaseId) -> Option<RenewalEntry> {
         let mut entry = self.entries.remove(id)?;
         self.losses.observe(id, &mut entry);
+        self.losses.forget(id, &entry);
         if let NextRenewal::Due(due) = entry.next {
             self.schedule.remove(id, due);
         }
         Some(entry)
-    }
-}
-
-impl From<&Revocation> for LossReason {
-    fn from(revocation: &Revocation) -> Self {
-        let (by, reason) = (revocation.by.clone(), revocation.reason.clone());
-        match revocation.successor.clone() {
-            Some(to) => Self::Transferred { to, by, reason },
-            None => Self::Revoked { by, reason },
-        }
-    }
-}
-
-fn loss_reason(reason: &EndReason) -> LossReason {
-    match reason {
-        EndReason::Revoked(revocation) => revocation.into(),
-        EndReason::Released | EndReason::Cancelled | EndReason::Expired | EndReason::Transferred => {
-            LossReason::RenewalRejected
-        }
     }
 }
 
@@ -327,7 +322,8 @@ impl Renewer {
     /// Replaces a request by its lease. That is renewed if its policy says so, and ends when the cluster reports its end.
     ///
     /// Returns false if the agent or client stops, or has begun to since the request. An agent that has failed to leave goes on after
-    /// it has cancelled its requests, and their leases must not be used (rule L1).
+    /// it has cancelled its requests, and their leases must not be used (rule L1). A lease that `is_resumed` after a failed transfer
+    /// has no request.
     pub(super) fn add_lease(
         &self,
         id: LeaseId,
@@ -335,15 +331,19 @@ impl Renewer {
         lease: &Arc<LeaseState>,
         policy: RenewalPolicy,
         grace_period: Duration,
+        is_resumed: bool,
     ) -> bool {
+        let kept = if lease.has_watchdog() { Kept::ForWatchdog } else { Kept::Never };
+
         let mut state = self.lock();
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
-        let is_accepted = !is_stopping && state.requested.remove(&id);
+        let is_accepted = !is_stopping && (is_resumed || state.requested.remove(&id));
         if is_accepted {
             let grace_ms = u32::try_from(ceil_ms(grace_period)).unwrap_or(u32::MAX);
-            // A lease without renewals is meant to expire.
-            let unreported = if policy.auto_renew { Some(name.clone()) } else { None };
-            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, grace_ms, unreported };
+            // A lease without renewals is meant to expire, but not to kill.
+            let unreported =
+                if policy.auto_renew || kept == Kept::ForWatchdog { Some(name.clone()) } else { None };
+            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, kept, grace_ms, unreported };
             self.insert(state, id, lease);
         }
         is_accepted
@@ -375,6 +375,10 @@ impl Renewer {
         state.remove(&id);
         let entry = RenewalEntry { subject, next: NextRenewal::None };
         state.longest_ttl = state.longest_ttl.max(entry.ttl());
+        // The warning must come before the kill, also if no renewal is sent because the program hangs.
+        if entry.kept() == Kept::ForWatchdog {
+            state.losses.watch_deadline(&id, &entry);
+        }
         state.entries.insert(id, entry);
         state.reschedule(id);
         if state.schedule.first().is_some_and(|at| at < state.wakes_at) {
@@ -403,44 +407,6 @@ impl Renewer {
         let mut state = self.lock();
         state.last_transfer += 1;
         state.last_transfer
-    }
-
-    /// Ends the leases and waiters whose end this agent's replica has applied. Must be fast, because the replica is
-    /// locked.
-    pub(crate) fn handle_events(&self, events: &[Event]) {
-        let mut state = self.lock();
-        if state.entries.is_empty() {
-            return;
-        }
-        for event in events {
-            match event {
-                Event::Ended { lease_id, reason, .. } => {
-                    state.end(lease_id, loss_reason(reason));
-                    state.remove(lease_id);
-                }
-                Event::LeftQueue { lease_id, .. } => state.end(lease_id, LossReason::RenewalRejected),
-                Event::Revoked { lease_id, revocation, .. } => {
-                    state.handle_revocation(lease_id, revocation);
-                    self.wake.notify_one();
-                }
-                Event::Bootstrapped { .. }
-                | Event::Queued { .. }
-                | Event::Granted { .. }
-                | Event::LockDelayStarted { .. }
-                | Event::LockDelayEnded { .. } => {}
-            }
-        }
-    }
-
-    /// Ends the leases that have ended according to a snapshot. A lease that the snapshot doesn't contain may be
-    /// newer, and stays.
-    pub(crate) fn handle_snapshot(&self, table: &LeaseTable) {
-        let mut state = self.lock();
-        for id in &state.ids() {
-            if let state_machine::LeaseIdState::Ended(_) = table.state(id) {
-                state.end(id, LossReason::RenewalRejected);
-            }
-        }
     }
 
     /// Releases revoked leases and sends the renewals that are due. Runs until it is dropped.

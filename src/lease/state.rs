@@ -25,6 +25,8 @@ use std::{
 
 use tokio::sync::Notify;
 
+use self::watchdog::Watchdog;
+pub(crate) use self::watchdog::{check_watchdog_ttl, watchdog_timer};
 use crate::{
     expiry::holder::{HolderExpiry, LossReason},
     runtime::{self, BoxFuture, clock::Clock, injected_bug::injected},
@@ -49,18 +51,33 @@ pub(crate) struct LeaseState {
 
 struct Inner {
     expiry: HolderExpiry,
-    /// Notifies the tasks that wait for the end. `None` until there is such a task, because most leases have none.
-    ended: Option<Arc<Notify>>,
+    /// `None` until there is one, because most leases have none.
+    observers: Option<Arc<Observers>>,
+}
+
+#[derive(Default)]
+struct Observers {
+    /// Notifies the tasks that wait for the end.
+    ended: Notify,
+    watchdog: Option<Box<Mutex<Watchdog>>>,
 }
 
 impl LeaseState {
     /// `expiry` must use readings of this clock.
     pub(crate) fn new(clock: Arc<dyn Clock>, expiry: HolderExpiry) -> Self {
+        Self::with_observers(clock, expiry, None)
+    }
+
+    fn with_observers(
+        clock: Arc<dyn Clock>,
+        expiry: HolderExpiry,
+        observers: Option<Arc<Observers>>,
+    ) -> Self {
         let state = Self {
             clock,
             deadline: AtomicU64::new(deadline_of(&expiry)),
             latest: AtomicU64::new(expiry.latest_reading().as_nanos()),
-            inner: Mutex::new(Inner { expiry, ended: None }),
+            inner: Mutex::new(Inner { expiry, observers }),
         };
         // If the clock went back since the request was sent, the lease ends now. A check after the clock has caught up
         // would not notice it.
@@ -125,6 +142,7 @@ impl LeaseState {
         let now = self.read_clock(&mut inner.expiry);
         // `end_result` returns the same result below.
         let _ = inner.expiry.handle_renewal(sent, now);
+        self.postpone_kill(&inner);
         self.publish(&inner);
         end_result(&inner.expiry)
     }
@@ -167,9 +185,14 @@ impl LeaseState {
         Moment::from_nanos(self.deadline.load(Ordering::Acquire))
     }
 
-    /// The same, also after the end: until then the cluster keeps a lease that is not released.
+    /// The same, also after the end.
     pub(crate) fn last_deadline(&self) -> Moment {
         self.lock().expiry.deadline()
+    }
+
+    /// Until when the cluster keeps a lease that is not released.
+    pub(crate) fn held_until(&self) -> Moment {
+        self.lock().expiry.held_until()
     }
 
     /// Ends the lease. Returns false if it had already ended; then the earlier reason stays.
@@ -187,9 +210,9 @@ impl LeaseState {
     pub(crate) fn lost(&self) -> BoxFuture<'_, LossReason> {
         Box::pin(async move {
             loop {
-                let ended = Arc::clone(self.lock().ended.get_or_insert_default());
+                let observers = Arc::clone(self.lock().observers.get_or_insert_default());
                 // Created before the check, so that an end after the check notifies it.
-                let ended = ended.notified();
+                let ended = observers.ended.notified();
                 if let Err(lost) = self.check() {
                     return lost;
                 }
@@ -235,8 +258,8 @@ impl LeaseState {
                 crate::metrics::count_ended_lease(reason);
             }
             // A task that starts to wait later also takes the lock later, and then finds that the lease has ended.
-            if let Some(ended) = &inner.ended {
-                ended.notify_waiters();
+            if let Some(observers) = &inner.observers {
+                observers.ended.notify_waiters();
             }
         }
     }
@@ -260,3 +283,4 @@ mod simulated;
 #[cfg(test)]
 #[path = "tests/state.rs"]
 mod tests;
+mod watchdog;

@@ -7,19 +7,16 @@
 //! the request can't take the lease away. Then the holder renews the lease once, and can use it again.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicI32, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicI32, Ordering},
     time::Duration,
 };
 
-use super::{Lease, LeaseState};
+use super::Lease;
 use crate::{
-    expiry::holder::{HolderExpiry, LossReason},
+    expiry::holder::LossReason,
     lease::TransferError,
     rpc::{Call, RenewResult, RequestError, Response},
-    runtime::BoxFuture,
+    runtime::{self, BoxFuture},
     state_machine::{FinalState, NewHolder, Outcome, TransferTo},
     types::NodeId,
 };
@@ -40,6 +37,9 @@ impl Lease {
     ///
     /// Except in that case, the lease ends at the first poll. Cancel-safe: after dropping the future, the transfer
     /// continues in the background. If there is no such waiter then, the lease is released.
+    ///
+    /// With a [watchdog](crate::LeaseRequest::watchdog), the call ends at the lease's deadline, and nothing continues in the background.
+    /// A failed transfer releases nothing: a lease in the error has the watchdog, and otherwise the lease expires.
     ///
     /// # Errors
     /// [`TransferError`]: each variant says who holds the name.
@@ -68,6 +68,7 @@ impl Lease {
 
     /// The same as [`transfer`](Self::transfer), for a lease that several tasks share in an `Arc`. From the first poll on,
     /// [`check`](Self::check) fails for all of them. If there is no such waiter, they can go on with the lease in the error.
+    /// After any other error, a [watchdog](crate::LeaseRequest::watchdog) stays armed until this lease is dropped or released.
     ///
     /// # Errors
     /// See [`transfer`](Self::transfer).
@@ -80,6 +81,11 @@ impl Lease {
 
     fn transfer_boxed(&self, to: TransferTo) -> BoxFuture<'_, Result<Transferred, TransferError>> {
         Box::pin(async move {
+            // The program still has to give such a lease up, which releases it if it is revoked.
+            if self.has_watchdog() {
+                self.check().map_err(TransferError::Lost)?;
+            }
+
             // Read before the lease ends here. So a change of the cluster ends either this lease or the returned one.
             let node = self.context.requester.node_id();
             let name = self.name().clone();
@@ -98,16 +104,51 @@ impl Lease {
                     Ok(()) => self.unknown("the lease has ended for an unknown reason"), // Impossible: it has ended.
                 });
             }
+            if self.has_watchdog() {
+                return self.transfer_with_watchdog(to, node, grace_period).await;
+            }
+
             let (sender, receiver) = tokio::sync::oneshot::channel();
             let ended = self.clone_ended();
             self.context.requester.spawn(Box::pin(async move {
                 // If the caller has dropped its future, a returned lease is dropped here. That releases it.
-                drop(sender.send(ended.request_transfer(to, node, grace_period).await));
+                let result = ended.request_transfer(to, node, grace_period).await;
+                drop(ended);
+                drop(sender.send(result));
             }));
             receiver
                 .await
                 .unwrap_or_else(|_| Err(TransferError::Stopped { name, detail: STOPPED.to_owned() }))
         })
+    }
+
+    /// Runs in the caller's future. A task could be left with a lease, and only the program may drop that.
+    async fn transfer_with_watchdog(
+        &self,
+        to: TransferTo,
+        node: NodeId,
+        grace_period: Duration,
+    ) -> Result<Transferred, TransferError> {
+        // The caller needs the time between the deadline and the kill to give the lease up.
+        let left = self.state.last_deadline().since(self.state.clock().now());
+        let result =
+            runtime::timeout(left, self.request_transfer(to, node, grace_period)).await.unwrap_or_else(
+                |runtime::TimedOut| Err(self.unknown("no answer before the deadline of the lease")),
+            );
+
+        match result {
+            // The lease in the error has its own watchdog, which is armed already.
+            Ok(_) | Err(TransferError::NoSuchWaiter { .. }) => self.state.disarm(),
+            Err(_) => self.state.warn_of_watchdog(),
+        }
+        result
+    }
+
+    /// Releases the lease after a failed transfer, unless a watchdog needs the name to stay taken.
+    fn release_in_background(&self) {
+        if !self.has_watchdog() {
+            drop(self.request_release(None));
+        }
     }
 
     /// This lease, which has ended and needs no release, for a task that outlives it.
@@ -124,7 +165,7 @@ impl Lease {
     }
 
     async fn request_transfer(
-        self,
+        &self,
         to: TransferTo,
         node: NodeId,
         grace_period: Duration,
@@ -158,7 +199,7 @@ impl Lease {
 
     /// There was no such waiter, so this process still holds the lease. After a renewal, the lease is valid again.
     async fn resume_after_failed_transfer(
-        self,
+        &self,
         to: TransferTo,
         node: NodeId,
         grace_period: Duration,
@@ -167,10 +208,10 @@ impl Lease {
         let sent = requester.clock().now();
         match Call::renew_one(self.grant.id).send(&**requester, ttl / 3).await.result {
             Ok(RenewResult::Extended) => {
-                let expiry = HolderExpiry::new(sent, ttl, requester.timing().clock_drift_max);
-                let state = Arc::new(LeaseState::new(requester.clock().clone(), expiry));
                 let name = self.name().clone();
-                self.context.renewer.add_request(self.grant.id);
+                let Some(state) = self.context.new_state(&name, sent, ttl, self.state.kill_timer()) else {
+                    return TransferError::Lost(self.loss(LossReason::RenewalTimeout { ttl }));
+                };
                 if let Some(lease) = Self::new(
                     self.context.clone(),
                     node,
@@ -178,10 +219,10 @@ impl Lease {
                     state,
                     self.policy,
                     grace_period,
+                    true,
                 ) {
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
-                self.context.renewer.remove_request(&self.grant.id);
                 self.release_in_background();
                 TransferError::Stopped { name, detail: STOPPED.to_owned() }
             }

@@ -22,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::sealed::{ClockSource, Sealed};
 use crate::{
     runtime,
     types::{Moment, floor_ms},
@@ -35,6 +36,26 @@ pub trait Clock: Send + Sync + 'static {
     /// The present reading. [`Lease::check`](crate::Lease::check) calls this each time, so it should take
     /// only tens of nanoseconds.
     fn now(&self) -> Moment;
+
+    /// Not part of the interface: a watchdog recognizes the clocks that its timer can follow.
+    #[doc(hidden)]
+    fn clock_source(&self, _: Sealed) -> ClockSource {
+        ClockSource::Custom
+    }
+}
+
+mod sealed {
+    /// Other crates can't name this type, so they can't override a method that takes it.
+    pub struct Sealed;
+
+    /// Where the readings of a clock come from.
+    #[derive(PartialEq, Eq)]
+    pub enum ClockSource {
+        System,
+        #[cfg(feature = "chaos")]
+        SimulatedMachine(usize),
+        Custom,
+    }
 }
 
 /// The clock of the machine: `CLOCK_MONOTONIC_RAW` plus the time of suspends on Linux and Android,
@@ -55,6 +76,20 @@ impl Clock for SystemClock {
         }
         system_now()
     }
+
+    fn clock_source(&self, _: Sealed) -> ClockSource {
+        #[cfg(all(feature = "chaos", feature = "test-support"))]
+        if runtime::paused_clock::is_followed() {
+            return ClockSource::Custom;
+        }
+        ClockSource::System
+    }
+}
+
+/// The clock of the timer that kills this process. Linux has no timers on `CLOCK_MONOTONIC_RAW`.
+#[cfg(target_os = "linux")]
+pub(super) fn boot_time() -> Moment {
+    from_timespec(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]

@@ -193,6 +193,10 @@ mod switch {
         FounderLosesVote,
         /// Data directories that stop in order hand their majority to agents in memory.
         StopsMoveMajorityToMemory,
+        /// A revocation or a stop releases a lease whose watchdog is armed.
+        ReleasedUnderWatchdog,
+        /// A watchdog kills after the whole ttl, by a timer that NTP can slow down.
+        WatchdogWithoutMargin,
     }
 
     thread_local! {

@@ -13,6 +13,7 @@
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kept_lock.rs` | file locks that stay until a lease has expired |
+//! | `kill_timer.rs` | the timer with which a watchdog kills this process |
 //! | `log_limit.rs` | keeps an event that repeats from flooding the log |
 //! | `race.rs` | a wait for the first of three or more things, with named outcomes |
 //! | `task_output.rs` | the handle of a task, which keeps the type of its output from tokio |
@@ -44,6 +45,7 @@ mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
 mod kept_lock;
+mod kill_timer;
 pub(crate) mod locked_file;
 mod log_limit;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
@@ -70,6 +72,7 @@ pub(crate) use self::{
     foreign::run_foreign,
     host::{Host, HostSettings},
     kept_lock::KeptLock,
+    kill_timer::{Alarm, KillTimer},
     log_limit::{LogLimit, SummedLog, log_limited},
     race::race,
     recent_delay::RecentDelay,

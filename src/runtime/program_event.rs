@@ -19,6 +19,8 @@ pub(crate) enum ProgramEvent {
     Ended(LeaseIdentity),
     /// It has locked a file, which the system unlocks at the end of the process.
     Locked(Weak<File>),
+    /// The process on this machine must crash after this time, if the alarm is still pending then.
+    AlarmSet { machine: usize, left: Duration, pending: Weak<()> },
     /// The call at this location has made a note for the report.
     Noted(String, &'static Location<'static>),
     /// It is a task of tokio, and has reached an await or its end.

@@ -47,7 +47,8 @@ impl StoreLease {
     /// it, whose name ends in `.token`, and which has at most 1 KiB. Don't delete either of them. The directory must be
     /// on a local disk: a network file system may grant a lock twice.
     ///
-    /// A process that is killed frees the lease at once. A paused process keeps it until it goes on.
+    /// A process that is killed frees the lease at once. A paused process keeps it until it goes on, or until its
+    /// [watchdog](crate::Access::watchdog) kills it.
     ///
     /// # Errors
     /// [`StoreError::Configuration`] if the path has no file name, or can't be used as a [name](Self::name).

@@ -10,13 +10,19 @@
 //!
 //! A jump forward, as after restoring a virtual machine, moves both.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use crate::{
-    runtime::{clock::Clock, injected_bug::injected},
+    runtime::{
+        clock::{Clock, ClockSource, Sealed},
+        injected_bug::injected,
+    },
     types::Moment,
 };
 
@@ -158,6 +164,13 @@ impl Clocks {
         Some(readings.since.saturating_add(u64::try_from(spans).unwrap_or(u64::MAX)))
     }
 
+    /// The true time that this span takes at the present rate of a machine's timers, if they count a suspend (`CLOCK_BOOTTIME`).
+    pub(crate) fn true_span(&self, machine: usize, span: Duration) -> Duration {
+        let rate = self.read(machine, |readings, _| Readings { suspended: false, ..*readings }.timer_rate());
+        let nanos = span.as_nanos() * MILLION_SQUARED / rate.unwrap_or(MILLION_SQUARED);
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+
     /// The reading of the wall clock of a machine, in milliseconds since 1970.
     pub(super) fn wall_unix_ms(&self, machine: usize) -> u64 {
         let wrong = self.read(machine, |readings, _| readings.wall_ms).unwrap_or(0);
@@ -212,6 +225,10 @@ impl Clock for MachineClock {
     fn now(&self) -> Moment {
         injected!(ClockFollowsNtp => return self.clocks.timers(self.machine));
         self.clocks.leases(self.machine)
+    }
+
+    fn clock_source(&self, _: Sealed) -> ClockSource {
+        ClockSource::SimulatedMachine(self.machine)
     }
 }
 

@@ -23,7 +23,8 @@ use super::Sim;
 use crate::{
     chaos::{
         aim::{Aim, LastCheck, LeaseKey},
-        environment::machine,
+        environment::{NemesisOp, machine},
+        nemesis::RESTART_DELAY,
         unsimulated::Origin,
     },
     runtime::{
@@ -106,6 +107,7 @@ impl Sim {
                 files.retain(|(_, file)| file.strong_count() > 0);
                 files.push((self.shared.executor.current(), file));
             }
+            ProgramEvent::AlarmSet { machine, left, pending } => self.handle_alarm(machine, left, pending),
             ProgramEvent::Noted(text, location) => self.record_note(text, location),
             ProgramEvent::TokioTaskPolled => self.handle_tokio_poll(),
             ProgramEvent::ProcessEnded => self.handle_process_end(),
@@ -135,6 +137,31 @@ impl Sim {
         let mut checks = process_checks.borrow_mut();
         checks.retain(|(_, earlier)| earlier.lease != check.lease);
         checks.push((process, check));
+    }
+
+    /// The harness stands in for the kernel, so a watchdog also crashes a paused process.
+    fn handle_alarm(&self, on_machine: usize, left: Duration, pending: Weak<()>) {
+        let Some(agent) = on_machine.checked_sub(machine(0)) else { return };
+        let process = self.shared.executor.process(on_machine);
+        let left = self.shared.executor.clocks().true_span(on_machine, left);
+
+        let sim = self.clone();
+        self.spawn(async move {
+            sim.sleep(left).await;
+            if pending.strong_count() == 0 || sim.shared.executor.process(on_machine) != process {
+                return;
+            }
+            sim.trace_note(format!("a watchdog kills agent {agent}"));
+            sim.nemesis(NemesisOp::Crash(agent));
+
+            // A kill can follow the last fault, when the nemesis restarts no more agents.
+            if *sim.shared.healed.borrow() {
+                sim.sleep(RESTART_DELAY).await;
+                if !sim.has_process(agent) {
+                    sim.nemesis(NemesisOp::Restart(agent));
+                }
+            }
+        });
     }
 
     fn handle_tokio_poll(&self) {

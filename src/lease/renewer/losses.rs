@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use tokio::sync::Notify;
 
-use super::{NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
+use super::{Kept, NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
 use crate::{
     expiry::holder::LossReason,
     runtime::{self, SummedLog},
@@ -16,7 +16,7 @@ use crate::{
 /// The losses of one agent or client.
 pub(super) struct Losses {
     log: Arc<SummedLog<(Name, LossReason)>>,
-    /// The deadlines of the leases with a failed renewal, or without time for another one. No message tells of their end.
+    /// The deadlines of the leases with a failed renewal, without time for another one, or with a watchdog. No message tells of their end.
     deadlines: BTreeSet<(Moment, LeaseId)>,
     new_deadline: Arc<Notify>,
 }
@@ -40,6 +40,9 @@ fn warn(count: usize, examples: &[(Name, LossReason)]) {
 impl Losses {
     /// Call this when a lease may have ended, or gets no further renewal.
     pub(super) fn observe(&mut self, id: &LeaseId, entry: &mut RenewalEntry) {
+        if entry.kept() == Kept::ForWatchdog {
+            return self.observe_watchdog(id, entry);
+        }
         let Subject::Lease { state, unreported: unreported @ Some(_), .. } = &mut entry.subject else {
             return;
         };
@@ -56,6 +59,26 @@ impl Losses {
             }
         } else if entry.next == NextRenewal::None {
             self.watch_deadline(id, entry);
+        }
+    }
+
+    fn observe_watchdog(&mut self, id: &LeaseId, entry: &RenewalEntry) {
+        let Subject::Lease { state, .. } = &entry.subject else { return };
+        let Some(state) = state.upgrade() else { return };
+
+        if state.peek_end().is_some() {
+            state.warn_of_watchdog();
+        } else {
+            self.watch_deadline(id, entry);
+        }
+    }
+
+    /// Call this when an entry is removed. Otherwise many short leases with a long ttl would fill the memory.
+    pub(super) fn forget(&mut self, id: &LeaseId, entry: &RenewalEntry) {
+        if let Subject::Lease { state, kept: Kept::ForWatchdog, .. } = &entry.subject
+            && let Some(state) = state.upgrade()
+        {
+            self.deadlines.remove(&(state.last_deadline(), *id));
         }
     }
 

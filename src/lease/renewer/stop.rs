@@ -3,13 +3,17 @@
 //! | lease | at a stop |
 //! | --- | --- |
 //! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
+//! | with a watchdog | is not released; its watchdog keeps the file lock |
 //! | with a manual release | is not released; it ends by its ttl, or with the next start on this machine |
 //! | any other | is released |
 //!
 //! The work under a lease that is left to expire may still run. So the file lock whose end would let a successor expire the lease at
 //! once stays until the lease's deadline (rule L1).
 
-use std::{sync::Weak, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use super::{Renewer, RenewerState, Subject};
 use crate::{
@@ -30,9 +34,15 @@ impl Renewer {
         *lock(&self.file_lock) = file_lock;
     }
 
+    pub(in crate::lease) fn file_lock(&self) -> Option<Arc<KeptLock>> {
+        lock(&self.file_lock).upgrade()
+    }
+
     fn keep_lock(&self, lease: &LeaseState) {
-        let left = lease.last_deadline().since(self.clock.now());
-        if let Some(file_lock) = lock(&self.file_lock).upgrade().filter(|_| !left.is_zero()) {
+        let left = lease.held_until().since(self.clock.now());
+        if let Some(file_lock) = self.file_lock()
+            && !left.is_zero()
+        {
             file_lock.keep_for(left);
         }
     }
@@ -45,6 +55,9 @@ impl Renewer {
         state.remove(id);
         lease.end(reason);
         self.keep_lock(lease);
+        drop(state);
+
+        lease.warn_of_watchdog();
     }
 
     /// The grace period of a lease. Zero if it has none.

@@ -253,7 +253,8 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
         injected!(ShardGivenAwayEarly => drop(cluster.release_by_id(lease.id()).await));
         runtime::sleep(*grace_period).await;
     };
-    if let Either::Second(()) = runtime::select2(lease.lost(), overdue).await {
+    let is_overdue = matches!(runtime::select2(lease.lost(), overdue).await, Either::Second(()));
+    if is_overdue {
         let reason = format!("the shard was not released within its grace period of {grace_period:?}");
         // The renewer warns of the loss, with this reason.
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
@@ -266,7 +267,10 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
         (true, _) => Outcome::Failed,
     };
     let ended = now(context);
-    if let Err(error) = lease.release_shared().await {
+
+    // The program releases such a lease when its work has ended.
+    let is_kept = !is_overdue && lease.is_revoked() && cluster.context.renewer.keeps_if_revoked(&lease.id());
+    if !is_kept && let Err(error) = lease.release_shared().await {
         tracing::debug!(%error, "a shard was not released; it expires within its ttl");
     }
     // The program may have begun the release.

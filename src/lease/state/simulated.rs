@@ -5,9 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use tokio::sync::Notify;
-
-use super::{ENDED, LeaseState};
+use super::{ENDED, LeaseState, Observers};
 use crate::runtime::program_event::{self, LeaseIdentity, ProgramEvent};
 
 impl LeaseState {
@@ -23,12 +21,12 @@ impl LeaseState {
 
     /// Not the state's own address, because the state moves after its first check.
     fn identity(&self) -> LeaseIdentity {
-        Arc::<Notify>::downgrade(self.lock().ended.get_or_insert_default())
+        Arc::<Observers>::downgrade(self.lock().observers.get_or_insert_default())
     }
 
     /// Whether a task waits in [`lost`](Self::lost).
     pub(crate) fn is_awaited(&self) -> bool {
-        self.lock().ended.as_ref().is_some_and(|ended| Arc::strong_count(ended) > 1)
+        self.lock().observers.as_ref().is_some_and(|observers| Arc::strong_count(observers) > 1)
     }
 
     /// Whether [`check`](Self::check) would succeed. Has no effect on the state.

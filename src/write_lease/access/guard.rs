@@ -15,9 +15,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::{AccessError, WriteLost},
     expiry::holder::LossReason,
-    lease::{Error, LeaseState, Result},
+    lease::{Error, Lease, LeaseState, Result},
     runtime::{self, BoxFuture, Either, lock, watch},
     types::{Moment, Token},
+    write_lease::WriteLease,
 };
 
 /// The right to write, until it is lost. Made by [`Access::write`](crate::Access::write).
@@ -38,15 +39,30 @@ use crate::{
 /// decides when it ends.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
-/// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones. Send it before your first read, too.
+/// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones. Send it before your first read, too. For a
+/// resource that knows no tokens, use a [watchdog](crate::Access::watchdog).
 #[must_use = "dropping the guard releases the lease"]
 pub struct WriteGuard {
     state: Arc<GuardState>,
+    _kept: Option<Box<KeptForWatchdog>>,
+}
+
+/// Dropping either of these could free the name. So they live as long as a guard with a watchdog, whatever becomes of its task.
+pub(super) struct KeptForWatchdog {
+    pub(super) _lease: Option<Arc<Lease>>,
+    pub(super) _provider: Arc<WriteLease>,
 }
 
 impl WriteGuard {
-    pub(super) fn new(state: Arc<GuardState>) -> Self {
-        Self { state }
+    pub(super) fn new(state: Arc<GuardState>, kept: Option<Box<KeptForWatchdog>>) -> Self {
+        Self { state, _kept: kept }
+    }
+
+    /// The heartbeat task notices, and releases the lease.
+    fn give_up(&self) {
+        self.state.lease_state.disarm();
+        self.state.end(LossReason::Released);
+        self.state.dropped.cancel();
     }
 
     /// Whether the guard is valid now. Reads the clock once. Needs no lock and no answer from the provider.
@@ -115,7 +131,7 @@ impl WriteGuard {
     /// loss. The provider's error, or [`AccessError::ReleaseUnknown`], if the lease may not be released. Then it
     /// expires.
     pub async fn close(self) -> Result<()> {
-        self.state.end(LossReason::Released);
+        self.give_up();
         match self.state.check() {
             Err(lost) if !lost.reason.is_voluntary() => Err(lost.into()),
             _ => self.state.wait_for_release().await,
@@ -125,9 +141,7 @@ impl WriteGuard {
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        // The heartbeat task notices, and releases the lease.
-        self.state.end(LossReason::Released);
-        self.state.dropped.cancel();
+        self.give_up();
     }
 }
 
@@ -151,7 +165,7 @@ pub(super) struct GuardState {
     pub(super) recall: CancellationToken,
     /// Cancelled when the access begins it. An agent or a client counts the time itself.
     pub(super) closing: CancellationToken,
-    /// Cancelled when the [`WriteGuard`] is dropped.
+    /// Cancelled when the [`WriteGuard`] is closed or dropped.
     pub(super) dropped: CancellationToken,
     /// The error of the last heartbeat, if it failed.
     last_failure: Mutex<Option<String>>,
@@ -208,11 +222,20 @@ impl GuardState {
         self.lease_state.end(reason);
     }
 
-    pub(super) fn handle_closed_access(&self) {
-        match self.grace_period {
-            Some(_) => self.closing.cancel(),
-            None => self.end(LossReason::AccessClosed),
+    /// Ends or recalls the guard, and waits for its release.
+    pub(super) async fn handle_closed_access(&self) -> Result<()> {
+        if self.grace_period.is_some() {
+            self.closing.cancel();
+        } else {
+            self.end(LossReason::AccessClosed);
+
+            // The release waits for the guard's owner, who may be the caller.
+            if self.lease_state.is_armed() {
+                self.lease_state.warn_of_watchdog();
+                return Ok(());
+            }
         }
+        self.wait_for_release().await
     }
 
     pub(super) fn set_depends_on_runtime(&self, depends: bool) {

@@ -66,12 +66,19 @@ impl TaskRuntime {
 /// The lease behind a write guard.
 pub(super) enum Backing {
     /// An agent's lease. The agent renews it together with its other leases.
-    Agent(Lease),
+    Agent(Arc<Lease>),
     /// A provider's lease, which needs heartbeats.
     Provider(LeaseGuard),
 }
 
 impl Backing {
+    pub(super) fn lease(&self) -> Option<Arc<Lease>> {
+        match self {
+            Self::Agent(lease) => Some(lease.clone()),
+            Self::Provider(_) => None,
+        }
+    }
+
     async fn release(self, lease: &WriteLease, guard: &GuardState) {
         let released = match self {
             Self::Agent(lease) => lease.release_ended().await.map_err(Error::from),
@@ -123,14 +130,23 @@ impl HeartbeatTask {
             }
         };
         let end = runtime::select2(hold, end_after_grace_period(&guard)).await;
+        let has_watchdog = guard.lease_state().has_watchdog();
+        guard.lease_state().warn_of_watchdog();
 
         match end {
-            Either::First(reason) if reason.is_voluntary() => backing.release(&lease, &guard).await,
+            Either::First(reason) if reason.is_voluntary() => {
+                // A closed access ends the guard, but only its owner gives it up.
+                if has_watchdog {
+                    guard.dropped.cancelled().await;
+                }
+                backing.release(&lease, &guard).await;
+            }
             Either::Second(()) => backing.leave_to_expire(&guard),
             // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
             Either::First(reason) => {
                 done.send_replace(true);
                 match backing {
+                    _ if has_watchdog => {}
                     // The agent or client warns of the loss. Dropping a revoked lease releases it, so that must wait for the work.
                     Backing::Agent(_kept) if guard.grace_period.is_some() => guard.dropped.cancelled().await,
                     Backing::Agent(_) => {}

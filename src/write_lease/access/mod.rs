@@ -65,16 +65,16 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::guard::WriteGuard;
 use self::{
-    guard::GuardState,
+    guard::{GuardState, KeptForWatchdog},
     heartbeat::{Backing, HeartbeatTask, TaskRuntime, release},
 };
 use crate::{
     config::Timing,
-    error::{AccessError, WriteLost},
+    error::{AccessError, AcquireError, WriteLost},
     expiry::holder::{HolderExpiry, LossReason},
-    lease::{Lease, LeaseRequest, LeaseState, Result},
+    lease::{Lease, LeaseRequest, LeaseState, Result, check_watchdog_ttl, watchdog_timer},
     runtime::{
-        BoxFuture, HostSettings, Spawner,
+        BoxFuture, HostSettings, KillTimer, Spawner,
         clock::{self, Clock, SystemClock},
         watch,
     },
@@ -113,6 +113,7 @@ pub struct Access {
     clock_drift_max: Drift,
     ttl_at_most: Duration,
     grace_period: Option<Duration>,
+    has_watchdog: bool,
     find_token: Option<Arc<FindToken>>,
     host: HostSettings,
     writer: Arc<Mutex<Writer>>,
@@ -155,6 +156,7 @@ impl Access {
             clock_drift_max: Timing::default().clock_drift_max,
             ttl_at_most: TTL_MAX,
             grace_period: None,
+            has_watchdog: false,
             find_token: None,
             host: HostSettings::default(),
             writer: Arc::default(),
@@ -189,6 +191,20 @@ impl Access {
     #[must_use]
     pub fn grace_period(mut self, span: Duration) -> Self {
         self.grace_period = Some(span.min(TTL_MAX));
+        self
+    }
+
+    /// Protects a resource that checks no tokens, such as an embedded database: *before anybody else gets the lease, the program has
+    /// closed or dropped its guard, or its process has been killed.* [`LeaseRequest::watchdog`] has the times and the hazards.
+    ///
+    /// **A program that keeps a lost guard in a variable is killed.** [`close`](Self::close) ends the guard, but neither disarms the
+    /// watchdog nor releases the lease. So close the resource first, then the guard, and then the access.
+    ///
+    /// It works with every [`WriteLease`], if the provider keeps each lease for its ttl. So a paused holder of a file lease is killed,
+    /// too. Where the promise can't be kept, [`write`](Self::write) fails with [`AcquireError::Watchdog`].
+    #[must_use]
+    pub fn watchdog(mut self) -> Self {
+        self.has_watchdog = true;
         self
     }
 
@@ -283,24 +299,33 @@ impl Access {
         Ok(WriteAttempt { acquiring, lease, runtime, grace_period: self.grace_period })
     }
 
-    fn request(&self, raft: &RaftLease) -> LeaseRequest {
-        match self.grace_period {
-            Some(span) => raft.request().grace_period(span),
-            None => raft.request(),
+    fn request(&self, raft: &RaftLease) -> Result<LeaseRequest, AcquireError> {
+        let mut request = raft.request();
+        if let Some(span) = self.grace_period {
+            request = request.grace_period(span);
         }
+        if self.has_watchdog {
+            KillTimer::check_clock(&*self.clock).map_err(AcquireError::watchdog)?;
+            request = request.watchdog();
+        }
+        Ok(request)
     }
 
     /// Acquires the lease from its provider, and calculates its deadline. A lease that can't be used is released in
     /// the background.
     async fn acquire(&self, lease: &Arc<WriteLease>, spawner: &Spawner) -> Result<Granted> {
         let (clock, ttl) = match lease.as_ref() {
-            WriteLease::Raft(raft) => return Ok(self.request(raft).try_acquire().await?.into()),
+            WriteLease::Raft(raft) => return Ok(self.request(raft)?.try_acquire().await?.into()),
             WriteLease::Local => {
                 let local = LocalLease::default();
                 (local.clock(), Some(local.granted_ttl()))
             }
             other => (self.clock.clone(), other.store().map(StoreLease::granted_ttl)),
         };
+        let longest_ttl = ttl.unwrap_or(self.ttl_at_most);
+        let kill_timer =
+            if self.has_watchdog { Some(watchdog_timer(&*self.clock, longest_ttl)?) } else { None };
+
         let sent = clock.now();
         let guard = lease.provider()?.acquire().await?;
         let elapsed = clock.now().since(sent);
@@ -309,19 +334,30 @@ impl Access {
             let remaining = expires_at.signed_duration_since(now).to_std().unwrap_or_default();
             remaining.min(self.ttl_at_most)
         });
-        let lease_state =
-            Arc::new(LeaseState::new(clock, HolderExpiry::new(sent, remaining, self.clock_drift_max)));
         let token = lease.token(&guard).or_else(|| self.find_token.as_ref().and_then(|find| find(&guard)));
 
+        // A `Custom` provider shows its ttl only now. The time of a slow answer is a part of it.
+        if self.has_watchdog
+            && !remaining.is_zero()
+            && let Err(error) = check_watchdog_ttl(remaining + elapsed)
+        {
+            release_unusable(lease, guard, remaining, spawner);
+            return Err(error.into());
+        }
+
+        let expiry = HolderExpiry::new(sent, remaining, self.clock_drift_max);
+        let lease_state = Arc::new(match kill_timer {
+            Some(timer) => {
+                LeaseState::with_watchdog(clock, expiry, timer, format!("the write guard of {lease:?}"), None)
+            }
+            None => LeaseState::new(clock, expiry),
+        });
         let Err(reason) = lease_state.check() else {
             return Ok(Granted { lease_state, token, backing: Backing::Provider(guard) });
         };
-        let (provider, name) = (lease.clone(), format!("{lease:?}"));
-        spawner.spawn(async move {
-            if let Err(error) = release(&provider, guard, remaining).await {
-                tracing::debug!(lease = ?provider, %error, "an unusable lease was not released; it expires");
-            }
-        });
+
+        release_unusable(lease, guard, remaining, spawner);
+        let name = format!("{lease:?}");
         Err(match reason {
             _ if ttl.is_none() && expires_at <= now => {
                 AccessError::ClocksDisagree { lease: name, expires_at, now }
@@ -339,6 +375,9 @@ impl Access {
     /// With a [grace period](Self::grace_period), the guard is only recalled, and this call also waits until its owner drops it.
     /// It doesn't wait for a guard that is lost or revoked, so join your threads before you close the resource.
     ///
+    /// With a [watchdog](Self::watchdog) and no grace period, it doesn't wait for a guard that the program still has. That guard is
+    /// lost, and its lease is released when it is closed or dropped.
+    ///
     /// Cancel-safe: after dropping the future, the release continues in the background.
     ///
     /// # Errors
@@ -350,10 +389,7 @@ impl Access {
             writer.guard.clone()
         };
         match guard {
-            Some(guard) => {
-                guard.handle_closed_access();
-                guard.wait_for_release().await
-            }
+            Some(guard) => guard.handle_closed_access().await,
             None => Ok(()),
         }
     }
@@ -373,6 +409,16 @@ fn lock(writer: &Mutex<Writer>) -> MutexGuard<'_, Writer> {
     writer.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Releases a lease that the program never gets, in the background.
+fn release_unusable(lease: &Arc<WriteLease>, guard: LeaseGuard, ttl: Duration, spawner: &Spawner) {
+    let lease = lease.clone();
+    spawner.spawn(async move {
+        if let Err(error) = release(&lease, guard, ttl).await {
+            tracing::debug!(?lease, %error, "an unusable lease was not released; it expires");
+        }
+    });
+}
+
 /// A lease that a provider has granted.
 struct Granted {
     lease_state: Arc<LeaseState>,
@@ -385,7 +431,7 @@ impl From<Lease> for Granted {
         Self {
             lease_state: lease.state().clone(),
             token: Some(lease.token()),
-            backing: Backing::Agent(lease),
+            backing: Backing::Agent(Arc::new(lease)),
         }
     }
 }
@@ -429,6 +475,12 @@ impl WriteAttempt<'_> {
     fn finish(self, granted: Granted) -> Result<WriteGuard> {
         let Self { acquiring, lease, runtime, grace_period } = self;
         let Granted { lease_state, token, backing } = granted;
+        let kept = if lease_state.has_watchdog() {
+            Some(Box::new(KeptForWatchdog { _lease: backing.lease(), _provider: lease.clone() }))
+        } else {
+            None
+        };
+
         let (done, is_done) = watch::channel(false);
         let guard =
             Arc::new(GuardState::new(lease_state, format!("{lease:?}"), token, grace_period, is_done));
@@ -439,10 +491,12 @@ impl WriteAttempt<'_> {
             writer.closed.is_cancelled()
         };
         if closed {
+            // The program never gets this guard.
+            guard.lease_state().disarm();
             guard.end(LossReason::AccessClosed);
         }
         HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing }.spawn(runtime, done);
-        let guard = WriteGuard::new(guard);
+        let guard = WriteGuard::new(guard, kept);
         if closed { Err(AccessError::Closed.into()) } else { Ok(guard) }
     }
 }

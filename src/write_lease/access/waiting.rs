@@ -126,7 +126,7 @@ impl<'a> Wait<'a> {
         attempt: WriteAttempt<'a>,
         raft: &RaftLease,
     ) -> Result<Option<WriteGuard>> {
-        let mut request = self.access.request(raft);
+        let mut request = self.access.request(raft)?;
         if let Some(left) = self.left() {
             // Zero would mean not to queue, with a timeout of its own.
             request = request.wait_at_most(left.max(Duration::from_millis(1)));

@@ -205,7 +205,8 @@ impl LeaseRequest {
     ///
     /// A timer of the kernel sends SIGKILL, also to a process that is stopped or never looks at its lease. Each renewal postpones it.
     /// Without a renewal, the lease is lost after about 70 % of its ttl, with a warning, and the kill follows at about 85 %. Any
-    /// other loss, such as a revocation, ends the renewals, and so leads to the same kill.
+    /// other loss, such as a revocation, ends the renewals, and so leads to the same kill. The renewals in the background come
+    /// every 23 % of the ttl.
     ///
     /// The program *gives the lease up* when it releases it, drops it, or transfers it successfully. **A program that keeps a lost
     /// lease in a variable is killed.** A revocation, [`Lease::leave_to_expire`] and a stop of the agent or client neither disarm the

@@ -39,7 +39,8 @@ impl Lease {
     /// continues in the background. If there is no such waiter then, the lease is released.
     ///
     /// With a [watchdog](crate::LeaseRequest::watchdog), the call ends at the lease's deadline, and nothing continues in the background.
-    /// A failed transfer releases nothing: a lease in the error has the watchdog, and otherwise the lease expires.
+    /// A failed transfer releases nothing: a lease in the error has the watchdog, and otherwise the lease expires. End the work
+    /// before the call, because the waiter may begin before the answer arrives.
     ///
     /// # Errors
     /// [`TransferError`]: each variant says who holds the name.

@@ -15,7 +15,7 @@ use crate::{
     error::AcquireError,
     expiry::{
         holder::{HolderExpiry, LossReason},
-        watchdog::WATCHDOG_TTL_MIN,
+        watchdog::{WATCHDOG_TTL_MIN, until_loss},
     },
     runtime::{Alarm, KeptLock, KillTimer, clock::Clock, lock},
     types::text,
@@ -121,6 +121,9 @@ impl LeaseState {
             _ if reason.is_voluntary() && !is_armed => return,
             // Only a transfer ends a lease in this way, and leaves it armed.
             LossReason::Released => "its transfer has failed".to_owned(),
+            LossReason::RenewalTimeout { ttl } => {
+                format!("no renewal was answered within {:?} of the ttl of {ttl:?}", until_loss(ttl))
+            }
             reason => reason.to_string(),
         };
         if is_armed {

@@ -21,7 +21,7 @@ use leasehold::{
 
 use crate::{
     MS, S, batching, copied_disks, deployment, fleet, leadership, overload, redeployment, schedules, sets,
-    shards, slow_links, slow_parts, swarm,
+    shards, slow_links, slow_parts, swarm, watchdog,
 };
 
 /// Each bug must be found with this many seeds.
@@ -126,6 +126,9 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if slow_parts::BUGS.contains(&bug) {
         slow_parts::run(seed, bug, is_injected);
         return Ok(());
+    }
+    if watchdog::BUGS.contains(&bug) {
+        return watchdog::run(seed, is_injected.then_some(bug)).map(drop);
     }
     if sets::BUGS.contains(&bug) {
         return sets::run(seed, is_injected.then_some(bug), faults).map(drop);

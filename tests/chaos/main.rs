@@ -39,6 +39,7 @@
 //! | `tokio_code.rs` | the timers and tasks of tokio run in simulated time, and end with their agent |
 //! | `unsimulated.rs` | a workload that uses sockets, threads or another runtime fails |
 //! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
+//! | `watchdog.rs` | a holder with a watchdog has given up or crashed before the next grant |
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
 //!
@@ -94,6 +95,7 @@ mod tokio_code;
 mod unrecorded_calls;
 mod unsimulated;
 mod warnings;
+mod watchdog;
 mod write_leases;
 
 const MS: Duration = Duration::from_millis(1);

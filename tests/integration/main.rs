@@ -24,6 +24,7 @@
 //! | `test_cluster` | the cluster for the tests of users: partitions, kills and restarts |
 //! | `ticket_files` | renewed and expired tickets |
 //! | `tls` | clusters over TLS, roles, and renewed certificates |
+//! | `watchdog` | the kernel kills a holder with a watchdog before the next grant |
 //! | `write_lease_provider` | the interface `WriteLeaseProvider`, and the tests that every provider must pass |
 //!
 //! A test that needs no socket, disk or second thread begins with `simulate_time()`. `LEASEHOLD_TEST_SEED` then chooses other
@@ -70,4 +71,6 @@ mod stores;
 mod test_cluster;
 mod ticket_files;
 mod tls;
+#[cfg(target_os = "linux")]
+mod watchdog;
 mod write_lease_provider;

@@ -107,6 +107,27 @@ async fn lock_ends_at_the_deadline_and_is_not_kept_for_released_leases() {
     assert!(SystemClock.now() >= deadline);
 }
 
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn armed_watchdog_keeps_the_locks_of_its_agent_and_of_the_local_cluster() {
+    let cluster = Cluster::start_durable(1).await;
+    let lock = cluster.data_dir(0).unwrap().join("lock");
+    let lease = cluster.agents[0].lease("job").ttl(LONG).watchdog().acquire().await.unwrap();
+    cluster.agents[0].shutdown().await;
+    assert!(is_locked(&lock));
+    drop(lease);
+    wait_until("the end of the lock", || !is_locked(&lock)).await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let local = Local::new().directory(dir.path().join("local"));
+    let client = local.clone().connect("first").await.unwrap();
+    let _lease = client.lease("job").ttl(LONG).watchdog().acquire().await.unwrap();
+    client.close().await;
+    let successor = local.connect("second").await.unwrap();
+    assert!(successor.holder("job").await.unwrap().is_some());
+    successor.close().await;
+}
+
 /// A named pipe in place of a file blocks as a hung disk does.
 #[test]
 fn hung_disk_delays_neither_the_stop_nor_the_end_of_the_runtime_and_keeps_the_lock() {

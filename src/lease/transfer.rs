@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use super::Lease;
+use super::{Lease, LeaseState};
 use crate::{
     expiry::holder::LossReason,
     lease::TransferError,
@@ -31,6 +31,15 @@ pub struct Transferred {
     pub to: Option<NewHolder>,
 }
 
+/// Warns if a transfer fails or is cancelled, and so leaves a watchdog armed.
+struct WarnOnDrop<'a>(&'a LeaseState);
+
+impl Drop for WarnOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.warn_of_watchdog();
+    }
+}
+
 impl Lease {
     /// Transfers the lease to a waiter. The same log entry ends this lease and grants the waiter one with a larger
     /// token. If there is no such waiter, the error contains this lease, which is still valid.
@@ -38,9 +47,9 @@ impl Lease {
     /// Except in that case, the lease ends at the first poll. Cancel-safe: after dropping the future, the transfer
     /// continues in the background. If there is no such waiter then, the lease is released.
     ///
-    /// With a [watchdog](crate::LeaseRequest::watchdog), the call ends at the lease's deadline, and nothing continues in the background.
-    /// A failed transfer releases nothing: a lease in the error has the watchdog, and otherwise the lease expires. End the work
-    /// before the call, because the waiter may begin before the answer arrives.
+    /// With a [watchdog](crate::LeaseRequest::watchdog), close the resource before the call: the waiter may begin although the answer is
+    /// late or lost. The call ends at the lease's deadline, and nothing continues in the background. A lease in the error keeps the
+    /// watchdog. Any other error drops the lease, and so gives it up.
     ///
     /// # Errors
     /// [`TransferError`]: each variant says who holds the name.
@@ -69,7 +78,8 @@ impl Lease {
 
     /// The same as [`transfer`](Self::transfer), for a lease that several tasks share in an `Arc`. From the first poll on,
     /// [`check`](Self::check) fails for all of them. If there is no such waiter, they can go on with the lease in the error.
-    /// After any other error, a [watchdog](crate::LeaseRequest::watchdog) stays armed until this lease is dropped or released.
+    /// After any other error, and after dropping the future, a [watchdog](crate::LeaseRequest::watchdog) stays armed
+    /// until this lease is dropped or released.
     ///
     /// # Errors
     /// See [`transfer`](Self::transfer).
@@ -130,6 +140,10 @@ impl Lease {
         node: NodeId,
         grace_period: Duration,
     ) -> Result<Transferred, TransferError> {
+        let _warning = WarnOnDrop(&self.state);
+        // The first poll only ends the lease, as without a watchdog. The Python package makes that poll on a thread of the program.
+        runtime::yield_now().await;
+
         // The caller needs the time between the deadline and the kill to give the lease up.
         let left = self.state.last_deadline().since(self.state.clock().now());
         let result =
@@ -137,10 +151,9 @@ impl Lease {
                 |runtime::TimedOut| Err(self.unknown("no answer before the deadline of the lease")),
             );
 
-        match result {
-            // The lease in the error has its own watchdog, which is armed already.
-            Ok(_) | Err(TransferError::NoSuchWaiter { .. }) => self.state.disarm(),
-            Err(_) => self.state.warn_of_watchdog(),
+        // The lease in the error has its own watchdog, which is armed already.
+        if matches!(result, Ok(_) | Err(TransferError::NoSuchWaiter { .. })) {
+            self.state.disarm();
         }
         result
     }

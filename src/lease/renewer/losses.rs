@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use super::{Kept, NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
 use crate::{
     expiry::holder::LossReason,
+    lease::LeaseState,
     runtime::{self, SummedLog},
     types::{LeaseId, Moment, Name},
 };
@@ -18,12 +19,19 @@ pub(super) struct Losses {
     log: Arc<SummedLog<(Name, LossReason)>>,
     /// The deadlines of the leases with a failed renewal, without time for another one, or with a watchdog. No message tells of their end.
     deadlines: BTreeSet<(Moment, LeaseId)>,
-    new_deadline: Arc<Notify>,
+    /// Lost leases with a watchdog. Their warnings wait until the renewer is unlocked, because a log may block.
+    unwarned: Vec<Arc<LeaseState>>,
+    wake: Arc<Notify>,
 }
 
 impl Default for Losses {
     fn default() -> Self {
-        Self { log: Arc::new(SummedLog::new(warn)), deadlines: BTreeSet::new(), new_deadline: Arc::default() }
+        Self {
+            log: Arc::new(SummedLog::new(warn)),
+            deadlines: BTreeSet::new(),
+            unwarned: Vec::new(),
+            wake: Arc::default(),
+        }
     }
 }
 
@@ -66,10 +74,13 @@ impl Losses {
         let Subject::Lease { state, .. } = &entry.subject else { return };
         let Some(state) = state.upgrade() else { return };
 
-        if state.peek_end().is_some() {
-            state.warn_of_watchdog();
-        } else {
-            self.watch_deadline(id, entry);
+        match state.peek_end() {
+            None => self.watch_deadline(id, entry),
+            Some(LossReason::Released) => {}
+            Some(_) => {
+                self.unwarned.push(state);
+                self.wake.notify_one();
+            }
         }
     }
 
@@ -88,7 +99,7 @@ impl Losses {
             && let Some(state) = state.upgrade()
             && self.deadlines.insert((state.last_deadline(), *id))
         {
-            self.new_deadline.notify_one();
+            self.wake.notify_one();
         }
     }
 }
@@ -127,17 +138,28 @@ impl Renewer {
     pub(super) fn flush_losses(&self) {
         let log = self.lock().losses.log.clone();
         log.flush();
+        self.warn_of_watchdogs();
+    }
+
+    fn warn_of_watchdogs(&self) {
+        let unwarned = std::mem::take(&mut self.lock().losses.unwarned);
+        for lease in unwarned {
+            lease.warn_of_watchdog();
+        }
     }
 
     async fn watch_deadlines(&self) -> Infallible {
-        let new_deadline = self.lock().losses.new_deadline.clone();
+        let wake = self.lock().losses.wake.clone();
         loop {
             let now = self.clock.now();
-            let Some(next) = self.lock().observe_deadlines(now) else {
-                new_deadline.notified().await;
+            let next = self.lock().observe_deadlines(now);
+            self.warn_of_watchdogs();
+
+            let Some(next) = next else {
+                wake.notified().await;
                 continue;
             };
-            let _ = runtime::timeout(next.since(now).min(SLEEP_MAX), new_deadline.notified()).await;
+            let _ = runtime::timeout(next.since(now).min(SLEEP_MAX), wake.notified()).await;
         }
     }
 }

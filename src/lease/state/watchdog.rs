@@ -120,7 +120,7 @@ impl LeaseState {
         let reason = match reason {
             _ if reason.is_voluntary() && !is_armed => return,
             // Only a transfer ends a lease in this way, and leaves it armed.
-            LossReason::Released => "its transfer has failed".to_owned(),
+            LossReason::Released => "its transfer has failed or was cancelled".to_owned(),
             LossReason::RenewalTimeout { ttl } => {
                 format!("no renewal was answered within {:?} of the ttl of {ttl:?}", until_loss(ttl))
             }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use leasehold::{
     Access, AcquireError, Error, Lease, LocalLease, LossReason, ManualClock, MemberRole, RaftLease,
     StoreLease, TransferError, TransferTo, WriteLease,
@@ -73,7 +74,15 @@ fn every_way_to_give_a_lost_lease_up_saves_the_process() {
 
 #[test]
 fn library_frees_no_name_before_the_kill() {
-    for end in ["revocation", "shutdown", "leave", "failed disk", "left to expire", "failed transfer"] {
+    for end in [
+        "revocation",
+        "shutdown",
+        "leave",
+        "failed disk",
+        "left to expire",
+        "cancelled transfer",
+        "failed transfer",
+    ] {
         let log = RecordedLog::start();
         let script = async |sim: Sim| {
             let agent = sim.ready(0).await;
@@ -85,6 +94,7 @@ fn library_frees_no_name_before_the_kill() {
                 "failed disk" => {
                     sim.nemesis(NemesisOp::Disk { agent: 0, fault: DiskFault::FailSome(1.0) });
                 }
+                "cancelled transfer" => drop(lease.transfer_shared(TransferTo::First).now_or_never()),
                 "left to expire" => lease.leave_to_expire(),
                 _ => {
                     sim.nemesis(NemesisOp::Isolate(0));
@@ -129,6 +139,26 @@ fn revoked_lease_is_released_when_it_is_given_up() {
             drop(agent.lease(&name).try_acquire().await.unwrap());
         }
         assert_survives(&sim).await;
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}
+
+#[test]
+fn worker_leaves_a_revoked_shard_to_the_program_that_keeps_it() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let worker = agent.shards("group", 1).join().await.unwrap();
+        let shard = worker.next().await.unwrap().unwrap();
+        let name = shard.lease().name().to_string();
+        let token = Some(shard.lease().token());
+        let holder = async || agent.holder(&name).await.unwrap().map(|holder| holder.token);
+
+        shard.lease().keep_if_revoked();
+        agent.revoke(&name, "maintenance").await.unwrap();
+        sim.sleep(S).await;
+        assert_eq!(holder().await, token);
+        shard.release().await.unwrap();
+        assert_ne!(holder().await, token);
     };
     Sim::builder().agents(1).run(script).unwrap();
 }

@@ -14,6 +14,8 @@ use futures_util::future::join_all;
 use leasehold::{Access, Client, RaftLease, StoreLease, WriteLease, test_cluster::TestCluster};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
+use crate::cluster::fixture::start_test_cluster;
+
 /// The environment variable with the task of a child: its story, the address of the cluster, and a folder.
 const CHILD_TASK: &str = "LEASEHOLD_WATCHDOG_HOLDER";
 const CHILD_ARGUMENTS: [&str; 4] = ["watchdog::child", "--exact", "--nocapture", "--test-threads=1"];
@@ -127,8 +129,7 @@ async fn hold_lease(story: &str, client: &Client) {
 
 #[tokio::test]
 async fn holder_is_killed_before_the_next_grant() {
-    crate::open_files::raise_limit();
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let successor = cluster.client("successor").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
 
@@ -154,8 +155,7 @@ async fn holder_is_killed_before_the_next_grant() {
 
 #[tokio::test]
 async fn holder_lives_if_it_renews_or_gives_up_in_time() {
-    crate::open_files::raise_limit();
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let folder = tempfile::tempdir().unwrap();
     let renewing = Holder::start("renewing", &cluster, folder.path()).await;
     let given_up = Holder::start("given-up", &cluster, folder.path()).await;
@@ -171,7 +171,7 @@ async fn holder_lives_if_it_renews_or_gives_up_in_time() {
 
 /// Starts a child through this command, and checks that its request fails with this remedy.
 async fn assert_refused(command: &[&str], remedy: &str) {
-    let cluster = TestCluster::start(1).await.unwrap();
+    let cluster = start_test_cluster(1).await;
     let (input, _kept_open) = std::io::pipe().unwrap();
     let output = Command::new(command[0])
         .args(&command[1..])

@@ -1,13 +1,20 @@
 """Finds the libraries that `.ci/run` builds for the tests. Checks that use them compile no dependency a second time."""
 
 import json
+import re
 import subprocess
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 # The commands for two builds of the library.
 FOR_TESTS = ("cargo", "test", "--locked", "--no-run", "--test=integration")
 AS_SHIPPED = (".ci/shipped", "build", "--bin=leasehold")
+
+
+def version(artifact: dict[str, Any]) -> list[int]:
+    text = re.split("[#@]", artifact["package_id"])[-1]
+    return [int(number) for number in re.findall(r"\d+", text)]
 
 
 def libraries(build: tuple[str, ...]) -> dict[str, Path]:
@@ -17,7 +24,7 @@ def libraries(build: tuple[str, ...]) -> dict[str, Path]:
     artifacts = [message for message in messages if "filenames" in message]
     files = {}
     # If there are two versions of a library, the later one counts.
-    for artifact in sorted(artifacts, key=lambda artifact: artifact["package_id"]):
+    for artifact in sorted(artifacts, key=version):
         kind = artifact["target"]["kind"]
         # The libraries of macros and build scripts have no debug assertions.
         if kind == ["proc-macro"] or ({"lib", "rlib"} & {*kind} and artifact["profile"]["debug_assertions"]):

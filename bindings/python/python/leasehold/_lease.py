@@ -35,6 +35,7 @@ class Lease:
     def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
         self._native = native  # First, so that the error of `pickle` speaks of a lease.
         self._handle = handle
+        self._is_exclusive = True
         self._guards: list[TaskGuard] = []
         self._users = LeaseUsers(handle, native)
         # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.

@@ -302,6 +302,7 @@ class _Attempt:
         assert self._call is not None and self.granted is not None
         self._lock._waiting.discard(self._call)
         self._lease = Lease(self._lock._handle, self.granted)
+        self._lease._is_exclusive = not self._lock._mode.shared and self._lock._mode.permits is None
         self._lease._users.add_acquirer(self._owner, has_block=has_block)
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
         return self._lease

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -262,9 +263,6 @@ def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:
         return green > red + 20
 
     expect(page.get_by_text("cron no longer has backup: released, failed with exit code 3")).to_be_visible()
-    # The page replaces its elements at each refresh.
-    page.route("**/v1/**", lambda route: route.abort())
-    expect(page.get_by_role("alert")).to_contain_text("doesn't answer")
     for name, has_succeeded in [("backup", False), ("report", True)]:
         bar = page.locator("#timeline .lane", has_text=name).locator('.bar[title="cron"]')
         assert is_green(bar, "background-color") == has_succeeded
@@ -283,3 +281,107 @@ def test_simultaneous_leases_do_not_cover_each_other(page: Page, agent: HttpAgen
     edges = [track["top"], *(bar[edge] for bar in bars for edge in ("top", "bottom")), track["bottom"]]
     assert edges == sorted(edges)
     expect(page.locator('#timeline .bar[title="2 more leases"]')).to_have_count(1)
+
+
+def green_parts(page: Page) -> Locator:
+    """With one agent: its readiness, the cluster's tolerance, and its row. Past events keep their colors."""
+    return page.locator("header .good, table .good")
+
+
+def test_page_is_not_green_while_its_agent_hangs(page: Page, agent: HttpAgent) -> None:
+    agent.acquire("ada", name="orders")
+    page.goto(agent.url)
+    expect(green_parts(page)).to_have_count(3)
+    page.locator("body").select_text()
+
+    process = agent.cluster.agents[0].process
+    process.send_signal(signal.SIGSTOP)
+    expect(green_parts(page)).to_have_count(0)
+    expect(page.get_by_role("alert")).to_contain_text("doesn't answer")
+
+    # A click draws the old tables again.
+    page.get_by_role("button", name="orders").click()
+    assert green_parts(page).count() == 0
+
+    process.send_signal(signal.SIGCONT)
+    expect(green_parts(page)).to_have_count(3)
+    expect(page.get_by_role("alert")).to_be_hidden()
+
+
+def test_page_is_not_green_after_an_error(page: Page, agent: HttpAgent) -> None:
+    page.goto(agent.url)
+    for path, status, body, alert, green_count in [
+        ("**/*", 502, "<h1>Bad Gateway</h1>", "status 502", 0),
+        ("**/*", 200, "<h1>Log in</h1>", "any proxy", 0),
+        ("**/*", 200, "{}", "doesn't answer", 0),
+        ("**/v1/**", 401, '{"detail": "no bearer token"}', "no bearer token", 0),
+        # The first line still has fresh answers.
+        ("**/v1/members*", 503, '{"detail": "overloaded"}', "overloaded", 2),
+    ]:
+        expect(green_parts(page)).to_have_count(3)
+        page.route(path, lambda route, _, status=status, body=body: route.fulfill(status=status, body=body))
+        expect(page.get_by_role("alert")).to_contain_text(alert)
+        expect(green_parts(page)).to_have_count(green_count)
+        page.unroute_all(behavior="wait")
+
+
+def test_hidden_page_does_not_stay_green(page: Page, agent: HttpAgent) -> None:
+    page.goto(agent.url)
+    expect(green_parts(page)).to_have_count(3)
+
+    # A browser without a screen hides no tab.
+    page.evaluate("Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
+    expect(green_parts(page)).to_have_count(0)
+    page.evaluate("delete document.hidden")
+    expect(green_parts(page)).to_have_count(3)
+
+
+def select(element: Locator, text: str) -> None:
+    element.evaluate(
+        """({ firstChild: node }, text) => {
+            const start = node.data.indexOf(text);
+            getSelection().setBaseAndExtent(node, start, node, start + text.length);
+        }""",
+        text,
+    )
+
+
+def test_refresh_keeps_the_selected_text(page: Page, agent: HttpAgent) -> None:
+    agent.acquire("ada", name="orders")
+    page.goto(agent.url)
+    button = page.locator("#leases").get_by_role("button", name="orders")
+    button.click()
+
+    for number, (part, text) in enumerate([
+        ("#leases code", "leasehold revoke 'orders'"),
+        ("#leases span", "ada"),
+        ("#members td", agent.cluster.addresses[0]),
+        ("#summary", "agent-0"),
+        ("#summary", "term"),
+        ("#tolerance", "The cluster grants"),
+        ("#timeline .lane > div", "orders"),
+        ("#events span", "ada got orders"),
+    ]):
+        select(page.locator(part, has_text=text), text)
+
+        # Both add lines above the selection.
+        agent.queue(f"waiter-{number}", name="orders")
+        agent.acquire("bob", name=f"earlier/{number}")
+        expect(page.locator(".details li")).to_have_count(number + 1)
+        expect(page.get_by_text(f"bob got earlier/{number}")).to_be_visible()
+        expect(column(page, "leases", "Name")).to_have_count(number + 2)
+        assert page.evaluate("String(getSelection())") == text
+    expect(button).to_be_focused()
+
+
+def test_selection_follows_a_row_that_changes_its_place(page: Page, agent: HttpAgent) -> None:
+    for holder, name in [("ada", "a"), ("bob", "b")]:
+        agent.acquire(holder, name=name)
+        agent.queue("first", name=name)
+    page.goto(agent.url)
+    select(page.locator("#contended span", has_text="bob"), "bob")
+
+    for name, holders in [("b", ["bob", "ada"]), ("a", ["ada", "bob"])]:
+        agent.queue("second", name=name)
+        expect(column(page, "contended", "Holder")).to_have_text(holders)
+        assert page.evaluate("String(getSelection())") == "bob"

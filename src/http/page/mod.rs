@@ -23,6 +23,7 @@ const PAGE: &str = concat!(
     "<script>\n\"use strict\";\n",
     include_str!("text.js"),
     include_str!("overview.js"),
+    include_str!("update.js"),
     include_str!("tables.js"),
     include_str!("timeline.js"),
     include_str!("refresh.js"),

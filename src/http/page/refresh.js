@@ -5,6 +5,10 @@ const WINDOW_ROWS = 10_000;
 // The number of names with waiters that are looked up one by one, if the window doesn't have all leases.
 const LOOKUPS_MAX = 20;
 const REFRESH_MS = 2000, CHANGE_MS = 250, NAME_BYTES_MAX = 512;
+// Nothing is green once the agent's last status is this old.
+const FRESH_MS = 10_000;
+// Longer than an agent waits for its leader, so that the agent's own error arrives first.
+const REQUEST_TIMEOUT_MS = 20_000;
 // The page may be mounted below another path.
 const BASE = location.pathname.replace(/\/?$/, "/");
 // The positions after which the second and later windows begin, up to the present one.
@@ -12,13 +16,31 @@ let windows = [], pageAfterMove = 0;
 // The last overview that was loaded.
 let overview = null;
 let source = null, timer = 0, dueAt = Infinity, isLoading = false, isOutdated = false, restMs = 0;
+// When the last status was requested, or null if the first line shows none. This clock also runs while the machine sleeps.
+let statusAt = null;
+let statusRequest = null;
+
+class NoAnswer extends Error {
+  message = "The agent doesn't answer. Check that it runs.";
+}
+
+async function request(path, headers) {
+  try {
+    const response = await fetch(BASE + path, { headers, cache: "no-store", signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    return { ok: response.ok, status: response.status, text: await response.text() };
+  } catch {
+    throw new NoAnswer();
+  }
+}
 
 async function get(path, query = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined);
-  const response = await fetch(`${BASE}${path}?${new URLSearchParams(given)}`, { headers: { accept: "application/json" } });
-  const body = await response.json();
-  if (!response.ok) throw new Error(body.detail || response.statusText);
-  return body;
+  const { ok, status, text } = await request(`${path}?${new URLSearchParams(given)}`, { accept: "application/json" });
+
+  let body = null;
+  try { body = JSON.parse(text); } catch { /* a page of a proxy */ }
+  if (ok && body) return body;
+  throw new Error(body?.detail ?? `The answer with status ${status} is not the agent's. Check the agent, and any proxy before it.`);
 }
 
 // A window of the leases or the waiters. It grows to the end of a shard group, within a limit that the largest one fits in.
@@ -74,22 +96,40 @@ async function loadOverview(prefix, after) {
 
 function showOverview() {
   if (!overview) return;
-  const { prefix, after, next, entries, contended, groups, folded, note, members, past } = overview;
+  const { prefix, after, next, entries, contended, groups, folded, note, members, past, isFresh } = overview;
   showMembers(members);
-  $("incomplete").textContent = note;
+  update($("incomplete"), note);
   $("incomplete").hidden = !note;
   $("contended-section").hidden = !contended.length;
   $("groups-section").hidden = !groups.size;
   showTable("groups", [...groups.values()], groupRows);
+  const empty = groups.size || after ? "No other lease is held." : prefix ? "No lease with such a name is held." : "No lease is held.";
   const visible = [
     ...showTable("contended", contended, contendedRows).filter(entry => entry.isHeld),
-    ...showTable("leases", entries, leaseRows, Boolean(after), Boolean(next)),
+    ...showTable("leases", entries, leaseRows, Boolean(after), Boolean(next), emptyRow(6, empty)),
   ];
-  if (!entries.length) {
-    const text = groups.size || after ? "No other lease is held." : prefix ? "No lease with such a name is held." : "No lease is held.";
-    $("leases").replaceChildren(emptyRow(6, text));
-  }
-  showHistory(past, visible.map(entry => entry.rows), folded, true);
+  showHistory(past, visible.map(entry => entry.rows), folded, isFresh);
+  if (!isFresh) removeGreenCells();
+}
+
+function removeGreenCells() {
+  for (const green of document.querySelectorAll("td.good")) green.className = "quiet";
+}
+
+// The tables keep what was last known, but no longer say that it is well.
+function outdateTables() {
+  if (overview) overview.isFresh = false;
+  showOverview();
+  removeGreenCells();
+}
+
+function showNoAnswer() {
+  statusAt = null;
+  update($("health"), "● no answer");
+  $("health").className = "bad";
+  update($("tolerance"));
+  $("tolerance").className = "";
+  outdateTables();
 }
 
 // The members that the agent knows: the voters first, and of those the silent ones.
@@ -110,40 +150,71 @@ function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failu
   const isLow = failure_tolerance < expected_failure_tolerance;
   $("tolerance").className = grants === null ? "bad" : grants && !isLow ? "good" : "warn";
   if (grants === null) {
-    $("tolerance").textContent = has_quorum ? "It is unknown whether the cluster grants." : "This agent hears no majority, and grants nothing.";
+    update($("tolerance"), has_quorum ? "It is unknown whether the cluster grants." : "This agent hears no majority, and grants nothing.");
     return;
   }
   const answer = grants ? "grants" : `grants in ${span(grants_in_ms)}, when the leases of an older one have ended`;
-  $("tolerance").textContent = `The cluster ${answer}, and survives ${counted(failure_tolerance, "more failure")}`
-    + (isLow ? ` instead of ${expected_failure_tolerance}.` : ".");
+  update($("tolerance"), `The cluster ${answer}, and survives ${counted(failure_tolerance, "more failure")}`
+    + (isLow ? ` instead of ${expected_failure_tolerance}.` : "."));
 }
 
 function showNoMajority(past, members) {
   overview = null;
   for (const id of ["incomplete", "contended-section", "groups-section", "members-pager", "leases-pager"]) $(id).hidden = true;
-  $("leases").replaceChildren(emptyRow(6, "Unknown without a majority."));
-  $("members").replaceChildren(...members.map(knownMemberRow));
+  update($("leases"), emptyRow(6, "Unknown without a majority."));
+  update($("members"), ...members.map(knownMemberRow));
   showHistory(past, [], new Map(), false);
 }
 
 function showFault(text) {
   $("fault").hidden = !text;
-  if ($("fault").textContent !== text) $("fault").textContent = text;
+  update($("fault"), text);
 }
 
 function showSlowdowns(slowdowns) {
   $("slowdowns").hidden = !slowdowns.length;
-  $("slowdowns").replaceChildren(...slowdowns.map(({ detail }) => Object.assign(document.createElement("li"), { textContent: shown(detail) })));
+  update($("slowdowns"), ...slowdowns.map(({ detail }) => Object.assign(document.createElement("li"), { textContent: shown(detail) })));
+}
+
+function showStatus(ready, status) {
+  update($("health"), ready.ok ? "● ready" : "● not ready");
+  $("health").className = ready.ok ? "good" : "bad";
+  update($("summary"), `${shown(status.agent)} (${status.role}), leases: ${status.leases}, waiting: ${status.waiters}, `
+    + `term ${status.term}`);
+  showTolerance(status);
+  showSlowdowns(status.slowdowns ?? []);
+}
+
+async function requestStatus() {
+  const requestedAt = Date.now();
+  try {
+    const [ready, status] = await Promise.all([request("readyz"), get("v1/status")]);
+    if (!status.members || Date.now() - requestedAt > FRESH_MS) throw new NoAnswer();
+    statusAt = requestedAt;
+    showStatus(ready, status);
+    return [ready, status];
+  } catch (error) {
+    showNoAnswer();
+    throw error;
+  } finally {
+    statusRequest = null;
+  }
+}
+
+function loadStatus() {
+  return statusRequest ??= requestStatus();
+}
+
+// The status also ages without any failure: while a request hangs, in a hidden tab, and between the refreshes of a large cluster.
+function checkStatusAge() {
+  if (statusAt === null) return;
+  const age = Math.abs(Date.now() - statusAt);
+  if (age > FRESH_MS) showNoAnswer();
+  if (age > FRESH_MS / 2 && !document.hidden) loadStatus().catch(error => showFault(error.message));
 }
 
 async function load() {
-  const [ready, status] = await Promise.all([fetch(`${BASE}readyz`), get("v1/status")]);
-  $("health").textContent = ready.ok ? "● ready" : "● not ready";
-  $("health").className = ready.ok ? "good" : "bad";
-  $("summary").textContent = `${shown(status.agent)} (${status.role}), leases: ${status.leases}, waiting: ${status.waiters}, `
-    + `term ${status.term}`;
-  showTolerance(status);
-  showSlowdowns(status.slowdowns ?? []);
+  const [ready, status] = await loadStatus();
   const prefix = $("filter").value, after = windows.at(-1), details = opened;
   // All agents answer, also without a majority. One that knows no members yet has no history, and says what it waits for.
   const past = status.members.length ? await get("v1/history", { prefix, within_ms: $("period").value })
@@ -151,14 +222,15 @@ async function load() {
   if (!ready.ok) {
     const known = knownMembers(status, past);
     showNoMajority(past, known);
-    throw new Error(`Leases and members are not up to date: ${await ready.text()}${status.grants === null ? missingVotersText(known) : ""}`);
+    showFault(`Leases and members are not up to date: ${ready.text}${status.grants === null ? missingVotersText(known) : ""}`);
+    return;
   }
   const [loaded, { members }] = await Promise.all([loadOverview(prefix, after), get("v1/members")]);
   if (details?.name) details.report = await get("v1/holder", { name: details.name });
   // The reader has asked for something else in the meantime.
   if (prefix !== $("filter").value || after !== windows.at(-1)) return;
   if (overview && overview.after !== after) pages.leases = pageAfterMove;
-  overview = { ...loaded, members, past };
+  overview = { ...loaded, members, past, isFresh: statusAt !== null };
   showOverview();
   // An agent that came back as a new member is listed twice for a while.
   const isHeard = agent => members.some(member => member.agent === agent && !isSilentMember(member));
@@ -176,16 +248,12 @@ async function refresh() {
   try {
     await load();
   } catch (error) {
-    showFault(error instanceof TypeError ? "The agent doesn't answer. Check that it runs." : error.message);
-    if (error instanceof TypeError) {
-      $("health").textContent = "● no answer";
-      $("health").className = "bad";
-      $("tolerance").textContent = "";
-    }
+    showFault(error.message);
+    if (error instanceof NoAnswer) showNoAnswer(); else outdateTables();
   }
   isLoading = false;
-  // An open page must not keep a large cluster busy.
-  restMs = Math.min(3 * (performance.now() - started), 10 * REFRESH_MS);
+  // An open page must not keep a large cluster busy. The wait for a silent agent was no work.
+  restMs = statusAt === null ? 0 : Math.min(3 * (performance.now() - started), 10 * REFRESH_MS);
   if (isOutdated) refresh(); else schedule(REFRESH_MS);
 }
 
@@ -231,5 +299,10 @@ document.addEventListener("keydown", event => {
   if (event.key === "/" && document.activeElement !== $("filter")) { event.preventDefault(); $("filter").focus(); }
   if (event.key === "Escape") { opened = null; showOverview(); }
 });
+document.addEventListener("visibilitychange", () => {
+  checkStatusAge();
+  if (!document.hidden) refresh();
+});
+setInterval(checkStatusAge, 1000);
 watch();
 refresh();

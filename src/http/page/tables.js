@@ -15,18 +15,17 @@ function emptyRow(columns, text) {
 }
 
 // Shows a page of the entries. `rowsOf` returns the rows of one. `before` and `after` say whether entries exist that aren't loaded.
-function showTable(table, entries, rowsOf, before = false, after = false) {
+// `empty` is the row of a table without entries.
+function showTable(table, entries, rowsOf, before = false, after = false, empty = null) {
   const size = PAGE_ROWS[table], lastPage = Math.max(0, Math.ceil(entries.length / size) - 1);
   pages[table] = Math.min(pages[table], lastPage);
   const start = pages[table] * size, page = entries.slice(start, start + size);
-  const focused = $(table).contains(document.activeElement) ? document.activeElement.value : undefined;
-  $(table).replaceChildren(...page.flatMap(rowsOf));
-  [...$(table).querySelectorAll("button")].find(button => button.value === focused)?.focus({ preventScroll: true });
+  update($(table), ...(page.length ? page.flatMap(rowsOf) : [empty]));
 
   const pager = $(`${table}-pager`), [previous, position, next] = pager.children;
   pager.hidden = lastPage === 0 && !before && !after;
-  position.textContent = `${page.length ? start + 1 : 0} to ${start + page.length} of ${entries.length}`
-    + (before || after ? " loaded" : "");
+  update(position, `${page.length ? start + 1 : 0} to ${start + page.length} of ${entries.length}`
+    + (before || after ? " loaded" : ""));
   previous.disabled = pages[table] === 0 && !before;
   next.disabled = pages[table] === lastPage && !after;
   previous.onclick = () => pages[table] === 0 ? moveWindow(-1) : turnPage(table, -1);
@@ -63,7 +62,7 @@ function detailsRow(columns, ...parts) {
   box.append(...parts);
   content.append(box);
   row.append(content);
-  return row;
+  return keyed(`details\n${opened.key}`, row);
 }
 
 function waiterText(waiter, request) {
@@ -116,7 +115,7 @@ function heldFor(lease) {
 }
 
 function leaseRows({ rows, requests, waiters }) {
-  const [lease] = rows, row = make("tr");
+  const [lease] = rows, row = keyed(lease.token, make("tr"));
   const left = lease.expires_in_ms === null ? "?" : span(lease.expires_in_ms);
   row.append(cell("Name", detailsButton("leases", lease.token, shownNames(rows), nameOf(lease))),
     cell("Holder", holderText(lease)), cell("Held for", heldFor(lease), "short"),
@@ -126,7 +125,7 @@ function leaseRows({ rows, requests, waiters }) {
 }
 
 function contendedRows({ key, rows, isHeld, requests, waiters }) {
-  const [first] = rows, row = make("tr"), queue = make("div");
+  const [first] = rows, row = keyed(key, make("tr")), queue = make("div");
   const total = isHeld ? first.set?.size ?? 1 : rows.length;
   const next = requests.slice(0, 3);
   queue.append(...next.map(request => make("div", waiterText(request[0], request))));
@@ -163,7 +162,7 @@ function workerText({ agent, shards, failed, isFailing, isWaiting }) {
 }
 
 function groupRows({ name, counts, workers, unowned, failures }) {
-  const row = make("tr"), sharing = workers.filter(worker => !worker.isFailing && !worker.isWaiting);
+  const row = keyed(name, make("tr")), sharing = workers.filter(worker => !worker.isFailing && !worker.isWaiting);
   const loads = (sharing.length ? sharing : workers).map(worker => worker.shards);
   const [least, most] = [Math.min(...loads), Math.max(...loads)];
   const waiting = workers.filter(worker => worker.isWaiting).length;
@@ -186,7 +185,7 @@ function isSilentMember(member) {
 }
 
 function memberRow(member) {
-  const row = make("tr"), heard = member.last_contact_ms;
+  const row = keyed(member.agent, make("tr")), heard = member.last_contact_ms;
   const isSilent = isSilentMember(member);
   const problem = isSilent ? `: ${member.problem ?? "check whether it runs"}` : "";
   row.append(cell("Agent", shown(member.agent)), cell("Address", member.address, "number"), cell("Role", member.role, "short"),
@@ -202,7 +201,7 @@ function showMembers(members) {
 
 // A member as an agent without a majority knows it.
 function knownMemberRow({ agent, address, voter, isSilent }) {
-  const row = make("tr");
+  const row = keyed(agent, make("tr"));
   row.append(cell("Agent", shown(agent)), cell("Address", address, "number"), cell("Role", voter ? "voter" : "learner", "short"),
     isSilent ? cell("Last heard", "doesn't answer this agent", voter ? "bad" : "quiet") : cell("Last heard", "now", "good"),
     cell("Behind", "?"));

@@ -13,7 +13,7 @@ function cell(label, content, className) {
   const element = make("td", undefined, className);
   element.dataset.label = label;
   element.append(content);
-  return element;
+  return keyed(label, element);
 }
 
 // Names are compared byte for byte. So a name that could pass for another one is put in quotes, and what can't be seen in it

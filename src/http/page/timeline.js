@@ -4,7 +4,6 @@ const LANES_MAX = 30;
 // A lane shows this many simultaneous leases. One more row counts the others.
 const LEASE_ROWS_MAX = 8;
 const LEASE_ROW_REM = 1.2;
-let shownEvents = "";
 
 // Joins the events for the names of one set into one, which has all of them as `rows`.
 function joinSets(events) {
@@ -162,29 +161,26 @@ function showTimeline(events, isComplete, leases, isSure) {
       track.append(bar);
     }
     row.append(make("div", name), track);
-    return row;
+    return keyed(name, row);
   });
   const axis = make("div", undefined, "lane quiet"), times = make("div", undefined, "axis");
   times.append(make("span", new Date(start).toLocaleString()), make("span", "now"));
   axis.append(make("div"), times);
-  $("timeline").replaceChildren(...(rows.length ? [...rows, axis] : [make("p", "Nothing happened in this time.", "quiet")]));
+  update($("timeline"), ...(rows.length ? [...rows, axis] : [make("p", "Nothing happened in this time.", "quiet")]));
 }
 
 // `leases` has the rows of each lease that the tables show. The shards of the `groups` get no lanes.
 function showHistory({ events: rows, complete, silent }, leases, groups, isSure) {
   const events = joinSets(rows);
   showTimeline(events.filter(event => !groups.has(groupOf(event))), complete, leases, isSure);
-  $("missing").textContent = (complete ? "" : "Only the latest events are shown; filter by name to see others. ")
-    + (silent.length ? `Without an answer from ${silent.map(shown).join(" and ")}, the requests that it refused are missing.` : "");
-  // Replacing the list would take away a selection.
-  const key = JSON.stringify([rows.at(0), rows.at(-1), rows.length, groups.size]);
-  if (key === shownEvents) return;
-  shownEvents = key;
+  update($("missing"), (complete ? "" : "Only the latest events are shown; filter by name to see others. ")
+    + (silent.length ? `Without an answer from ${silent.map(shown).join(" and ")}, the requests that it refused are missing.` : ""));
+
   const failed = new Set(events.filter(isFailure).map(event => event.token));
-  $("events").replaceChildren(...joinShards(events, groups).toReversed().map(event => {
+  update($("events"), ...joinShards(events, groups).toReversed().map(event => {
     const item = make("li"), time = make("time", new Date(event.time).toLocaleString(), "quiet");
     time.dateTime = event.time;
     item.append(time, " ", make("span", ...describe(event, failed)));
-    return item;
+    return keyed(item.textContent, item);
   }));
 }

@@ -26,7 +26,8 @@ const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)";
 const ADD_ROW: &str =
     "INSERT INTO fence (name, token, writes) VALUES ($1, 0, 0) ON CONFLICT (name) DO NOTHING";
-const ADMIT: &str = "UPDATE fence SET token = $2, writes = writes + 1 WHERE name = $1 AND token <= $2";
+const OPEN: &str = "UPDATE fence SET token = $2, writes = writes + 1 WHERE name = $1 AND token <= $2";
+const ADMIT: &str = "UPDATE fence SET writes = writes + 1 WHERE name = $1 AND token = $2";
 const EVICT: &str = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE mode = 'ExclusiveLock'
     AND transactionid = (SELECT xmax FROM fence WHERE name = $1 AND token < $2)";
 /// They free the fence's row if this machine dies inside a transaction.
@@ -40,10 +41,14 @@ struct SqlFence {
 }
 
 impl SqlFence {
-    /// Call it before the first read.
+    /// Call it before the first read. It fences one name, which isn't enough for a set.
     async fn open(database: &mut Client, lease: &Lease) -> Result<Self> {
         let fence = Self { name: lease.name().as_str().to_owned(), token: lease.token().get().try_into()? };
-        database.batch_execute(CREATE_TABLE).await?;
+
+        // Even with `IF NOT EXISTS`, the statement needs the right to create tables.
+        if !has_table(database, "fence").await? {
+            database.batch_execute(CREATE_TABLE).await?;
+        }
 
         loop {
             lease.check()?;
@@ -66,7 +71,7 @@ impl SqlFence {
         transaction.batch_execute("SET LOCAL lock_timeout = '10s'").await?;
 
         transaction.execute(ADD_ROW, &[&self.name]).await?;
-        let changed = transaction.execute(ADMIT, &[&self.name, &self.token]).await?;
+        let changed = transaction.execute(OPEN, &[&self.name, &self.token]).await?;
         transaction.commit().await?;
         Ok(changed == 1)
     }
@@ -81,17 +86,25 @@ impl SqlFence {
     }
 
     fn stale(&self) -> Box<dyn Error> {
-        format!("token {} is stale, because a later holder has opened the fence", self.token).into()
+        format!("token {} is stale: the fence has a later holder, or was reset", self.token).into()
     }
+}
+
+async fn has_table(database: &Client, table: &str) -> Result<bool> {
+    let row = database.query_one("SELECT to_regclass($1) IS NOT NULL", &[&table]).await?;
+    Ok(row.try_get(0)?)
 }
 
 async fn take_deposits(database: &mut Client, lease: &Lease) -> Result<()> {
     let fence = SqlFence::open(database, lease).await?;
 
+    let has_account = has_table(database, "account").await?;
     let transaction = fence.transaction(database).await?;
-    let set_up = "CREATE TABLE IF NOT EXISTS account (id INTEGER PRIMARY KEY, balance BIGINT NOT NULL);
-        INSERT INTO account VALUES (1, 0) ON CONFLICT DO NOTHING";
-    transaction.batch_execute(set_up).await?;
+    if !has_account {
+        let create = "CREATE TABLE account (id INTEGER PRIMARY KEY, balance BIGINT NOT NULL)";
+        transaction.batch_execute(create).await?;
+    }
+    transaction.batch_execute("INSERT INTO account VALUES (1, 0) ON CONFLICT DO NOTHING").await?;
     transaction.commit().await?;
 
     let row = database.query_one("SELECT balance FROM account WHERE id = 1", &[]).await?;

@@ -8,7 +8,7 @@ import manual
 from orders import FIRST_ENTRY, FIRST_TOKEN, Refused
 
 NAME = "orders"
-(UPDATE_FENCE,) = manual.statements("UPDATE fence")
+UPDATE_FENCE, ADMIT = manual.statements("UPDATE fence")
 SEND_TO_ROW, WRITE_TO_ROW = manual.statements("UPDATE account")
 (FENCE_AND_INSERT,) = manual.statements("WITH admitted")
 # From the manual of release 0.1.5.
@@ -80,15 +80,17 @@ class Recipe:
 class Transaction(Recipe):
     """Reads in a transaction that it rolls back, as the end of a session of SQLAlchemy does."""
 
+    ADMIT = ADMIT
+
     def open(self):
-        with self.transaction():
-            pass
+        if self.execute(self.SEND).rowcount == 0:
+            raise Refused
 
     @contextmanager
     def transaction(self):
         self.execute("BEGIN")
         try:
-            if self.execute(self.SEND).rowcount == 0:
+            if self.execute(self.ADMIT).rowcount == 0:
                 raise Refused
             yield
         except Exception:
@@ -118,12 +120,14 @@ class RollBack(Exception):
 
 
 class WithoutOpening(Transaction):
+    ADMIT = UPDATE_FENCE
+
     def open(self):
         """The mistake: only the transaction that reads sends the token."""
 
 
 class Released(Transaction):
-    SEND = OLD_UPDATE_FENCE
+    SEND = ADMIT = OLD_UPDATE_FENCE
 
 
 class Package(Transaction):

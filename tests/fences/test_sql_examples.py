@@ -13,7 +13,7 @@ from databases import IS_FULL, PostgreSQL
 from leasehold import SqlFence, StaleToken
 from object_users import EXAMPLES, ROOT
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
-from sql_stores import UPDATE_FENCE
+from sql_stores import ADMIT, UPDATE_FENCE
 
 
 def test_partitioned_table_counts_a_payment_once(tmp_path):
@@ -41,7 +41,7 @@ def test_partitioned_table_counts_a_payment_once(tmp_path):
 def test_rust_example_has_the_statements_of_the_manual():
     source = (ROOT / "examples/fenced_sql.rs").read_text().replace("$1", ":name").replace("$2", ":token")
     limits = [statement for statement in manual.statements("-- PostgreSQL") if statement != "COMMIT"]
-    for statement in [*PostgreSQL.SET_UP, UPDATE_FENCE, manual.block("SELECT pg_terminate"), *limits]:
+    for statement in [*PostgreSQL.SET_UP, UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate"), *limits]:
         assert " ".join(statement.split()) in " ".join(source.split())
 
 
@@ -74,3 +74,21 @@ if IS_FULL:
                 SqlFence.open(other, "account", 2**63 - 1)
                 assert "is stale" in program.communicate("7\n", PATIENCE_SECONDS)[0]
             assert other.execute("SELECT balance FROM account").fetchall() == [(1,)]
+
+    def test_rust_example_needs_no_right_to_create_tables(tmp_path):
+        database = PostgreSQL()
+        role = database.name
+        with closing(database.connect()) as owner:
+            owner.execute(PostgreSQL.SET_UP[0])
+            owner.execute("CREATE TABLE account (id INTEGER PRIMARY KEY, balance BIGINT NOT NULL)")
+            owner.execute(f"CREATE ROLE {role} LOGIN PASSWORD 'test'; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+            owner.execute(f"GRANT SELECT, INSERT, UPDATE ON fence, account TO {role}")
+
+            subprocess.run(
+                [EXAMPLES / "fenced_sql", f"postgresql://{role}:test@127.0.0.1:{owner.info.port}/{database.name}"],
+                env={**os.environ, "LEASEHOLD_LOCAL_DIR": str(tmp_path / "cluster")},
+                input=b"50\n",
+                timeout=PATIENCE_SECONDS,
+                check=True,
+            )
+            assert owner.execute("SELECT balance FROM account").fetchall() == [(50,)]

@@ -1,84 +1,28 @@
 """`SqlFence` with each driver and framework, and the set-up and upgrade of its table."""
 
 import asyncio
+import os
+import signal
 import sqlite3
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, nullcontext, suppress
-from functools import cache, partial
-from types import SimpleNamespace
+from contextlib import nullcontext, suppress
 
 import manual
 import psycopg
 import pymysql
 import pytest
-from databases import DATABASES, IS_FULL, MariaDB, MySQL, PostgreSQL, SQLite
+from databases import DATABASES, MariaDB, MySQL, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, StaleToken, Unavailable, UnknownEffect, _sql_statements
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
-from sql_stores import NAME, OLD_SET_UP, OLD_UPDATE_FENCE, UPDATE_FENCE, RollBack
-from sql_users import WAYS, Session, SqlAlchemy
+from sql_bank import WRITE, each_database, each_way, on, on_postgresql
+from sql_stores import ADMIT, NAME, OLD_SET_UP, OLD_UPDATE_FENCE, UPDATE_FENCE, RollBack
+from sql_users import WAYS, Driver, SqlAlchemy
 
-WRITE = "UPDATE account SET balance = balance + 1"
 DATABASE_ERRORS = (sqlite3.Error, psycopg.Error, pymysql.Error)
-
-
-@cache
-def database_of(kind):
-    return kind()
-
-
-class Bank(ExitStack):
-    """A database with an account and no fence. `other` is a connection with autocommit."""
-
-    def __init__(self, kind, user=None, driver=None):
-        super().__init__()
-        self.database = database_of(kind)
-        self.new_user = lambda **options: user(self.database, driver, **options)
-        self.other = self.connect()
-        self.execute = partial(self.database.execute, self.other)
-        self.run("DROP TABLE IF EXISTS fence", "DROP TABLE IF EXISTS account")
-        self.run("CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER)", "INSERT INTO account VALUES (1, 0)")
-
-    def run(self, *statements):
-        for statement in statements:
-            self.execute(statement, name=NAME)
-
-    def connect(self):
-        return self.enter_context(closing(self.database.connect()))
-
-    def user(self, autocommit=False):
-        return self.enter_context(closing(self.new_user(autocommit=autocommit)))
-
-    def balance(self):
-        return self.execute("SELECT sum(balance) FROM account").fetchall()[0][0]
-
-    def tokens(self):
-        return sorted(token for (token,) in self.execute("SELECT token FROM fence").fetchall())
-
-    def open_behind_lock(self, connection):
-        """Starts the opening of a successor, and returns when that waits."""
-        opening = ThreadPoolExecutor().submit(SqlFence.open, connection, NAME, NEW_TOKEN, evict_after=None)
-        while not self.database.has_waiter(self.other):
-            assert not opening.done(), opening.result()
-            time.sleep(0.005)
-        return opening
-
-
-@pytest.fixture
-def bank(request):
-    with Bank(*request.param) as bank:
-        yield bank
-
-
-def on(ways):
-    names = ["-".join(getattr(part, "__name__", part) for part in way) for way in ways]
-    return pytest.mark.parametrize("bank", ways, ids=names, indirect=True)
-
-
-each_way = on(WAYS)
-each_database = on([(kind,) for kind in DATABASES])
-on_postgresql = on([(PostgreSQL,)])
 
 
 @each_way
@@ -128,7 +72,7 @@ def test_work_of_the_caller_is_neither_committed_nor_rolled_back(bank):
         user.execute(WRITE)
         with pytest.raises(Rejected, match="inside a transaction"):
             SqlFence.open(user.connection, NAME, NEW_TOKEN)
-        with pytest.raises(Rejected, match="call `admit`"), new.transaction(user.connection):
+        with pytest.raises(Rejected, match="; roll back first"), new.transaction(user.connection):
             pytest.fail("the block has run")
         with pytest.raises(StaleToken):
             old.admit(user.connection)
@@ -171,6 +115,15 @@ def test_names_are_compared_byte_for_byte(bank):
 
 
 @on([way for way in WAYS if way[0] is not SQLite])
+def test_other_name_with_the_same_token_does_not_wait(bank):
+    user = bank.user()
+    with SqlFence.open(user.connection, "a", 1).transaction(user.connection):
+        with SqlFence.open(bank.other, "b", 1).transaction(bank.other):
+            bank.run(WRITE)
+        assert bank.balance() == 1
+
+
+@on([way for way in WAYS if way[0] is not SQLite])
 def test_earlier_snapshot_admits_no_stale_token(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
@@ -189,6 +142,50 @@ def test_commit_inside_a_block_is_noticed(bank):
         user.execute(WRITE)
         user.execute("COMMIT")
         SqlFence.open(bank.other, NAME, NEW_TOKEN)
+    assert bank.balance() == 1
+
+
+@each_way
+def test_commit_inside_a_block_succeeds_without_a_successor(bank):
+    user = bank.user()
+    with SqlFence.open(user.connection, NAME, OLD_TOKEN).transaction(user.connection):
+        user.execute(WRITE)
+        user.execute("COMMIT")
+        user.execute("BEGIN")
+        user.execute(WRITE)
+    assert bank.balance() == 2
+
+
+@on([way for way in WAYS if way[1] is Driver])
+def test_connection_that_a_pool_replaces_commits_no_half(bank):
+    class Proxy:
+        def __getattr__(self, name):
+            return getattr(user.connection, name)
+
+    user = bank.new_user(autocommit=False)
+    with pytest.raises(UnknownEffect, match="replaced"), SqlFence.open(Proxy(), NAME, OLD_TOKEN).transaction(Proxy()):
+        user.execute(WRITE)
+        user.close()
+        user = bank.user()
+        user.execute(WRITE)
+    user.connection.commit()
+    assert bank.balance() == 0
+
+
+@on([way for way in WAYS if way[2] == "pymysql" and way[1] in (Driver, SqlAlchemy)])
+def test_driver_that_reconnects_commits_no_half(bank):
+    user = bank.user()
+    driver = user.connection if isinstance(user, Driver) else user.connection.connection.dbapi_connection
+    fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+    with pytest.raises(UnknownEffect, match="replaced"), fence.transaction(user.connection):
+        user.execute(WRITE)
+        driver.close()
+        driver.connect()
+        user.execute(WRITE)
+    assert bank.balance() == 0
+
+    with fence.transaction(user.connection):
+        user.execute(WRITE)
     assert bank.balance() == 1
 
 
@@ -219,6 +216,20 @@ def test_deleted_row_is_no_lost_lease(bank):
     bank.run("DELETE FROM fence")
     with pytest.raises(Rejected, match="has no row"), fence.transaction(bank.other):
         pytest.fail("the block has run")
+
+
+@each_way
+def test_holder_notices_that_its_row_was_reset(bank):
+    user = bank.user()
+    fence = SqlFence.open(user.connection, NAME, NEW_TOKEN)
+    bank.run("DROP TABLE fence")
+    SqlFence.open(bank.other, NAME, OLD_TOKEN)
+
+    with pytest.raises(Rejected, match="was reset"), fence.transaction(user.connection):
+        pytest.fail("the block has run")
+    with pytest.raises(Rejected, match="was reset"), user.transaction():
+        fence.admit(user.connection)
+    assert bank.tokens() == [OLD_TOKEN]
 
 
 @each_database
@@ -355,6 +366,48 @@ def test_successor_ends_the_session_of_a_paused_holder(bank, place):
     assert (bank.balance(), bank.tokens()) == (0, [1, NEW_TOKEN])
 
 
+@on([(kind,) for kind in DATABASES if issubclass(kind, PostgreSQL)])
+def test_one_eviction_takes_over_from_many_paused_threads(bank):
+    threads = 15
+    program = f"""
+import threading, leasehold, psycopg
+connections = [psycopg.connect({bank.other.info.dsn!r}, prepare_threshold=None) for _ in range({threads})]
+fence = leasehold.SqlFence.open(connections[0], {NAME!r}, {OLD_TOKEN})
+fence.admit(connections[0])
+for connection in connections[1:]:
+    threading.Thread(target=fence.admit, args=[connection]).start()
+"""
+    holder = bank.enter_context(subprocess.Popen([sys.executable, "-c", program]))
+    bank.callback(holder.kill)
+    sessions = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend'"
+    while bank.execute(f"{sessions} AND wait_event_type = 'Lock'").rowcount < threads - 1:
+        assert holder.poll() is None
+        time.sleep(0.01)
+    holder.send_signal(signal.SIGSTOP)
+    os.waitpid(holder.pid, os.WUNTRACED)
+
+    fence = SqlFence.open(bank.other, NAME, NEW_TOKEN, evict_after=0)
+    assert bank.execute(f"{sessions} AND xact_start < now()").rowcount >= threads - 1
+    bank.run("SELECT FROM fence FOR UPDATE NOWAIT")
+    with fence.transaction(bank.other):
+        bank.run(WRITE)
+    assert bank.balance() == 1
+
+
+@on_postgresql
+def test_opening_repeats_the_eviction_for_writers_that_queue_at_the_row(bank):
+    SqlFence.open(bank.other, NAME, OLD_TOKEN)
+    writers = [bank.connect() for _ in range(10)]
+    for writer in writers:
+        writer.pgconn.send_query(b"BEGIN; UPDATE fence SET writes = writes + 1")
+    waiters = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+    while bank.execute(waiters).rowcount < len(writers) - 1:
+        time.sleep(0.01)
+
+    SqlFence.open(bank.other, NAME, NEW_TOKEN, evict_after=0)
+    assert bank.tokens() == [NEW_TOKEN]
+
+
 @on_postgresql
 @pytest.mark.parametrize("token", [OLD_TOKEN, NEW_TOKEN])
 def test_session_of_the_current_holder_is_never_ended(bank, token):
@@ -429,83 +482,8 @@ def test_wrong_arguments_are_refused(bank):
 
 def test_manual_has_the_statements_of_the_package():
     sql = _sql_statements
-    pairs = [([sql.ADMIT, sql.EVICT], [UPDATE_FENCE, manual.block("SELECT pg_terminate")])]
+    pairs = [([sql.OPEN, sql.ADMIT, sql.EVICT], [UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate")])]
     for dialect, kind in [(sql.SQLITE, SQLite), (sql.POSTGRESQL, PostgreSQL), (sql.MYSQL, MariaDB)]:
         pairs.append(([dialect.create_table, dialect.add_row], kind.SET_UP))
     for in_package, in_manual in pairs:
         assert " ".join(in_package).split() == " ".join(in_manual).split()
-
-
-@each_database
-def test_first_snippet_of_the_manual_runs(bank):
-    lease = SimpleNamespace(name=NAME, token=OLD_TOKEN)
-    exec(f"import leasehold\n{manual.block('fence = ')}", {"connection": bank.other, "lease": lease})
-    assert (bank.balance(), bank.tokens()) == (1, [OLD_TOKEN])
-
-
-if IS_FULL:
-    from sqlalchemy import exc, orm
-
-    each_session = on([way for way in WAYS if way[1] is Session])
-
-    @orm.registry().mapped_as_dataclass
-    class Account:
-        __tablename__ = "account"
-        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-        balance: orm.Mapped[int]
-
-    @each_session
-    def test_snippet_for_sqlalchemy_refuses_a_late_write(bank):
-        session = bank.user().connection
-        names = {"session": session, "Account": Account, "fence": SqlFence.open(session, NAME, OLD_TOKEN)}
-        exec(manual.block("with session"), names)
-        SqlFence.open(bank.other, NAME, NEW_TOKEN)
-        with pytest.raises(StaleToken):
-            exec(manual.block("with session"), names)
-        assert bank.balance() == 1
-
-    @on([way for way in WAYS if issubclass(way[1], SqlAlchemy)])
-    def test_commit_of_sqlalchemy_ends_a_block(bank):
-        user = bank.user()
-        with SqlFence.open(user.connection, NAME, OLD_TOKEN).transaction(user.connection):
-            user.execute(WRITE)
-            user.connection.commit()
-            with pytest.raises(exc.InvalidRequestError):
-                user.execute(WRITE)
-        assert bank.balance() == 1
-
-    @each_session
-    def test_session_that_is_removed_inside_a_block_is_noticed(bank):
-        user = bank.user()
-        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-        with pytest.raises(UnknownEffect), fence.transaction(user.connection):
-            user.connection.remove()
-            user.execute(WRITE)
-
-    @each_session
-    def test_opening_expires_earlier_reads(bank):
-        with orm.Session(bank.user().engine, expire_on_commit=False) as session:
-            with session.begin():
-                account = session.get(Account, 1)
-            bank.run(WRITE)
-            with SqlFence.open(session, NAME, NEW_TOKEN).transaction(session):
-                account.balance += 1
-            assert bank.balance() == 2
-
-            # The expiry must not drop a change of the caller.
-            account.balance = 5
-            with pytest.raises(Rejected, match="inside a transaction"):
-                SqlFence.open(session, NAME, NEW_TOKEN)
-
-    @each_session
-    def test_opening_sees_work_that_only_sqlalchemy_knows(bank):
-        user = bank.user()
-        user.connection.add(Account(id=2, balance=1))
-        with user.engine.begin() as outer:
-            for session in (user.connection, orm.Session(outer)):
-                with pytest.raises(Rejected, match="inside a transaction"):
-                    SqlFence.open(session, NAME, OLD_TOKEN)
-
-        with closing(user.engine.raw_connection()) as pooled:
-            SqlFence.open(pooled, NAME, OLD_TOKEN)
-        assert (bank.balance(), bank.tokens()) == (0, [OLD_TOKEN])

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any
 
-from ._sql_statements import MYSQL, POSTGRESQL, SQLITE, Dialect
+from ._sql_statements import IS_SESSION_MARKED, MARK_SESSION, MYSQL, POSTGRESQL, SQLITE, Dialect
 
 # The DB-API can't tell whether a transaction is open, so an unknown driver is refused.
 _DRIVERS = {
@@ -25,6 +25,14 @@ _DRIVERS = {
     "MySQLdb": MYSQL,
     "mysql": MYSQL,
     "mariadb": MYSQL,
+}
+# SQLAlchemy gives these a blocking interface, inside `run_sync`.
+_ASYNCIO_DRIVERS = {
+    "aiosqlite": SQLITE,
+    "asyncpg": POSTGRESQL,
+    "psycopg": POSTGRESQL,
+    "aiomysql": MYSQL,
+    "asyncmy": MYSQL,
 }
 _PARAMETER = re.compile(r":(\w+)")
 _MYSQL_TRANSACTION_IN_PROGRESS = 1568
@@ -65,6 +73,7 @@ class Connection:
 
     def __init__(self, given: Any) -> None:
         self._given = given
+        self._marked_objects: list[Any] = []
 
     @property
     def dialect(self) -> Dialect:
@@ -72,11 +81,11 @@ class Connection:
 
     def execute(self, statement: str, **values: object) -> int:
         """Returns the number of rows that the statement has changed or found, or -1 if the driver doesn't know it."""
-        parameters = [values[name] for name in _PARAMETER.findall(statement)]
-        if self.dialect is MYSQL:
-            # As text, the bytes of a name would depend on the connection's character set.
-            parameters = [value.encode() if isinstance(value, str) else value for value in parameters]
-        return self._execute(_PARAMETER.sub(self._placeholder(), statement), tuple(parameters))
+        # As text, a name would depend on the connection's character set. aiomysql can fail at a parameter of bytes.
+        if self.dialect is MYSQL and isinstance(name := values.get("name"), str):
+            statement = statement.replace(":name", "UNHEX(:name)")
+            values["name"] = name.encode().hex()
+        return self._execute(statement, values)
 
     def is_in_use(self) -> bool:
         """Whether the caller has begun a transaction, which may have work in it."""
@@ -108,9 +117,20 @@ class Connection:
         """Inside `transaction`: whether the caller has ended it, and the rest of the block can't write."""
         return False
 
+    def mark_session(self) -> None:
+        """Remembers the session for `is_replaced`."""
+        # PostgreSQL's own id of the session won't do: behind a pooler, it changes with each commit.
+        self._marked_objects = _objects_behind(self._driver())
+
+        # Only the drivers of MySQL reconnect inside the same object.
+        if self.dialect is MYSQL:
+            self.execute(MARK_SESSION)
+
     def is_replaced(self) -> bool:
-        """Whether the caller's statements now go to another session."""
-        return False
+        """Whether the caller's statements go to another session than at `mark_session`."""
+        if _objects_behind(self._driver()) != self._marked_objects:
+            return True
+        return self.dialect is MYSQL and not self.execute(IS_SESSION_MARKED)
 
     def forget_reads(self) -> None:
         """Drops the rows that a framework keeps between transactions."""
@@ -139,9 +159,11 @@ class Connection:
         return self.dialect is SQLITE and getattr(self._driver(), "autocommit", None) is False
 
     def _is_in_transaction(self) -> bool:
-        driver = self._driver()
+        driver = getattr(self._driver(), "driver_connection", self._driver())
         if self.dialect is SQLITE:
             return bool(driver.in_transaction)
+        if self.dialect is POSTGRESQL and hasattr(driver, "is_in_transaction"):
+            return bool(driver.is_in_transaction())
         if self.dialect is POSTGRESQL and hasattr(driver, "info"):
             # A closed connection is left to the next statement, for which the driver has an error.
             return not driver.closed and bool(driver.info.transaction_status)
@@ -164,9 +186,10 @@ class Connection:
     def _placeholder(self) -> str:
         return "?" if self.dialect is SQLITE else "%s"
 
-    def _execute(self, statement: str, parameters: tuple[object, ...]) -> int:
+    def _execute(self, statement: str, values: dict[str, object]) -> int:
+        parameters = tuple(values[name] for name in _PARAMETER.findall(statement))
         with closing(self._given.cursor()) as cursor:
-            cursor.execute(statement, parameters)
+            cursor.execute(_PARAMETER.sub(self._placeholder(), statement), parameters)
             return len(cursor.fetchall()) if statement.startswith("SELECT") else int(cursor.rowcount)
 
 
@@ -215,8 +238,8 @@ class _SqlAlchemy(Connection):
     def _driver(self) -> Any:
         return self._connection().connection.dbapi_connection
 
-    def _execute(self, statement: str, parameters: tuple[object, ...]) -> int:
-        result = self._connection().exec_driver_sql(statement, parameters)
+    def _execute(self, statement: str, values: dict[str, object]) -> int:
+        result = self._connection().execute(importlib.import_module("sqlalchemy").text(statement), values)
         return len(result.fetchall()) if result.returns_rows else int(result.rowcount)
 
 
@@ -228,8 +251,11 @@ class _SqlAlchemySession(_SqlAlchemy):
         self._current_session = given if callable(given) else lambda: given
         super().__init__(self._current_session())
 
+    def refuses_statements(self) -> bool:
+        return self._current_session() is self._given and super().refuses_statements()
+
     def is_replaced(self) -> bool:
-        return self._current_session() is not self._given
+        return self._current_session() is not self._given or super().is_replaced()
 
     def forget_reads(self) -> None:
         self._given.expire_all()
@@ -246,17 +272,24 @@ class _SqlAlchemySession(_SqlAlchemy):
 def _refuse_asyncio(connection: Any) -> None:
     if any(inspect.iscoroutinefunction(getattr(connection, method, None)) for method in ("commit", "execute")):
         raise TypeError(
-            f"`SqlFence` can't use {_type_name(connection)}, which is for asyncio; "
-            "run the whole transaction on a blocking connection, with `asyncio.to_thread`"
+            f"`SqlFence` can't use {_type_name(connection)}, which is for asyncio; with SQLAlchemy, call it through "
+            "`run_sync`, and otherwise run the whole transaction on a blocking connection, with `asyncio.to_thread`"
         )
 
 
-def _dialect_of(connection: Any) -> Dialect:
-    # Pools and tracing libraries have proxies, which pass on `__class__` or some methods of the driver's connection.
+def _objects_behind(connection: Any) -> list[Any]:
+    """Pools and tracing libraries have proxies, which pass on `__class__` or some methods of the real connection."""
     methods = [getattr(connection, name, None) for name in ("cursor", "rollback", "close")]
-    owners = [connection, *(getattr(method, "__self__", None) for method in methods)]
+    return [connection, *(getattr(method, "__self__", None) for method in methods)]
+
+
+def _dialect_of(connection: Any) -> Dialect:
+    is_adapted = hasattr(connection, "run_async")
+    drivers = _ASYNCIO_DRIVERS if is_adapted else _DRIVERS
+    owners = _objects_behind(connection.driver_connection if is_adapted else connection)
+
     for base in (base for owner in owners for base in owner.__class__.__mro__):
-        dialect = _DRIVERS.get(base.__module__.partition(".")[0])
+        dialect = drivers.get(base.__module__.partition(".")[0])
         if dialect is not None and hasattr(connection, "commit"):
             return dialect
     raise TypeError(

@@ -11,10 +11,19 @@ NAME_BYTES_MAX = 512
 TOKEN_MAX = 2**63 - 1
 
 # With the counter, a row that matches also changes. So it doesn't matter which of the two a driver counts.
-ADMIT = "UPDATE fence SET token = :token, writes = writes + 1 WHERE name = :name AND token <= :token"
+OPEN = "UPDATE fence SET token = :token, writes = writes + 1 WHERE name = :name AND token <= :token"
+ADMIT = "UPDATE fence SET writes = writes + 1 WHERE name = :name AND token = :token"
+# A query could answer from a snapshot that is older than the opening.
+IS_RESET = "UPDATE fence SET writes = writes + 1 WHERE name = :name AND token < :token"
 HAS_ROW = "SELECT 1 FROM fence WHERE name = :name"
 
-# These three are for PostgreSQL.
+# For MariaDB and MySQL. The id of a session would be no proof, because a restarted server repeats it.
+MARK_SESSION = "SET @leasehold_session = 1"
+IS_SESSION_MARKED = "SELECT 1 FROM dual WHERE @leasehold_session = 1"
+
+# For PostgreSQL.
+AWAIT_TURN = """SELECT pg_advisory_xact_lock(hashtextextended(name, token # CAST(tableoid AS BIGINT)))
+    FROM fence WHERE name = :name AND token = :token"""
 LIMIT_WAIT = "SELECT set_config('lock_timeout', :limit, true), set_config('statement_timeout', '0', true)"
 EVICT = """SELECT pg_terminate_backend(pid) FROM pg_locks WHERE mode = 'ExclusiveLock'
     AND transactionid = (SELECT xmax FROM fence WHERE name = :name AND token < :token)"""

@@ -189,6 +189,18 @@ def test_driver_that_reconnects_commits_no_half(bank):
     assert bank.balance() == 1
 
 
+@on([way for way in WAYS if way[2] == "pymysql" and way[1] is Driver])
+def test_nested_block_does_not_hide_a_reconnect(bank):
+    user = bank.user()
+    fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+    with pytest.raises(UnknownEffect, match="replaced"), fence.transaction(user.connection):
+        user.execute(WRITE)
+        user.connection.close()
+        user.connection.connect()
+        with fence.transaction(user.connection):
+            user.execute(WRITE)
+
+
 @on([(SQLite,)])
 def test_block_runs_once_and_is_no_decorator(bank):
     block = SqlFence.open(bank.other, NAME, OLD_TOKEN).transaction(bank.other)

@@ -192,6 +192,7 @@ async function requestStatus() {
     if (!status.members || Date.now() - requestedAt > FRESH_MS) throw new NoAnswer();
     statusAt = requestedAt;
     showStatus(ready, status);
+    if (!ready.ok) outdateTables();
     return [ready, status];
   } catch (error) {
     showNoAnswer();
@@ -207,6 +208,8 @@ function loadStatus() {
 
 // The status also ages without any failure: while a request hangs, in a hidden tab, and between the refreshes of a large cluster.
 function checkStatusAge() {
+  if (overview?.isFresh && Math.abs(Date.now() - overview.loadedAt) > FRESH_MS) outdateTables();
+
   if (statusAt === null) return;
   const age = Math.abs(Date.now() - statusAt);
   if (age > FRESH_MS) showNoAnswer();
@@ -230,7 +233,7 @@ async function load() {
   // The reader has asked for something else in the meantime.
   if (prefix !== $("filter").value || after !== windows.at(-1)) return;
   if (overview && overview.after !== after) pages.leases = pageAfterMove;
-  overview = { ...loaded, members, past, isFresh: statusAt !== null };
+  overview = { ...loaded, members, past, isFresh: statusAt !== null, loadedAt: Date.now() };
   showOverview();
   // An agent that came back as a new member is listed twice for a while.
   const isHeard = agent => members.some(member => member.agent === agent && !isSilentMember(member));

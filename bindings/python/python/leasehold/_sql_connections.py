@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import itertools
 import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
@@ -36,6 +37,7 @@ _ASYNCIO_DRIVERS = {
 }
 _PARAMETER = re.compile(r":(\w+)")
 _MYSQL_TRANSACTION_IN_PROGRESS = 1568
+_MARKS = itertools.count()
 
 
 def adapt(connection: Any) -> Connection:
@@ -74,6 +76,7 @@ class Connection:
     def __init__(self, given: Any) -> None:
         self._given = given
         self._marked_objects: list[Any] = []
+        self._mark = next(_MARKS)
 
     @property
     def dialect(self) -> Dialect:
@@ -124,13 +127,13 @@ class Connection:
 
         # Only the drivers of MySQL reconnect inside the same object.
         if self.dialect is MYSQL:
-            self.execute(MARK_SESSION)
+            self.execute(MARK_SESSION, mark=self._mark)
 
     def is_replaced(self) -> bool:
         """Whether the caller's statements go to another session than at `mark_session`."""
         if _objects_behind(self._driver()) != self._marked_objects:
             return True
-        return self.dialect is MYSQL and not self.execute(IS_SESSION_MARKED)
+        return self.dialect is MYSQL and not self.execute(IS_SESSION_MARKED, mark=self._mark)
 
     def forget_reads(self) -> None:
         """Drops the rows that a framework keeps between transactions."""

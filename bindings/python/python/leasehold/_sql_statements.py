@@ -18,8 +18,9 @@ IS_RESET = "UPDATE fence SET writes = writes + 1 WHERE name = :name AND token < 
 HAS_ROW = "SELECT 1 FROM fence WHERE name = :name"
 
 # For MariaDB and MySQL. The id of a session would be no proof, because a restarted server repeats it.
-MARK_SESSION = "SET @leasehold_session = 1"
-IS_SESSION_MARKED = "SELECT 1 FROM dual WHERE @leasehold_session = 1"
+# Marks grow, and a session keeps its first. So a nested block can't make a new session look like the outer block's.
+MARK_SESSION = "SET @leasehold_session = LEAST(COALESCE(CAST(@leasehold_session AS SIGNED), :mark), :mark)"
+IS_SESSION_MARKED = "SELECT 1 FROM dual WHERE @leasehold_session <= :mark"
 
 # For PostgreSQL.
 AWAIT_TURN = """SELECT pg_advisory_xact_lock(hashtextextended(name, token # CAST(tableoid AS BIGINT)))

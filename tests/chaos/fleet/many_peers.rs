@@ -327,6 +327,7 @@ fn thirty_agents_with_dns_make_few_calls() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn thirty_agents_with_hints_and_disks_make_few_calls() {
     check_bounds(30, Source::Hints, Storage::Disks, Phase::Failover);
 }

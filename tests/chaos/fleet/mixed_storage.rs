@@ -66,6 +66,7 @@ async fn assert_survives_power_cut(fleet: &Fleet, cluster: ClusterId) {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn founder_keeps_its_vote_in_a_short_restart_and_takes_it_back_after_a_long_one() {
     tell_with_lists(async |fleet| {
         configure(fleet, "dddmmm", 5);
@@ -99,6 +100,7 @@ fn disks_that_join_a_fleet_in_memory_get_a_majority_of_the_votes() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn leader_in_memory_gives_the_only_vote_to_a_disk() {
     tell_with_hints(async |fleet| {
         configure(fleet, "md", 5);
@@ -115,6 +117,7 @@ fn leader_in_memory_gives_the_only_vote_to_a_disk() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn founders_in_memory_keep_their_votes_also_as_new_members() {
     tell_with_lists(async |fleet| {
         configure(fleet, "mmmddd", 5);
@@ -175,6 +178,7 @@ fn orderly_shutdown_is_prompt_and_the_disks_alone_restart_the_cluster() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn program_that_joins_during_a_shutdown_costs_the_disks_no_majority() {
     tell_with_lists(async |fleet| {
         configure(fleet, "dddmmm", 5);
@@ -206,6 +210,7 @@ fn only_voter_keeps_its_vote_from_a_learner_in_memory_unless_it_leaves() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn kept_vote_outlasts_its_leader_and_moves_when_dns_drops_the_server() {
     tell_with_lists(async |fleet| {
         start_servers_and_programs(fleet).await;
@@ -240,6 +245,7 @@ fn agents_in_memory_replace_all_disks_in_turn_while_dns_still_lists_them() {
 
 /// Until DNS drops the servers, this is an orderly shutdown. By then no leader is left to move their votes.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn agents_in_memory_bootstrap_again_if_all_servers_stop_before_dns_drops_one() {
     tell_with_lists(async |fleet| {
         let cluster = start_servers_and_programs(fleet).await;
@@ -251,6 +257,7 @@ fn agents_in_memory_bootstrap_again_if_all_servers_stop_before_dns_drops_one() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn server_that_returns_keeps_its_vote_until_the_leader_reaches_it() {
     tell_with_hints(async |fleet| {
         configure(fleet, "ddmm", 3);

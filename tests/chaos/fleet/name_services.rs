@@ -37,6 +37,7 @@ async fn outage(fleet: &Fleet, replicas: usize) {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn fleet_forms_and_keeps_its_cluster_with_three_addresses_in_an_answer() {
     tell(Storage::Memory, async |fleet| outage_with_short_answers(fleet, 6, 3).await);
 }

@@ -179,6 +179,7 @@ fn agents_of_one_fleet_end_in_one_cluster() {
 
 /// The first seeds of the test above don't reach these histories.
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn working_cluster_outlives_restarts_and_strangers() {
     let cases = [
         (Source::Founders, History::MixedStorage),

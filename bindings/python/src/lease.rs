@@ -56,6 +56,8 @@ struct Shared {
     transfer: tokio::sync::Mutex<()>,
     /// Whether the holder has released or transferred the lease, even if it was lost before.
     is_given_up: AtomicBool,
+    /// Whether a `with` block has begun. Then a revocation doesn't release the lease.
+    has_block: AtomicBool,
     /// Set when the lease is stopped.
     stopped: SetOnce<()>,
     /// Set when its release has ended.
@@ -84,13 +86,21 @@ impl Shared {
         Ok(self.lease().check()?)
     }
 
-    /// Returns false if the lease has ended before. Then that reason stays.
+    /// Whether the lease is revoked, and keeps its name for a block that still runs.
+    fn is_revoked_in_block(&self) -> bool {
+        let Err(lost) = self.lease().check() else { return false };
+        matches!(lost.reason, LossReason::Revoked { .. } | LossReason::Transferred { .. })
+            && self.has_block.load(Ordering::Acquire)
+            && !self.is_given_up.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the lease still keeps the next holder waiting. If it has ended before, that reason stays.
     fn stop(&self) -> bool {
         let is_valid = self.lease().check().is_ok();
         if is_valid {
             let _was_stopped = self.stopped.set(());
         }
-        is_valid
+        is_valid || self.is_revoked_in_block()
     }
 
     fn leave_to_expire_if_closing(&self) {
@@ -159,6 +169,7 @@ impl Lease {
                 lease: Mutex::new(lease),
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
+                has_block: AtomicBool::new(false),
                 stopped: SetOnce::new(),
                 released: SetOnce::new(),
                 shard,
@@ -192,6 +203,16 @@ impl Lease {
             self.release(py, FAILED)?;
         }
         connection.check_open(py)
+    }
+
+    /// Leaves the release of a revoked lease to the end of the block.
+    fn begin_block(&self, py: Python<'_>) -> PyResult<()> {
+        let shared = self.shared(py)?;
+        shared.has_block.store(true, Ordering::Release);
+        shared.lease().keep_if_revoked();
+
+        // An earlier revocation may have freed the name, so the block must not begin.
+        if shared.is_revoked_in_block() { self.check(py) } else { Ok(()) }
     }
 
     /// For a new user of the lease, whom a close may have missed.
@@ -278,6 +299,9 @@ impl Lease {
             match shared.lease().transfer_shared(to).await {
                 Err(TransferError::NoSuchWaiter { lease, .. }) => {
                     *lock(&shared.lease) = Arc::new(*lease);
+                    if shared.has_block.load(Ordering::Acquire) {
+                        shared.lease().keep_if_revoked();
+                    }
                     shared.leave_to_expire_if_closing();
                     Ok(false)
                 }

@@ -11,6 +11,7 @@ import leasehold
 import pytest
 from conftest import LONG, PATIENCE, Agents, connect, revoke
 from leasehold import Client, Lease
+from leasehold.testing import TestCluster
 
 
 def test_lost_lease_is_an_exception_and_an_event(client: Client, other: Client, name: str) -> None:
@@ -26,6 +27,46 @@ def test_lost_lease_is_an_exception_and_an_event(client: Client, other: Client, 
         revoke(other, lease)
         lease.lost.wait()
         raise KeyError
+
+
+def revoke_at_agent(agent: leasehold.Agent, lease: Lease) -> None:
+    """Returns when the agent would have released the lease: it has released another one, which was revoked later."""
+    without_block = agent.lock("without a block", ttl=LONG).acquire()
+    agent.revoke(lease.name, "maintenance")
+    agent.revoke(without_block.name, "maintenance")
+    agent.lock(without_block.name, blocking_timeout=PATIENCE).acquire().release()
+    assert lease.lost.reason.reason == "revoked"
+
+
+@pytest.mark.parametrize("kind", ["lock", "lease", "failed transfer", "shard"])
+def test_revoked_lease_is_released_at_the_end_of_its_block(leasehold_cluster: TestCluster, kind: str) -> None:
+    agent = leasehold_cluster.agent(0)
+    block = next(agent.shards("orders", 1, ttl=LONG)) if kind == "shard" else agent.lock("orders", ttl=LONG)
+
+    with pytest.raises(leasehold.LeaseLost), block.acquire() if kind == "lease" else block as lease:
+        if kind == "failed transfer":
+            with pytest.raises(leasehold.Unavailable):
+                lease.transfer()
+        revoke_at_agent(agent, lease)
+        assert [holder.token for holder in agent.inspect(lease.name).holders] == [lease.token]
+
+    assert lease.token not in [holder.token for holder in agent.inspect(lease.name).holders]
+
+
+def test_revoked_lease_expires_if_its_block_goes_on(client: Client, other: Client, name: str) -> None:
+    with pytest.raises(leasehold.LeaseLost), client.lock(name, ttl=2):
+        other.revoke(name, "maintenance")
+        assert other.lock(name).acquire(blocking_timeout=PATIENCE)
+
+
+def test_close_leaves_a_revoked_block_of_another_thread_its_name(leasehold_cluster: TestCluster) -> None:
+    agent = leasehold_cluster.agent(0)
+    with pytest.raises(leasehold.LeaseLost), agent.lock("orders", ttl=LONG) as lease:
+        revoke_at_agent(agent, lease)
+        closing = threading.Thread(target=agent.close)
+        closing.start()
+        closing.join()
+        assert leasehold_cluster.agent(1).holder("orders") is not None
 
 
 def test_thread_that_waits_for_a_loss_ends_at_the_release(client: Client, name: str) -> None:

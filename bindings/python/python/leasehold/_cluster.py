@@ -338,7 +338,10 @@ class Cluster:
         return Watch(self._handle, await result(self._handle.watch(name, prefix, since, current)))
 
     def revoke(self, name: str, reason: str) -> int:
-        """Revokes every lease on the name, and returns how many there were. The holders learn the reason, and stop.
+        """Revokes every lease on the name, and returns how many there were. The holders' `check` tells the reason.
+
+        A lease in a `with` block, or with a watchdog, keeps the name until its holder gives it up, or until it expires.
+        Any other lease of Python is released at once, even if its work still runs.
 
         If it revokes only some of them, it raises `UnknownEffect`, whose message names those and the others.
         """

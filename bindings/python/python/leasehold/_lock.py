@@ -63,7 +63,8 @@ class Lock:
     A lock that is dropped without any use gets a warning, too.
 
     A lease ends with its block, also after an exception, a cancellation or Ctrl-C. A block can end in another thread or
-    task, as a dependency of FastAPI does.
+    task, as a dependency of FastAPI does. If the lease is revoked, `check` fails at once, and the next holder waits
+    until the block has ended or the lease has expired.
 
     A generator holds its lease until it is finished or closed. FastAPI's `StreamingResponse` leaves a synchronous
     generator open when the client hangs up, until the garbage collector finds it. Stream from an `async def` generator
@@ -318,6 +319,7 @@ class _Attempt:
     def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
+        lease._native.begin_block()
         guard = TaskGuard(lease._native) if is_guarded else None
         self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
         self._lock._blocks.add(self._block, entry)

@@ -34,6 +34,7 @@ struct AcquireOptions {
     permits: Option<u32>,
     lock_delay: f64,
     renew: bool,
+    watchdog: bool,
     once_per: Option<f64>,
     retry_failed: bool,
     program: Option<String>,
@@ -109,6 +110,9 @@ impl Handle {
         }
         if !options.renew {
             request = request.without_renewal();
+        }
+        if options.watchdog {
+            request = request.watchdog();
         }
         Call::start(py, async move {
             let too_late = end_of_lookup(timeout);

@@ -5,6 +5,7 @@
 
 use std::{
     future::poll_fn,
+    mem,
     pin::pin,
     sync::{
         Arc, Mutex,
@@ -47,6 +48,20 @@ pub(crate) struct Lease {
     subtrees: Vec<String>,
     #[pyo3(get)]
     shard_index: Option<u32>,
+    #[pyo3(get)]
+    has_watchdog: bool,
+    /// Whether the program has got it. The result of a cancelled acquire is dropped before that.
+    is_accepted: AtomicBool,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // Python drops it in a garbage collection or at its exit, while the database may still be open. Dropping the library's
+        // lease would disarm the watchdog, and free the name.
+        if self.has_watchdog && *self.is_accepted.get_mut() && !self.is_given_up() {
+            mem::forget(self.shared.get().cloned());
+        }
+    }
 }
 
 struct Shared {
@@ -165,6 +180,8 @@ impl Lease {
             names: texts(lease.names()),
             subtrees: texts(lease.subtrees()),
             shard_index: shard.as_ref().map(Shard::index),
+            has_watchdog: lease.has_watchdog(),
+            is_accepted: AtomicBool::new(false),
             shared: ProcessBound::new(Arc::new(Shared {
                 lease: Mutex::new(lease),
                 transfer: tokio::sync::Mutex::default(),
@@ -196,8 +213,9 @@ impl Lease {
         })
     }
 
-    /// For a new lease, under which no work has begun.
-    fn refuse_if_closing(&self, py: Python<'_>) -> PyResult<()> {
+    /// Hands a new lease to the program. Releases it instead if its agent or client is closing, because no work has begun.
+    fn accept(&self, py: Python<'_>) -> PyResult<()> {
+        self.is_accepted.store(true, Ordering::Release);
         let connection = &self.shared(py)?.connection;
         if connection.is_closing() {
             self.release(py, FAILED)?;
@@ -220,6 +238,11 @@ impl Lease {
         if let Ok(shared) = self.shared.get() {
             shared.leave_to_expire_if_closing();
         }
+    }
+
+    fn leave_to_expire(&self, py: Python<'_>) -> PyResult<()> {
+        self.shared(py)?.lease().leave_to_expire();
+        Ok(())
     }
 
     #[getter]
@@ -305,6 +328,7 @@ impl Lease {
                     shared.leave_to_expire_if_closing();
                     Ok(false)
                 }
+                Err(error) if shared.lease().has_watchdog() => Err(error.into()),
                 ended => {
                     shared.is_given_up.store(true, Ordering::Release);
                     ended.map(|_| true).map_err(Failure::from)

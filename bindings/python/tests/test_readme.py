@@ -14,6 +14,7 @@ import subprocess
 import sys
 import textwrap
 import threading
+from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
@@ -21,7 +22,7 @@ from unittest.mock import AsyncMock, Mock
 
 import leasehold
 import pytest
-from conftest import PATIENCE, command_line, free_addresses, wait_until
+from conftest import PATIENCE, Program, command_line, free_addresses, wait_until
 from leasehold.testing import TestCluster
 
 README = Path(__file__).parents[1] / "README.md"
@@ -81,6 +82,19 @@ def test_example_for_asyncio_works(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     names["store"].append.assert_awaited_once_with("order", token=names["lease"].token)
 
 
+def test_example_of_the_watchdog_commits(run: Callable[..., Program], tmp_path: Path) -> None:
+    program = run(f"""
+import sqlite3
+from contextlib import closing
+os.chdir({str(tmp_path)!r})
+client = leasehold.connect(addresses)
+sqlite3.connect("orders.db").execute("CREATE TABLE orders (item)")
+{block_with("python", "watchdog=True")}
+print(*sqlite3.connect("orders.db").execute("SELECT * FROM orders").fetchone())
+""")
+    assert program.line() == "tea"
+
+
 def test_periodic_job_runs_in_one_replica(client: leasehold.Client, other: leasehold.Client) -> None:
     process, scheduler = Mock(), Mock()
     names = {"leasehold": leasehold, "timedelta": timedelta, "process": process, "scheduler": scheduler}
@@ -126,8 +140,8 @@ def test_example_of_shards_works(client: leasehold.Client) -> None:
 
 PRELUDE = """
 # mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls
-import threading
-from contextlib import asynccontextmanager
+import sqlite3, threading
+from contextlib import asynccontextmanager, closing
 from datetime import timedelta
 from typing import Any
 import leasehold, leasehold.testing

@@ -48,6 +48,7 @@ class _LeaseOptions(TypedDict, total=False):
     permits: int | None
     lock_delay: Duration
     renew: bool
+    watchdog: bool
     retry_failed: bool
     program: str | None
 
@@ -134,6 +135,7 @@ class Cluster:
         once_per: Duration | None = None,
         retry_failed: bool = False,
         program: str | None = None,
+        watchdog: bool = False,
         **unknown: NoReturn,
     ) -> Lock:
         """A lock on the name. `with`, `async with` and `acquire` get a lease on it. It is also a decorator.
@@ -152,6 +154,14 @@ class Cluster:
         - `program`: the deadlock group. A request passes the waiting sets that wait for a lease of its group, so that
           they don't deadlock. The default is this agent or client, or the `leasehold run` that has started this
           process. Give threads that work independently different values.
+        - `watchdog`: before anybody else gets the lease, the program has given it up, or this process has been killed.
+          For storage that checks no tokens, such as an embedded database.
+
+        With a watchdog, a lease without a renewal is lost at about 70 % of its ttl, and SIGKILL follows at about 85 %.
+        Only `release`, a successful `transfer` and the end of the block prevent that, so **release a lost lease, too.**
+        `close`, garbage collection and the exit don't, and leave the name held. Close the database and wait for your
+        threads first; a cancellation doesn't stop `asyncio.to_thread`. Child processes are not killed. An acquire
+        raises `Rejected` outside Linux, in process 1 of a container, and with a ttl below 2 seconds.
         """
         refuse_keywords("lock", unknown, has_ttl=True)
         if isinstance(name, (list, tuple, set)):
@@ -164,6 +174,7 @@ class Cluster:
             "permits": permits,
             "lock_delay": seconds(lock_delay),
             "renew": renew,
+            "watchdog": watchdog,
             "once_per": seconds(once_per),
             "retry_failed": retry_failed,
             "program": _program_of_run() if program is None else checked_name_type(program, "`program`"),
@@ -388,6 +399,8 @@ class Cluster:
         - after a daemon thread or a greenlet that still runs has acquired it, checked it or read its token;
         - at the exit, also after any other thread that still runs has done so.
 
+        A lease with a watchdog is lost, but never released: give it up, or this process is killed.
+
         After the exit hooks, Python closes unfinished generators and calls `__del__`. The agents and clients are closed
         by then, so a lease raises `LeaseLost`, and an acquire raises `Rejected`. A new client works, but a call that
         waits for 15 seconds raises `Unavailable`.
@@ -483,19 +496,28 @@ class Election:
         return self._name
 
     @overload
-    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: None = None) -> _BlockingLock: ...
-    @overload
-    def campaign(self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None) -> Lock: ...
     def campaign(
-        self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None, **unknown: NoReturn
+        self, proposal: str | bytes = b"", *, blocking_timeout: None = None, watchdog: bool = False
+    ) -> _BlockingLock: ...
+    @overload
+    def campaign(
+        self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None, watchdog: bool = False
+    ) -> Lock: ...
+    def campaign(
+        self,
+        proposal: str | bytes = b"",
+        *,
+        blocking_timeout: Duration | None = None,
+        watchdog: bool = False,
+        **unknown: NoReturn,
     ) -> Lock:
         """A lock whose holder is the leader. Others see the proposal, such as an address.
 
         `with election.campaign("10.0.0.7:8080") as leadership:` waits until this process leads. The call alone doesn't
-        wait: a campaign that is never used gets a warning.
+        wait: a campaign that is never used gets a warning. The options are those of `lock`.
         """
         refuse_keywords("campaign", unknown)
-        lock = self._cluster.lock(self._name, metadata=proposal, blocking_timeout=blocking_timeout)
+        lock = self._cluster.lock(self._name, metadata=proposal, blocking_timeout=blocking_timeout, watchdog=watchdog)
         return lock._as_campaign()
 
     def leader(self) -> Leader | None:

@@ -134,7 +134,8 @@ class Lease:
         Raises `Unavailable` if there is no such waiter. Then this process keeps the lease, as it does after
         `Rejected` for a set or a shard.
 
-        If the call is interrupted or cancelled, the lease ends: it is transferred, or else released.
+        If the call is interrupted or cancelled, the lease ends: it is transferred, or else released. But only a
+        successful transfer disarms a watchdog, so release such a lease after any exception.
         """
         if to is not None:
             examine_name(to)
@@ -142,7 +143,7 @@ class Lease:
         try:
             succeeded = _events.wait(call)
         except BaseException:
-            self._begin_release(1)
+            self._end_failed_transfer()
             raise
         self._end_transfer(to, succeeded)
 
@@ -155,9 +156,14 @@ class Lease:
         try:
             succeeded = await _events.result(call)
         except BaseException:
-            self._begin_release(1)
+            self._end_failed_transfer()
             raise
         self._end_transfer(to, succeeded)
+
+    def _end_failed_transfer(self) -> None:
+        # A release would disarm the watchdog, which only the program may do.
+        if not self._native.has_watchdog:
+            self._begin_release(1)
 
     def _end_transfer(self, to: str | None, succeeded: bool) -> None:
         if succeeded:

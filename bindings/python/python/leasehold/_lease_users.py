@@ -37,7 +37,7 @@ class LeaseUsers:
         self._threads.add(owner.thread)
         if has_block:
             self._blocks.append(owner)
-        self._lease.refuse_if_closing()
+        self._lease.accept()
 
     def add_current_thread(self) -> None:
         if (thread := weakref.ref(current_thread())) in self._threads:

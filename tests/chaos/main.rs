@@ -35,6 +35,7 @@
 //! | `shrink.rs` | a failing seed is shrunk to the faults that it needs |
 //! | `failure_reports.rs` | the failure of a user's workload explains itself |
 //! | `aimed_faults.rs` | the plan for users' programs finds their bugs, and correct programs pass |
+//! | `uni_db.rs` | the calls of uni-db 6, against the provider of its example |
 //! | `unrecorded_calls.rs` | the checkers don't blame a workload for what it doesn't record |
 //! | `tokio_code.rs` | the timers and tasks of tokio run in simulated time, and end with their agent |
 //! | `unsimulated.rs` | a workload that uses sockets, threads or another runtime fails |
@@ -92,6 +93,7 @@ mod slow_parts;
 mod swarm;
 mod time_limits;
 mod tokio_code;
+mod uni_db;
 mod unrecorded_calls;
 mod unsimulated;
 mod warnings;

@@ -1,8 +1,8 @@
 """A replica of a program that books entries in a ledger, and sends a mail for each. verify.sh checks both.
 
-    ledger.py correct | unfenced | ignored-loss | cached-leader
+    ledger.py correct | watchdog | unfenced | ignored-loss | cached-leader
 
-Every argument but the first one plants a bug.
+Every argument but the first two plants a bug. `watchdog` has no fence, and needs `--restart`.
 """
 
 import signal
@@ -12,7 +12,7 @@ import time
 
 import leasehold
 
-VARIANTS = ["correct", "unfenced", "ignored-loss", "cached-leader"]
+VARIANTS = ["correct", "watchdog", "unfenced", "ignored-loss", "cached-leader"]
 
 
 def append(path: str, token: int) -> None:
@@ -35,13 +35,13 @@ def book_entry(token: int, fence: leasehold.Fence | None) -> None:
     append("mails", token)
 
 
-def book_while_held(agent: leasehold.Agent, fence: leasehold.Fence | None, ignores_loss: bool) -> None:
-    with agent.lock("ledger") as lease:
+def book_while_held(agent: leasehold.Agent, fence: leasehold.Fence | None, variant: str) -> None:
+    with agent.lock("ledger", watchdog=variant == "watchdog") as lease:
         while True:
             try:
                 lease.check()
             except leasehold.LeaseLost:
-                if not ignores_loss:
+                if variant != "ignored-loss":
                     raise
             book_entry(lease.token, fence)
 
@@ -75,7 +75,7 @@ def main(variant: str) -> None:
             book_as_cached_leader(agent, fence)
         while True:
             try:
-                book_while_held(agent, None if variant == "unfenced" else fence, variant == "ignored-loss")
+                book_while_held(agent, None if variant in ("unfenced", "watchdog") else fence, variant)
             except leasehold.Error as error:
                 print(error)
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use leasehold::diagnostics::{Diagnose, Diagnostic};
+use rustix::process::Signal;
 
 use super::{
     capture::{Capture, Sink},
@@ -415,6 +416,9 @@ impl<'a> Trial<'a> {
                     && self.record.lock().faults.is_empty();
                 let advice = match role {
                     Role::Agent => "see its output",
+                    Role::Program if status.signal() == Some(Signal::KILL.as_raw()) => {
+                        "give --restart if its leases have a watchdog, which kills a paused holder"
+                    }
                     Role::Program if may_be_early => {
                         "give --service-ready if the service wasn't ready or set up, or --restart if the program ends on purpose"
                     }

@@ -27,6 +27,7 @@ mod cluster {
     }
 }
 
+#[cfg(target_os = "linux")]
 mod write_lease {
     include!("readme/write_lease.rs");
 
@@ -36,7 +37,9 @@ mod write_lease {
         let agent = cluster.agent(0).unwrap();
         let before = agent.acquire("orders.db").await.unwrap().token();
 
-        super::with_timeout("the writer", write(&agent)).await.unwrap();
+        let database = tempfile::NamedTempFile::new().unwrap();
+        super::with_timeout("the writer", write(&agent, database.path())).await.unwrap();
+        assert_eq!(std::fs::read_to_string(database.path()).unwrap(), "an order\n");
 
         let after = agent.try_acquire("orders.db").await.unwrap().token();
         assert!(after.get() > before.get() + 1, "the cluster has granted nothing to the writer");

@@ -90,6 +90,8 @@ before the lease expires. The same happens if the lease is revoked, or if
 fit before the expiry. On systems other than Linux, descendants that leave the
 process group are not reached, processes that the command leaves behind get no
 grace period, and a command that becomes a daemon doesn't keep the lease.
+If all processes are paused together, as in a frozen container, the command can
+wake up and write after its successor. Only a fence stops that write.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script

@@ -16,9 +16,11 @@ use crate::{
 
 pub(crate) const REVOKE_HELP: &str = "\
 The holder can no longer renew a revoked lease. As soon as it learns of the
-revocation, it stops and releases the lease. If it can't be reached, its lease
-expires at most one ttl after the last renewal. Exit code 1 if the lease has no
-holder.
+revocation, its checks fail, and the lease is released, even if work still runs.
+`leasehold run`, a Python block, and a lease with a grace period, a manual
+release or the watchdog keep the name until their work has ended. In any case,
+the lease expires at most one ttl after the last renewal. Exit code 1 if the
+lease has no holder.
 
 If the name is a part of a set or a subtree, that whole lease is revoked.
 

@@ -13,7 +13,7 @@ use super::{NAME, TTL};
 use crate::{
     MS, S,
     recorded_log::RecordedLog,
-    seeds::{run_seeds, seeds},
+    seeds::{run_seeds, seeds, variants},
 };
 
 /// A lease whose watchdog kills agent 0.
@@ -74,7 +74,7 @@ fn every_way_to_give_a_lost_lease_up_saves_the_process() {
 
 #[test]
 fn library_frees_no_name_before_the_kill() {
-    for end in [
+    for end in variants([
         "revocation",
         "shutdown",
         "leave",
@@ -82,7 +82,7 @@ fn library_frees_no_name_before_the_kill() {
         "left to expire",
         "cancelled transfer",
         "failed transfer",
-    ] {
+    ]) {
         let log = RecordedLog::start();
         let script = async |sim: Sim| {
             let agent = sim.ready(0).await;
@@ -192,7 +192,7 @@ fn transfer_disarms_and_a_returned_lease_keeps_the_watchdog() {
 #[test]
 fn closed_access_of_any_provider_keeps_its_lease_until_the_drop_or_the_kill() {
     let folder = tempfile::tempdir().unwrap();
-    for kind in ["local", "custom", "file", "raft"] {
+    for kind in variants(["local", "custom", "file", "raft"]) {
         let file = StoreLease::file(folder.path().join(kind)).unwrap().ttl(TTL);
         let script = async |sim: Sim| {
             let access = |agent| {

@@ -87,5 +87,3 @@ fn file_with_a_fence_refuses_a_holder_with_an_older_token() {
     };
     check_writes(&text.lines().map(numbers).collect::<Vec<_>>());
 }
-
-mod database;

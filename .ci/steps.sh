@@ -4,7 +4,7 @@ export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}" PATH=$PATH:/usr/sbin
 
 # Without these programs, some tests of the command line are skipped.
 install_test_tools() {
-    .ci/need curl ip:iproute2 less openssl python3 rsync unshare:util-linux
+    .ci/need curl ip:iproute2 less openssl python3 rsync {setpriv,unshare}:util-linux
 }
 
 names=()

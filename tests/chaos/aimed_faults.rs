@@ -1,13 +1,13 @@
 //! The plan for users' programs finds their bugs, and correct programs pass it and a swarm.
 //!
-//! In `.ci/full planted-simulation`, a window of 5 ms must be found within 10 seeds, a read before the fence by 5 of 20 seeds,
+//! In `.ci/full simulations`, a window of 5 ms must be found within 10 seeds, a read before the fence by 5 of 20 seeds,
 //! and the correct programs must pass 300 seeds. The programs in `tests/planted_bugs/` test `leasehold chaos exec` in the same way, and their correct variants must
 //! pass the same seeds:
 //!
-//! | step of `.ci/full` | bug | must be found |
+//! | argument of `.ci/planted-bugs` | bug | must be found |
 //! | --- | --- | --- |
-//! | `planted-bugs` | a file without a fence, an ignored loss, a cached leadership | by 2 of 3 seeds, in two minutes each |
-//! | `planted-postgres`, `planted-redis` | no fence, and a write 0, 5 or 300 ms after the check | by 5 of 5 seeds, in one minute each |
+//! | `files` | a file without a fence, an ignored loss, a cached leadership | by 2 of 3 seeds, in two minutes each |
+//! | `postgres`, `redis` | no fence, and a write 0, 5 or 300 ms after the check | by 5 of 5 seeds, in one minute each |
 //! | | a fence of two statements; a retry that isn't idempotent | by 3 of 5 seeds, in two minutes each |
 
 use std::{

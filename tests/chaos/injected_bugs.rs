@@ -1,6 +1,6 @@
 //! The checkers find bugs that are injected into the agents, one at a time.
 //!
-//! `src/runtime/injected_bug.rs` lists the bugs. `.ci/full injected-bugs` fails if a bug is not found, and prints what has
+//! `src/runtime/injected_bug.rs` lists the bugs. `.ci/full deep` fails if a bug is not found, and prints what has
 //! caught each bug, and after how many seeds. To look for some bugs only, list their names from `InjectedBug`:
 //! `LEASEHOLD_BUGS=PartialGrant,NoPassing`.
 

@@ -17,7 +17,7 @@
 //! 1. Start its server in `.ci/with-stores`.
 //! 2. Add it to `connect` in this file, and to the list in `servers/mod.rs`. Test the settings of real servers in a file
 //!    beside that list.
-//! 3. Add it to `STORES` in `.ci/full`, or its tests don't run there. `.ci/run` builds only the client for Redis.
+//! 3. Add it to `STORES` in `.ci/full`, or its tests don't run there. `.ci/run` only lints the client for Redis.
 //! 4. Run its tests with `.ci/with-stores`, as `docs/testing.md` shows.
 
 mod file;

@@ -101,7 +101,9 @@ fn replica_stops_as_the_first_process_of_a_container() {
     let flags = [&["--pid"][..], &["--user", "--map-root-user", "--pid"]].into_iter().find(|flags| {
         command("unshare").args(*flags).args(["--fork", "true"]).output().is_ok_and(|it| it.status.success())
     });
-    let Some(flags) = flags else { return report_skipped("an agent as process 1", "needs unshare") };
+    let Some(flags) = flags else {
+        return report_skipped("an agent as process 1", "needs the right to run unshare");
+    };
     let [address] = free_addresses();
     for (expect, log) in [("3", "waiting"), ("1", "ready ")] {
         let mut unshare = command("unshare");

@@ -100,7 +100,10 @@ fn agent_that_is_listed_on_loopback_takes_its_address_in_the_network_of_the_othe
         unshare
     };
     if !in_network("true").output().is_ok_and(|it| it.status.success()) {
-        return report_skipped("a machine whose own name is on loopback", "needs unshare and ip");
+        return report_skipped(
+            "a machine whose own name is on loopback",
+            "needs ip, and the right to run unshare",
+        );
     }
     let mut agent = in_network(r#"exec "$0" agent --discover 127.0.1.1:7100,10.9.0.2:7100"#);
     let agent =

@@ -177,7 +177,7 @@ fn run_in_sandbox(machine: &Machine, args: &[&str]) -> Option<Process> {
         unshare
     };
     if !sandbox("true").output().is_ok_and(|output| output.status.success()) {
-        report_skipped("the local cluster in a sandbox", "it needs unshare and ip");
+        report_skipped("the local cluster in a sandbox", "it needs ip, and the right to run unshare");
         return None;
     }
     let mut run = sandbox("exec \"$0\" run --local \"$@\"");

@@ -83,6 +83,9 @@ fn exit(error: UniError) -> ! {
 }
 
 async fn add_entries(db: &Uni, guard: &WriteGuard) -> Result {
+    // uni-db 5 can't be opened after a crash in its first flush, unless that flush is empty.
+    db.flush().await?;
+
     db.schema().label("Entry").property("key", DataType::String).apply().await?;
     let token = guard.token().ok_or("this lease has no tokens")?;
 

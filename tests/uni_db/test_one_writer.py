@@ -73,8 +73,40 @@ class Peers:
     def signal_writer(self, number: signal.Signals) -> int | None:
         """Lets the writer continue when its successor has committed. Returns its exit code at that moment."""
         index = self.choose_moment()
+        self.running[index].process.send_signal(number)
+        return self.continue_after_successor(index)
+
+    def try_to_stop_in_commit(self) -> Process | None:
+        """Stops the writer when it has checked its lease, and has not yet renamed its new segment of the log."""
+        writer = self.running[self.wait_for_writer()]
+
+        def unfinished_segments() -> set[str]:
+            return {name for name in os.listdir(self.folder / "db/wal") if "#" in name}
+
+        earlier = unfinished_segments()
+        # Briefly, because another peer may become the writer.
+        deadline = time.monotonic() + 0.5
+        while time.monotonic() < deadline:
+            if segments := unfinished_segments() - earlier:
+                os.kill(writer.process.pid, signal.SIGSTOP)
+                os.waitid(os.P_PID, writer.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+                if segments & unfinished_segments():
+                    return writer
+                os.kill(writer.process.pid, signal.SIGCONT)
+            time.sleep(0.0001)
+        return None
+
+    def pause_in_commit(self) -> int | None:
+        """As `signal_writer`, at the worst moment."""
+        writer = wait_for("a pause that hits a commit", self.try_to_stop_in_commit)
+        code = self.continue_after_successor(self.running.index(writer))
+
+        # A living writer ends its commit and closes the database, before the successor's flush can repair that.
+        time.sleep(FLUSH_SECONDS / 2)
+        return code
+
+    def continue_after_successor(self, index: int) -> int | None:
         process = self.running[index].process
-        process.send_signal(number)
         self.wait_for_writer(other_than=index)
 
         code = process.poll()
@@ -125,11 +157,17 @@ def test_kills_partitions_and_stops_lose_no_commit(stack: ExitStack, tmp_path: P
     assert not peers.lost_commits()
 
 
-def test_pauses_lose_commits_without_the_watchdog(stack: ExitStack, tmp_path: Path) -> None:
+def test_pauses_in_a_commit_lose_none(stack: ExitStack, tmp_path: Path) -> None:
+    peers = Peers(stack, tmp_path)
+    for _ in range(5):
+        assert peers.pause_in_commit() == -signal.SIGKILL
+        assert not peers.lost_commits()
+
+
+def test_pauses_in_a_commit_lose_some_without_the_watchdog(stack: ExitStack, tmp_path: Path) -> None:
     peers = Peers(stack, tmp_path, "--danger-no-watchdog")
     for _ in range(PAUSES):
-        assert peers.signal_writer(signal.SIGSTOP) is None
-        peers.choose_moment()
+        assert peers.pause_in_commit() is None
         if peers.lost_commits():
             return
     pytest.fail("no pause has done damage, so the other tests show nothing")

@@ -50,7 +50,6 @@ pub mod metrics;
 #[path = "metrics/disabled.rs"]
 mod metrics;
 mod migration;
-#[expect(clippy::print_stdout, clippy::unwrap_used, reason = "a part of the tests")]
 #[cfg(test)]
 #[path = "tests/model/mod.rs"]
 mod model;

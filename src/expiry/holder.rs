@@ -92,7 +92,7 @@ pub enum LossReason {
 impl Diagnose for LossReason {
     fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::RenewalTimeout { ttl } => text!["no renewal was answered within the ttl of {ttl:?}"].help(
+            Self::RenewalTimeout { ttl } => text!["no renewal was answered in time, with a ttl of {ttl:?}"].help(
                 "check that this process was not suspended, and can reach a majority of the agents or the \
                  system that granted the lease; then acquire the lease again",
             ),

@@ -232,7 +232,8 @@ impl LeaseRequest {
     /// - The kill also ends an embedded agent and all other work of the process, so let a supervisor restart it. A stop in a debugger
     ///   leads to the kill, and so does a fault in a test with real agents. In a simulation, only the simulated process crashes.
     /// - The kill stops neither a child process nor a request that is on its way to another machine.
-    /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment.
+    /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment. A process
+    ///   that cgroup v1 has frozen never runs again, but keeps its file locks until it is thawed.
     /// - The promise excludes a release by the lease id from elsewhere, and the causes of
     ///   [split brain](crate::guide::guarantees#split-brain), such as a paused virtual machine.
     pub fn watchdog(mut self) -> Self {
@@ -408,6 +409,11 @@ impl LeaseRequest {
         }
         let timing = self.context.requester.timing();
         let ttl = self.ttl.unwrap_or(timing.ttl);
+
+        // First, because the watchdog's shortest ttl is usually the longer one.
+        let clock = self.context.requester.clock();
+        let kill_timer = if self.has_watchdog { Some(watchdog_timer(&**clock, ttl)?) } else { None };
+
         timing.check_ttl(ttl)?;
         if self.metadata.len() > METADATA_BYTES_MAX {
             return Err(AcquireError::Metadata { bytes: self.metadata.len() });
@@ -424,8 +430,6 @@ impl LeaseRequest {
         {
             return Err(AcquireError::InvalidPeriod { period, mode: self.mode });
         }
-        let clock = self.context.requester.clock();
-        let kill_timer = if self.has_watchdog { Some(watchdog_timer(&**clock, ttl)?) } else { None };
 
         // Requests contain whole milliseconds. The delay is rounded up, so that it doesn't end early. The ttl is
         // rounded down, so that the holder never counts on more time than the leader.

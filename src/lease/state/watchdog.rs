@@ -44,7 +44,9 @@ pub(crate) fn watchdog_timer(clock: &dyn Clock, ttl: Duration) -> Result<KillTim
 pub(crate) fn check_watchdog_ttl(ttl: Duration) -> Result<(), AcquireError> {
     if ttl < WATCHDOG_TTL_MIN {
         let cause = text!["a ttl of {ttl:?} leaves no margin between the loss, the kill and the next holder"];
-        return Err(AcquireError::watchdog(cause.help(text!["choose a ttl above {WATCHDOG_TTL_MIN:?}"])));
+        return Err(AcquireError::watchdog(
+            cause.help(text!["choose a ttl of at least {WATCHDOG_TTL_MIN:?}"]),
+        ));
     }
     Ok(())
 }

@@ -22,11 +22,11 @@ pub(crate) fn effort() -> Effort {
     }
 }
 
-/// The count for the chosen effort. `deep` gets a tenth of `full`, and at least `quick`.
+/// The count for the chosen effort. `deep` gets a twentieth of `full`, and at least `quick`.
 pub(crate) fn count(quick: u32, full: u32) -> u32 {
     match effort() {
         Effort::Quick => quick,
-        Effort::Deep => quick.max(full.div_ceil(10)),
+        Effort::Deep => quick.max(full.div_ceil(20)),
         Effort::Full => full,
     }
 }

@@ -43,11 +43,13 @@ pub(super) enum Cause {
 impl Cause {
     /// The cause of a panic with which tokio refuses a call.
     pub(super) fn of_panic(message: &str) -> Option<Self> {
-        const MESSAGES: [(&str, Cause); 5] = [
+        const MESSAGES: [(&str, Cause); 6] = [
             ("context was found, but IO is disabled", Cause::Socket),
             ("there is no signal driver running", Cause::Socket),
             ("Cannot start a runtime from within a runtime", Cause::BlockOn),
             ("can call blocking only when running on the multi-threaded", Cause::BlockOn),
+            // The same refusal in newer versions of tokio.
+            ("cannot call `block_in_place` from", Cause::BlockOn),
             ("`spawn_local` called from outside", Cause::Task),
         ];
         MESSAGES.into_iter().find(|(part, _)| message.contains(part)).map(|(_, cause)| cause)

@@ -17,7 +17,7 @@ fn authority_params() -> CertificateParams {
 }
 
 pub(super) fn create_authority(folder: &Path) {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificate = authority_params().self_signed(&key).expect("a certificate");
     fs::write(folder.join("ca.crt"), certificate.pem()).expect("a file");
     fs::write(folder.join("ca.key"), key.serialize_pem()).expect("a file");
@@ -45,7 +45,7 @@ impl Authority {
             params.subject_alt_names.push(SanType::DnsName(host));
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         Tls::from_pem(self.pem.clone(), certificate.pem(), key.serialize_pem())
     }

@@ -63,7 +63,7 @@ impl Authority {
 
     /// A certificate for a new key, which is valid until this second since 1970.
     pub(super) fn issue(&self, role: Role, name: &AgentName, expires: u64) -> Result<Issued, TlsError> {
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = identity_params(role, name, expires)?;
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &self.0).map_err(failed)?.der().clone();
@@ -74,7 +74,7 @@ impl Authority {
 /// A certificate for browsers. No peer accepts it.
 #[cfg(feature = "http")]
 pub(super) fn self_signed(name: &AgentName) -> Result<Issued, TlsError> {
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let params = identity_params(Role::Member, name, LATEST_UNIX)?;
     let certificate = params.self_signed(&key).map_err(failed)?.der().clone();
     Ok(Issued { authority: certificate.clone(), certificate, key: key.into() })

@@ -214,7 +214,8 @@ fn set_validity(params: &mut CertificateParams, days: u16) {
 }
 
 fn generate_key() -> Result<KeyPair, CliError> {
-    KeyPair::generate().map_err(|error| CliError::new(format!("can't generate a key: {error}")))
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| CliError::new(format!("can't generate a key: {error}")))
 }
 
 /// The name, with special characters escaped as in a URI.

@@ -142,7 +142,7 @@ async fn channel_binding_works_with_each_signature_and_with_a_self_signed_certif
     assert_refused(&lease("ca.crt"), "invalid peer certificate").await;
 
     // Trusting the certificate itself doesn't make it valid for ever.
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut expired = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     expired.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     expired.not_after = rcgen::date_time_ymd(2000, 1, 1);

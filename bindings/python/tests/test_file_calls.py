@@ -8,7 +8,7 @@ import pytest
 from conftest import QUIET, free_addresses, wait_until
 
 STARTS = """
-from blockbuster import blockbuster_ctx
+from blockbuster import BlockBuster
 
 os.chdir(folder)
 os.environ.update(HOME=folder, LEASEHOLD_LOCAL_DIR=folder + "/local", LEASEHOLD_SECRET_FILE="secret")
@@ -30,9 +30,12 @@ async def main():
         leasehold._program.installed_program.cache_clear()
         leasehold.local().close()
 
-# Its patches must be gone before the exit: Python 3.11 crashes when it closes a buffered output with them.
-with blockbuster_ctx():
-    asyncio.run(main())
+BlockBuster().activate()
+asyncio.run(main())
+
+# Even without this package, blockbuster's patches crash Python 3.11 when its exit closes a buffered output.
+sys.stdout.flush()
+os._exit(0)
 """
 
 

@@ -1,4 +1,4 @@
-"""Finds the libraries that `.ci/run` builds for the tests. Checks that use them compile no dependency a second time."""
+"""Finds the libraries that `.ci/run` builds. Checks that use them compile no dependency a second time."""
 
 import json
 import re
@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
-# The commands for two builds of the library.
-FOR_TESTS = ("cargo", "test", "--locked", "--no-run", "--test=integration")
-AS_SHIPPED = (".ci/shipped", "build", "--bin=leasehold")
+# The command of the step `lints`, which also has the client for Redis.
+LINTED = "cargo clippy --locked --workspace --all-targets --features leasehold/redis -- -D warnings"
+AS_SHIPPED = ".ci/shipped build --bin leasehold"
 
 
 def version(artifact: dict[str, Any]) -> list[int]:
@@ -17,11 +17,12 @@ def version(artifact: dict[str, Any]) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", text)]
 
 
-def libraries(build: tuple[str, ...]) -> dict[str, Path]:
+def libraries(build: str) -> dict[str, Path]:
     """The file of each library, by its name. Builds the missing ones."""
-    command = [*build, "--message-format=json-render-diagnostics"]
+    program, subcommand, *arguments = build.split()
+    command = [program, subcommand, "--message-format=json-render-diagnostics", *arguments]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
-    artifacts = [message for message in messages if "filenames" in message]
+    artifacts = [message for message in messages if "filenames" in message and not message["profile"]["test"]]
     files = {}
     # If there are two versions of a library, the later one counts.
     for artifact in sorted(artifacts, key=version):

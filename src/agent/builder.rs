@@ -16,6 +16,7 @@ use crate::{
     runtime::{
         self, BoxFuture, HostSettings,
         clock::{Clock, SystemClock},
+        paths::absolute_path,
     },
     transport::{BindError, InProcessNetwork, StreamNetwork},
     types::{AgentName, Permissions, Role},
@@ -386,7 +387,7 @@ impl AgentBuilder {
     /// Hazard: without data directories, no two agents with the same name may run at the same time. The agents would take
     /// the newer one for a restart of the older one.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
-        self.backends.data_dir = Some(path.into());
+        self.backends.data_dir = Some(absolute_path(path.into()));
         self
     }
 

@@ -53,6 +53,7 @@ use crate::{
     runtime::{
         self, BoxFuture,
         clock::{self, Clock as _, SystemClock},
+        paths::absolute_path,
     },
     storage::{self, DataDir, DiskJournal, IdentityStore as _, Journal as _, StorageError, StoredIdentity},
     types::{AgentName, ClusterId, NodeId, Token, limits::RECOVERY_TOKEN_GAP},
@@ -170,7 +171,7 @@ struct StoppedAgent {
 /// # Errors
 /// [`RecoverError`] if the directory is in use, or contains nothing to recover.
 pub async fn survey(data_dir: impl Into<PathBuf>) -> Result<Survey, RecoverError> {
-    survey_boxed(data_dir.into()).await
+    survey_boxed(absolute_path(data_dir.into())).await
 }
 
 fn survey_boxed(path: PathBuf) -> BoxFuture<'static, Result<Survey, RecoverError>> {
@@ -218,7 +219,7 @@ pub(crate) fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
 /// # Errors
 /// [`RecoverError::Storage`] if the directory is in use, or belongs to no member.
 pub async fn accept_copy(data_dir: impl Into<PathBuf>) -> Result<(), RecoverError> {
-    accept_copy_boxed(data_dir.into()).await
+    accept_copy_boxed(absolute_path(data_dir.into())).await
 }
 
 fn accept_copy_boxed(path: PathBuf) -> BoxFuture<'static, Result<(), RecoverError>> {
@@ -244,7 +245,7 @@ fn accept_copy_boxed(path: PathBuf) -> BoxFuture<'static, Result<(), RecoverErro
 /// # Errors
 /// [`RecoverError`].
 pub async fn recover(data_dir: impl Into<PathBuf>, recovery: Recovery) -> Result<Recovered, RecoverError> {
-    recover_with_hook(data_dir.into(), recovery, Box::new(|_| Ok(()))).await
+    recover_with_hook(absolute_path(data_dir.into()), recovery, Box::new(|_| Ok(()))).await
 }
 
 pub(super) fn recover_with_hook(

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fmt, path::PathBuf, time::Duration};
 
-use super::system;
+use super::{program_path, system};
 use crate::{
     client::{Client, ClientBuilder},
     config::{ConfigError, ConfigFault},
@@ -77,7 +77,7 @@ impl PerHost {
 
     /// The `leasehold` binary, which runs the agent. The default is the binary in `PATH`.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
-        self.agent.program = path.into();
+        self.agent.program = program_path(path.into());
         self
     }
 

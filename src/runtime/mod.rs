@@ -11,6 +11,7 @@
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
+//! | `paths.rs` | paths that keep their meaning when the working directory changes |
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kept_lock.rs` | file locks that stay until a lease has expired |
 //! | `kill_timer.rs` | the timer with which a watchdog kills this process |
@@ -48,6 +49,7 @@ mod kept_lock;
 mod kill_timer;
 pub(crate) mod locked_file;
 mod log_limit;
+pub(crate) mod paths;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;

@@ -52,7 +52,7 @@ impl DiskJournal {
         let OpenFiles { store, log, head, snapshots, state } = OpenFiles::open(data_dir, settings)?;
         tracing::debug!(path = ?data_dir.path(), group = head.group, recovered = ?state, "the journal is open");
 
-        let first_failure = Arc::new(FirstFailure::default());
+        let first_failure = Arc::new(FirstFailure::in_directory(data_dir.path()));
         let committed = Arc::new(PendingCommitted::default());
         let writer = WriterThread {
             store,

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
 
@@ -10,22 +11,35 @@ use std::{
 /// After a failed fsync the operating system may have dropped the unwritten pages. A later fsync would succeed without
 /// them.
 #[derive(Debug, Default)]
-pub(crate) struct FirstFailure(Mutex<Option<(io::ErrorKind, String)>>);
+pub(crate) struct FirstFailure {
+    /// The system's errors name no path. `None` in the simulation.
+    directory: Option<PathBuf>,
+    first: Mutex<Option<(io::ErrorKind, String)>>,
+}
 
 impl FirstFailure {
+    /// For the writes to this data directory.
+    pub(super) fn in_directory(directory: &Path) -> Self {
+        Self { directory: Some(directory.to_owned()), first: Mutex::default() }
+    }
+
     /// Records an error, unless there is one already. Returns the first error, for the caller.
     pub(crate) fn record(&self, error: &io::Error) -> io::Error {
-        let mut first = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
         let (kind, message) = first.get_or_insert_with(|| {
-            tracing::error!(%error, "storage failed; the agent writes nothing more until it is restarted");
-            (error.kind(), error.to_string())
+            let message = match &self.directory {
+                Some(directory) => format!("cannot write to {directory:?}: {error}"),
+                None => error.to_string(),
+            };
+            tracing::error!(error = %message, "storage failed; the agent writes nothing more until it is restarted");
+            (error.kind(), message)
         });
         io_error(*kind, message)
     }
 
     /// Returns the first failure as an error, if there is one.
     pub(crate) fn check(&self) -> io::Result<()> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.first.lock().unwrap_or_else(PoisonError::into_inner) {
             Some((kind, message)) => Err(io_error(*kind, message)),
             None => Ok(()),
         }

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::net::TcpSocket;
 
-use crate::runtime;
+use crate::{runtime, runtime::paths::absolute_path};
 
 /// See the module's documentation.
 pub(super) struct Resources {
@@ -27,7 +27,8 @@ impl Resources {
         if !cfg!(target_os = "linux") {
             reservations.clear();
         }
-        let directory = std::env::temp_dir().join(format!("leasehold-test-{:016x}", runtime::random_u64()));
+        let directory = absolute_path(std::env::temp_dir())
+            .join(format!("leasehold-test-{:016x}", runtime::random_u64()));
         fs::create_dir(&directory).map_err(|error| {
             io::Error::other(format!("can't create {}: {error}; check TMPDIR", directory.display()))
         })?;

@@ -32,6 +32,7 @@ use crate::{
         self,
         clock::{Clock as _, SystemClock},
         locked_file::{LockedFile, open_lock_file, share_with_writers_of},
+        paths::absolute_path,
     },
     storage::{replace_file, try_lock},
     types::Token,
@@ -61,8 +62,8 @@ impl StoreLease {
         };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let paths = Paths {
-            lock: path.to_owned(),
-            dir: dir.to_owned(),
+            lock: absolute_path(path.to_owned()),
+            dir: absolute_path(dir.to_owned()),
             token_name: format!("{file_name}.token"),
             temporary_name: format!("{file_name}.token.new"),
         };

@@ -137,15 +137,9 @@ impl Launcher {
     }
 }
 
-/// A command that finds the program also from another directory.
-pub(super) fn command(program: &Path) -> io::Result<Command> {
-    let is_in_path = program.components().count() == 1;
-    Ok(Command::new(if is_in_path { program.to_owned() } else { std::path::absolute(program)? }))
-}
-
 /// Starts a server process that keeps nothing of this one in use. It leaves the session and closes inherited files itself.
 fn spawn(program: &Path, directory: &Directory) -> io::Result<Child> {
-    let mut command = command(program)?;
+    let mut command = Command::new(program);
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LEASEHOLD_"))
     {

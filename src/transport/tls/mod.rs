@@ -58,7 +58,7 @@ use self::{
 };
 use crate::{
     config::{TlsError, TlsFault},
-    runtime::clock,
+    runtime::{clock, paths::absolute_path},
     types::{
         AgentName, Role,
         limits::{TLS_EXPIRY_WARNING, TLS_RELOAD_PAUSE},
@@ -122,7 +122,11 @@ impl Tls {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        let files = PemSource::Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
+        let files = PemSource::Files {
+            ca: absolute_path(ca.into()),
+            certificate: absolute_path(certificate.into()),
+            key: absolute_path(key.into()),
+        };
         Self::new(Source::Pem(files))
     }
 

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     config::{TlsError, TlsFault},
-    runtime::{self, lock},
+    runtime::{self, lock, paths::absolute_path},
     types::{Role, user},
 };
 
@@ -82,7 +82,7 @@ impl Secret {
     pub fn from_file(path: impl Into<PathBuf>) -> Result<Self, TlsError> {
         let path = path.into();
         let secrets = read(&path)?;
-        Ok(Self::new(Some(path), secrets))
+        Ok(Self::new(Some(absolute_path(path)), secrets))
     }
 
     fn new(file: Option<PathBuf>, secrets: Arc<[SecretBits]>) -> Self {

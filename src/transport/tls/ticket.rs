@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     config::{self, ConfigFault, TlsError, TlsFault},
-    runtime::clock,
+    runtime::{clock, paths::absolute_path},
     types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING, user},
 };
 
@@ -82,8 +82,7 @@ impl Ticket {
         // Without the other bytes, a byte order mark is gone, and UTF-16 is ASCII.
         let text = content.into_iter().filter(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
         let ticket: Self = text.map(char::from).collect::<String>().parse()?;
-        // The process may change its directory.
-        Ok(Self { file: Some(std::path::absolute(&path).unwrap_or(path).into()), ..ticket })
+        Ok(Self { file: Some(absolute_path(path).into()), ..ticket })
     }
 
     pub(super) fn file(&self) -> Option<&Path> {

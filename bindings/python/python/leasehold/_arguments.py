@@ -86,11 +86,28 @@ def name_list(names: str | Iterable[str]) -> list[str]:
     return [name for name in stripped if name] or stripped
 
 
-def expanded_path(path: str | os.PathLike[str]) -> str:
-    """The path, with the home directory instead of a leading `~`."""
+@outside_loop
+def working_directory() -> str:
+    """The start of relative paths. Empty if no absolute path leads there, as after `sudo -u`."""
+    try:
+        directory = os.getcwd()
+    except OSError:
+        return ""
+    return directory if os.path.exists(directory) else ""
+
+
+def expanded_path(path: str | os.PathLike[str], directory: str | None = None) -> str:
+    """The absolute path, with the home directory instead of a leading `~`. Symbolic links stay."""
     written = refuse_secret(os.fsdecode(path), "a path")
+    if not written or os.path.isabs(written):
+        return written
+
+    absolute = os.path.join(directory or working_directory(), written)
     expanded = os.path.expanduser(written)
-    if expanded != written and outside_loop(os.path.lexists)(written):
+    if expanded == written:
+        return absolute
+
+    if outside_loop(os.path.lexists)(absolute):
         # An empty data directory or fence in the home directory would forget votes and tokens.
         logging.getLogger("leasehold").warning(
             "%r exists in the working directory, so it is used instead of %r; write its whole path, "
@@ -98,5 +115,5 @@ def expanded_path(path: str | os.PathLike[str]) -> str:
             written,
             expanded,
         )
-        return written
+        return absolute
     return expanded

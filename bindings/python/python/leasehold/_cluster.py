@@ -18,6 +18,7 @@ from ._arguments import (
     refuse_secret,
     seconds,
     timeout_seconds,
+    working_directory,
 )
 from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
@@ -83,24 +84,29 @@ class Tls:
     key: str | os.PathLike[str] | bytes
     """Its private key."""
 
+    def __post_init__(self) -> None:
+        # No field, so that comparisons and `dataclasses.asdict` see only the arguments.
+        vars(self)["_directory"] = working_directory()
+
     def __repr__(self) -> str:
         is_text = isinstance(self.key, str) and "-----BEGIN " in self.key
         key = repr(self.key) if isinstance(self.key, str | os.PathLike) and not is_text else "<hidden>"
         return f"Tls(ca={self.ca!r}, certificate={self.certificate!r}, key={key})"
 
     def _fields(self) -> tuple[Any, Any, Any]:
-        ca, certificate, key = (_pem(field) for field in (self.ca, self.certificate, self.key))
+        directory = vars(self).get("_directory")
+        ca, certificate, key = (_pem(field, directory) for field in (self.ca, self.certificate, self.key))
         if not type(ca) is type(certificate) is type(key):
             raise TypeError("Tls has both paths and contents; give three paths, or three contents as bytes")
         return ca, certificate, key
 
 
-def _pem(field: str | os.PathLike[str] | bytes) -> str | bytes:
+def _pem(field: str | os.PathLike[str] | bytes, directory: str | None) -> str | bytes:
     """A path as `str`, or contents as `bytes`."""
     if isinstance(field, str) and "-----BEGIN " in field:
         # As a path, a private key would appear in the error.
         return field.encode()
-    return expanded_path(field) if isinstance(field, str | os.PathLike) else bytes(field)
+    return expanded_path(field, directory) if isinstance(field, str | os.PathLike) else bytes(field)
 
 
 class Cluster:

@@ -119,7 +119,7 @@ class Ticket:
             raise Rejected(f"can't read the ticket in {path!r}: {error.strerror}; check the path") from None
         # A pipe can be read only once.
         if os.path.isfile(path):
-            ticket._path = os.path.abspath(path)
+            ticket._path = path
         return ticket
 
     def reveal(self) -> str:

@@ -145,7 +145,7 @@ impl Process {
     fn start(agent: &AgentCommand) -> io::Result<Self> {
         let (errors, theirs) = StdUnixStream::pair()?;
         errors.set_nonblocking(true)?;
-        let mut command = launcher::command(&agent.program)?;
+        let mut command = Command::new(&agent.program);
         command.arg(HOST_AGENT_COMMAND).env_clear().envs(agent.environment.iter().cloned());
         // systemd would take its messages for those of the server.
         command.env_remove("NOTIFY_SOCKET");

@@ -4,8 +4,8 @@
 use std::{fs, process::Command, time::Duration};
 
 use leasehold::{
-    AgentBuilder, ClientBuilder, ConfigError, ConfigFault, Role, Secret, Timing,
-    environment::unknown_variables,
+    AgentBuilder, ClientBuilder, ConfigError, ConfigFault, Role, Secret, StoreLease, Timing, Tls,
+    WriteLeaseProvider as _, environment::unknown_variables,
 };
 
 use crate::cluster::fixture::free_addresses;
@@ -164,4 +164,34 @@ fn only_variables_that_nothing_reads_get_a_warning() {
     );
     assert!(other.contains("LEASEHOLD_HTTP_PORT") && !other.contains("did you mean"), "{other}");
     assert!(!warnings.concat().contains("hunter2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relative_paths_keep_their_meaning_in_another_working_directory() {
+    let Some(_) = run_with(&[&[]]) else { return };
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
+    let address = free_addresses(1).remove(0);
+
+    std::env::set_current_dir(&first).unwrap();
+    fs::write("secret", Secret::generate().reveal()).unwrap();
+    let secret = Secret::from_file("secret").unwrap();
+    let tls = Tls::from_files("ca.crt", "a.crt", "a.key");
+    let file_lease = StoreLease::file("lease").unwrap();
+    let builder = AgentBuilder::default().listen(&address).founders([&address]).data_dir("data");
+    #[cfg(target_os = "linux")]
+    let local = leasehold::local::Local::new().directory("local");
+
+    std::env::set_current_dir(&second).unwrap();
+    assert!(!secret.reload().unwrap());
+    let missing = tls.reload().unwrap_err().to_string();
+    assert!(missing.contains(first.path().file_name().unwrap().to_str().unwrap()), "{missing}");
+    file_lease.acquire().await.unwrap();
+    let timing = Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    builder.timing(timing).start().await.unwrap().shutdown().await;
+    #[cfg(target_os = "linux")]
+    local.connect("a").await.unwrap().close().await;
+
+    assert!(first.path().join("data/identity").exists());
+    assert_eq!(fs::read_dir(&second).unwrap().count(), 0);
 }

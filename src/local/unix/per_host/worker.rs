@@ -3,7 +3,7 @@
 use std::{
     io::{self, Read as _},
     os::{fd::OwnedFd, unix::net::UnixStream as StdUnixStream},
-    process::Stdio,
+    process::{Command, Stdio},
     time::Duration,
 };
 

@@ -1,10 +1,11 @@
 //! [`LiveState`]: what changes while an agent runs, and outlives its nodes.
 
-use std::sync::{Arc, Mutex, atomic::AtomicBool};
+use std::sync::{Arc, Mutex, Weak, atomic::AtomicBool};
 
 use super::{
     fleet::{discovery::Resolver, first_token::SeenToken, older_leases::OlderLeaseWait},
     forming::{belonging::reasons::Hindrance, shared::SharedBelonging},
+    node::Node,
     settings::{AgentSettings, StartMode},
 };
 use crate::{
@@ -32,6 +33,8 @@ pub(crate) struct LiveState {
     pub(super) older_leases: OlderLeaseWait,
     pub(super) seen_token: Arc<SeenToken>,
     pub(super) admission: Admission,
+    /// The latest node, also while it catches up and serves nothing yet.
+    pub(super) latest_node: Mutex<Weak<Node>>,
 }
 
 impl LiveState {

@@ -37,7 +37,7 @@ enum WaitKind {
     Unusual,
     /// A healthy start can have it.
     Ordinary,
-    /// The settings decide its length, so a long wait is healthy, too.
+    /// The settings or the amount of data decide its length. So a long wait is healthy, too, and no voter is missing.
     Timed,
 }
 
@@ -167,7 +167,7 @@ impl ProgressLog {
         progress.since = if is_same { progress.since.min(now) } else { now };
         let has_lasted = now.since(progress.since);
         let mut described = wait.describe(has_lasted);
-        if !progress.voters.is_empty() {
+        if !progress.voters.is_empty() && wait.kind != WaitKind::Timed {
             let voters = progress.voters.join(", ");
             described =
                 described.detail(text!["a majority of the last known voters must run: ", user(voters)]);

@@ -7,12 +7,14 @@ use crate::{
     error::StartError,
     raft::{Consensus, Replica, Seat},
     rpc::{MemberRole, MemberStatus, StatusReport},
+    runtime::lock,
     types::{ClusterId, NodeId},
 };
 
 /// The status of an agent that has no node yet, or whose start has failed with this error.
 pub(super) fn without_node(live: &LiveState, error: Option<&StartError>) -> StatusReport {
     let settings = &live.settings;
+    let starting = lock(&live.latest_node).upgrade();
     StatusReport {
         agent: settings.name.clone(),
         node: NodeId::default(),
@@ -33,7 +35,7 @@ pub(super) fn without_node(live: &LiveState, error: Option<&StartError>) -> Stat
         stopped: error.map(ToString::to_string),
         format_version: 0,
         has_quorum: false,
-        behind: 0,
+        behind: starting.map_or(0, |node| node.consensus().unapplied_commands()),
     }
 }
 

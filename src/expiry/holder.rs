@@ -110,6 +110,12 @@ impl Diagnose for LossReason {
                      that granted it has lost its data",
                 )
                 .help("acquire the lease again, with a longer ttl if it often expires"),
+            // The holder has ended these two itself, so there is nobody to ask.
+            Self::Revoked { reason, .. } if reason.starts_with(Self::SHARD_OVERDUE) => user(reason)
+                .help("release a recalled shard sooner, or give the worker a longer grace period"),
+            Self::Revoked { reason, .. } if reason == Self::LEFT_TO_EXPIRE => {
+                user(reason).help("acquire the lease again when its work has ended")
+            }
             Self::Revoked { by, reason } => text![user(by), " revoked it (", user(reason), ")"]
                 .help("ask them before you acquire the lease again"),
             Self::Transferred { to, by, reason } => {
@@ -140,6 +146,11 @@ impl Diagnose for LossReason {
 }
 
 impl LossReason {
+    /// The start of the reason with which a worker revokes its own shard.
+    pub(crate) const SHARD_OVERDUE: &str = "the shard was not released within its grace period";
+    /// The reason with which a holder ends its lease without a release.
+    pub(crate) const LEFT_TO_EXPIRE: &str = "its holder left it to expire";
+
     /// Whether the holder ended the lease itself.
     pub(crate) fn is_voluntary(&self) -> bool {
         matches!(self, Self::Released | Self::AccessClosed)

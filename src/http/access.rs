@@ -172,8 +172,7 @@ impl AccessRules {
                         let is_own = self.token.as_ref().is_some_and(|token| is_same_secret(token, given));
                         if is_own { Some(Rights::of_role(Role::Client)) } else { permissions.of_token(given) }
                     });
-                let wrong = "the token is wrong; send `Authorization: Bearer TOKEN`";
-                (rights.ok_or_else(|| Problem::unauthorized(wrong))?, None)
+                (rights.ok_or_else(|| Problem::unauthorized(why_refused(given.as_bytes())))?, None)
             }
             (_, Some(certified)) => {
                 let rights = certified.rights(permissions).map_err(Problem::denied)?;
@@ -240,6 +239,20 @@ fn after_scheme<'a>(header: &'a [u8], scheme: &[u8]) -> Option<&'a [u8]> {
 fn basic_password(header: &[u8]) -> Option<Vec<u8>> {
     let user_and_password = STANDARD.decode(after_scheme(header, b"Basic ")?).ok()?;
     user_and_password.splitn(2, |&byte| byte == b':').nth(1).map(<[u8]>::to_vec)
+}
+
+/// Why this `Authorization` header gives no rights. A proxy with its own login passes that header on by default.
+fn why_refused(header: &[u8]) -> &'static str {
+    match basic_password(header) {
+        Some(_) => {
+            "a password counts only for reading, and only if it is a token of this agent; if it is the password \
+             of a proxy, let the proxy drop the header `Authorization`, or send `Authorization: Bearer TOKEN`"
+        }
+        None => {
+            "the token is wrong; send `Authorization: Bearer TOKEN`, and check that no proxy puts its own \
+             credentials there"
+        }
+    }
 }
 
 #[cfg(test)]

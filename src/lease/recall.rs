@@ -50,7 +50,7 @@ impl Lease {
     pub fn leave_to_expire(&self) {
         if self.needs_release.swap(false, Ordering::AcqRel) {
             let (by, reason) =
-                (self.context.requester.agent_name().clone(), "its holder left it to expire".to_owned());
+                (self.context.requester.agent_name().clone(), LossReason::LEFT_TO_EXPIRE.to_owned());
             self.context.renewer.leave_to_expire(
                 &self.grant.id,
                 &self.state,

@@ -80,9 +80,9 @@ impl PendingAcquires {
                 quotas.waiters_per_name
             ));
         }
-        if is_ready {
-            // The table would refuse it as well, but the log would grow.
-            table.check_memory(acquire).map_err(|error| error.to_string())?;
+        // The table would refuse it as well, but the log would grow.
+        if is_ready && let Some(refusal) = table.memory_refusal(acquire) {
+            return Err(refusal);
         }
         match self.by_agent.get_mut(agent) {
             Some(count) => *count += names,
@@ -202,5 +202,30 @@ mod tests {
         assert_eq!(pending.add(&known(large.metadata), &table, true, &no_metadata), Ok(false));
         let too_large = known(Bytes::from(vec![0; METADATA_BYTES_MAX + 1]));
         assert!(pending.add(&too_large, &table, true, &no_metadata).is_err());
+    }
+
+    #[test]
+    fn runs_that_fill_the_budget_are_named_and_can_be_forgotten() {
+        let job = |id| Acquire { period_ms: 1_000, ..acquire(id, "a", &format!("job-{id}")) };
+        let apply = |table: &mut LeaseTable, index, wall_unix_ms, command| {
+            table.apply(index, 1, &Entry { wall_unix_ms, command }, &mut Vec::new());
+        };
+        let check = |table: &LeaseTable, acquire: Acquire| {
+            PendingAcquires::default().add(&acquire, table, true, &Quotas::default())
+        };
+        let mut table = table_with(&[1, 2, 3].map(job));
+        for id in 1..=3_u8 {
+            let release = Command::Release { lease_id: LeaseId::from_bits(id.into()), exit_code: Some(0) };
+            apply(&mut table, 10 + u64::from(id), 0, release);
+        }
+        let bytes = table.memory_used();
+        apply(&mut table, 20, 0, Command::SetMemoryBudget { bytes, seen: 0 });
+
+        let refusal = check(&table, acquire(4, "a", "plain")).unwrap_err();
+        assert!(refusal.starts_with("the remembered runs of 3 jobs"), "{refusal}");
+
+        assert_eq!(check(&table, job(5)), Ok(true));
+        apply(&mut table, 21, 60_000, Command::Acquire(job(5)));
+        assert_eq!(check(&table, acquire(4, "a", "plain")), Ok(true));
     }
 }

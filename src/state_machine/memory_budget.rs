@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{AgentName, Name, NameSet, NodeId, limits::MEMORY_BUDGET_DEFAULT},
+    types::{
+        AgentName, Name, NameSet, NodeId,
+        limits::{MEMORY_BUDGET_DEFAULT, RUN_PERIODS_KEPT},
+    },
 };
 
 /// The bytes that a lease, a waiter or a lock delay counts, besides its texts and its metadata.
@@ -139,7 +142,7 @@ impl LeaseTable {
     ///
     /// # Errors
     /// [`CommandError::MemoryUsedUp`].
-    pub(crate) fn check_memory(&self, acquire: &Acquire) -> Result<(), CommandError> {
+    pub(super) fn check_memory(&self, acquire: &Acquire) -> Result<(), CommandError> {
         injected!(MemoryBudgetIgnored => return Ok(()));
         let run = if acquire.period_ms > 0 { RUN_MEMORY } else { 0 };
         let (agent, extra_bytes) = (&acquire.owner.agent, acquire.extra_bytes());
@@ -152,6 +155,27 @@ impl LeaseTable {
             return Err(CommandError::MemoryUsedUp { used, budget });
         }
         Ok(())
+    }
+
+    /// Why the table would refuse this acquire for lack of memory, if that is certain before its log entry.
+    pub(crate) fn memory_refusal(&self, acquire: &Acquire) -> Option<String> {
+        let refusal = self.check_memory(acquire).err()?;
+
+        // Only the entry of a job makes the table forget old runs. Without it, they would fill the budget for ever.
+        let runs = self.runs.len() as u64;
+        if acquire.period_ms > 0 && runs > 0 {
+            return None;
+        }
+
+        if runs * RUN_MEMORY <= self.usage.memory / 2 {
+            return Some(refusal.to_string());
+        }
+        Some(format!(
+            "the remembered runs of {runs} jobs take most of the cluster's memory, and its memory budget is {} MiB; \
+             raise it with `leasehold memory-budget`, and give jobs fewer names or shorter periods: a run stays \
+             until any job starts {RUN_PERIODS_KEPT} periods later",
+            self.memory_budget.bytes >> 20
+        ))
     }
 
     /// The memory that all leases, waiters and lock delays count, in bytes.

@@ -151,7 +151,7 @@ pub(crate) enum CommandError {
     #[error("{}", mistakes::lock_delay(Duration::from_millis(*lock_delay_ms), *mode))]
     LockDelay { lock_delay_ms: u64, mode: Mode },
     #[error(
-        "the leases and waiters of the cluster take {} MiB of memory, and its memory budget is {} MiB; release some, or raise the budget with `leasehold memory-budget`",
+        "the cluster's leases, waiters and remembered runs of jobs take {} MiB of memory, and its memory budget is {} MiB; raise it with `leasehold memory-budget`, or use fewer names: a job's run stays for {RUN_PERIODS_KEPT} periods after its release",
         .used.div_ceil(1 << 20),
         .budget >> 20
     )]

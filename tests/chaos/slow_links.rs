@@ -66,3 +66,33 @@ fn an_agent_gets_a_large_snapshot_over_a_slow_link() {
     // The leases share far fewer entries.
     assert!(catch_up(1, None, 40));
 }
+
+#[test]
+fn a_restarted_agent_says_that_it_catches_up() {
+    // With log entries, and with a snapshot.
+    for snapshot_after in [10_000, 20] {
+        let script = async |sim: Sim| {
+            let leader = find_leader(&sim).await;
+            let late = (leader + 1) % 3;
+            sim.nemesis(NemesisOp::Crash(late));
+            let agent = sim.ready(leader).await;
+            let mut leases = Vec::new();
+            for number in 0..100 {
+                let request = agent.lease(&number.to_string()).ttl(600 * S).metadata(vec![0; METADATA_BYTES]);
+                leases.push(request.acquire().await.unwrap());
+            }
+
+            let conditions = LinkConditions { bytes_per_second: Some(60_000), ..LinkConditions::default() };
+            sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: late, conditions });
+            sim.nemesis(NemesisOp::Restart(late));
+            sim.sleep(5 * S).await;
+
+            let starting = sim.handle(late).unwrap();
+            let wait = starting.waiting_for().unwrap();
+            assert!(wait.starts_with("catching up") && !wait.contains("majority"), "{wait}");
+            assert!(starting.status().behind > 0);
+            sim.ready(late).await;
+        };
+        Sim::builder().seed(1).agents(3).snapshot_after(snapshot_after, 5).run(script).unwrap();
+    }
+}

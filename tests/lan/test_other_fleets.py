@@ -37,6 +37,7 @@ def test_fleets_with_another_secret_or_name_never_meet(lan: Lan) -> None:
     assert len(clusters) == 3
     code, _, errors = lan.run(machines[0], "status", "--lan", SECRET=lan.new_secret())
     assert code == 1 and "only agents with another secret or cluster name" in errors, errors
+    assert "multicast" in errors and "--connect" in errors, errors
     assert warnings([agent for own in agents for agent in own]) == []
 
 

@@ -124,6 +124,7 @@ impl AgentBuilder {
             older_leases: OlderLeaseWait::default(),
             seen_token: Arc::default(),
             admission: Admission::new(settings.backends.quotas),
+            latest_node: Default::default(),
             settings: Arc::new(settings),
         })
     }

@@ -192,6 +192,11 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::Registration => {
             Advice::new("waiting to become a member of the cluster", "check that a majority of the voters runs")
         }
+        WaitFor::MissingEntries(count) => Advice::new(
+            text!["catching up with the leader, which is {count} log entries ahead"],
+            "this ends by itself; if it takes long, check the speed of this agent's link and disk",
+        )
+        .timed(),
         WaitFor::Readmission { refusal } => {
             Advice::new("this agent is not a member any more, and the leader refuses to register it", refusal)
         }

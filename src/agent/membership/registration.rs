@@ -201,8 +201,11 @@ impl Registration {
                 // The others say it if they have tried to call a new member. They never try for a founder.
                 let uncalled_address = if has_answer { Some(wanted.addr) } else { None };
                 pass.failures.extend(self.live.lan_failure());
+                let behind = self.consensus.unapplied_commands();
                 let wait = if pass.is_bootstrap_wait {
                     WaitFor::EndOfOlderLeases.into()
+                } else if behind > 0 && self.consensus.has_quorum() {
+                    WaitFor::MissingEntries(behind).into()
                 } else if is_registered {
                     WaitFor::MessageOfLeader { uncalled_address }.at(pass.failures)
                 } else if can_wait {

@@ -24,6 +24,7 @@ pub(super) async fn run(
     node: &Arc<Node>,
     cluster: &FoundCluster,
 ) -> Result<(), StartFailure> {
+    *runtime::lock(&startup.live.latest_node) = Arc::downgrade(node);
     if let Some(store) = &startup.identity_store {
         startup.live.renewer.set_lock(store.kept_lock());
     }

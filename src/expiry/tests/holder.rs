@@ -146,6 +146,18 @@ fn every_loss_says_what_to_do() {
     }
 }
 
+#[test]
+fn holder_that_has_ended_its_lease_is_not_told_to_ask_itself() {
+    for (reason, remedy) in [
+        (format!("{} of 3s", LossReason::SHARD_OVERDUE), "a longer grace period"),
+        (LossReason::LEFT_TO_EXPIRE.to_owned(), "when its work has ended"),
+    ] {
+        let text =
+            LossReason::Revoked { by: AgentName::new("me").unwrap(), reason: reason.clone() }.to_string();
+        assert!(text.starts_with(&reason) && text.ends_with(remedy), "{text}");
+    }
+}
+
 /// A clock whose rate changes within the drift bound. Time passes in whole milliseconds, at a rate in whole
 /// parts per million, so each reading is exact.
 struct DriftingClock(u64);

@@ -255,7 +255,7 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
     };
     let is_overdue = matches!(runtime::select2(lease.lost(), overdue).await, Either::Second(()));
     if is_overdue {
-        let reason = format!("the shard was not released within its grace period of {grace_period:?}");
+        let reason = format!("{} of {grace_period:?}", LossReason::SHARD_OVERDUE);
         // The renewer warns of the loss, with this reason.
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
     }

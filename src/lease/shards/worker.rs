@@ -35,6 +35,8 @@ use crate::{
 /// # agent.shutdown().await; Ok(()) }
 /// ```
 ///
+/// Each shard needs its own task or thread. In a smaller pool, the queued shards are held, but never begun.
+///
 /// # How shards move
 ///
 /// The next owner starts only after the old owner has released the shard, or its grace period or its lease has ended.

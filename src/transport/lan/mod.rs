@@ -147,7 +147,9 @@ impl Lan {
             None if findings.has_other_agent => return None,
             None if findings.is_offline => format!("{NO_LINK}; connect this machine, or {instead}"),
             None if is_client && findings.has_other_fleet => {
-                "mDNS has found only agents with another secret or cluster name".to_owned()
+                format!(
+                    "mDNS has found only agents with another secret or cluster name; check both, and that an agent of this fleet runs; {PARTLY_DROPPED}: then {instead}"
+                )
             }
             None if is_client => {
                 format!("mDNS has found no agent of this fleet; start one; {DROPPED}: then {instead}")

@@ -148,7 +148,7 @@ async fn browser_asks_for_the_token_and_only_reads_with_it() {
     let browser = async || encrypted(plain("127.0.0.1", "127.0.0.1", port).await, Arc::new(Browser)).await;
     let password = |text: &str| format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("me:{text}")));
     assert!(send(browser().await, "GET /", "", 401).await.contains("www-authenticate: Basic"));
-    send(browser().await, "GET /", &password("wrong"), 401).await;
+    assert!(send(browser().await, "GET /", &password("wrong"), 401).await.contains("let the proxy drop"));
     send(browser().await, "GET /", &password(TOKEN), 200).await;
     send(browser().await, "GET /v1/leases", &password(TOKEN), 200).await;
     send(browser().await, "POST /v1/acquire", &password(TOKEN), 401).await;

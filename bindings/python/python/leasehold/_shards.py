@@ -119,6 +119,7 @@ class ShardWorker(_Stream[Shard]):
 
     In asyncio, use `async with await client.ashards(...)`, `async for`, `async with shard` and `await shard.recalled`.
 
+    - Each shard needs its own thread or task. In a smaller pool, the queued shards are held, but never begun.
     - Catch `LeaseLost` around the block of each shard. One shard can be revoked or lost while the other shards go on.
       In a `TaskGroup`, the exception would end all of them.
     - If you can't work on a shard, let an exception end its block. The shard then counts as failed.

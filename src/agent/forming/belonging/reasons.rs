@@ -77,6 +77,7 @@ pub(crate) enum WaitFor {
     FirstLogEntry { uncalled_address: Option<String> },
     MessageOfLeader { uncalled_address: Option<String> },
     Registration,
+    MissingEntries(u64),
     Readmission { refusal: String },
     VoteOfFormerSelf,
 }

@@ -216,6 +216,13 @@ impl BatchedRequest {
             _ => None,
         }
     }
+
+    fn version_min(&self) -> u8 {
+        match self {
+            Self::Acquire(acquire) => acquire.version_min(),
+            Self::Release { .. } => OLDEST_FORMAT_VERSION,
+        }
+    }
 }
 
 impl From<BatchedRequest> for Request {
@@ -280,7 +287,11 @@ impl Request {
     /// The oldest format version in which it keeps its meaning. It is never sent in an older one.
     pub(crate) fn version_min(&self) -> u8 {
         match self {
-            Self::Acquire(Acquire { set: Some(_), .. }) | Self::Waiters { .. } => SETS_VERSION,
+            Self::Acquire(acquire) => acquire.version_min(),
+            Self::Batch(requests) => {
+                requests.iter().map(BatchedRequest::version_min).max().unwrap_or(OLDEST_FORMAT_VERSION)
+            }
+            Self::Waiters { .. } => SETS_VERSION,
             _ => OLDEST_FORMAT_VERSION,
         }
     }
@@ -549,5 +560,20 @@ impl QueueStatus {
             LeaseIdState::Ended(state) => Self::Ended(state),
             LeaseIdState::Unknown => Self::Unknown,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_needs_the_version_of_its_newest_acquire() {
+        let plain = Acquire::sample("a", 1, "me");
+        let newer = Acquire { set: NameSet::any(["a", "b"]).ok(), ..plain.clone() };
+        let batch = |second| Request::Batch([plain.clone(), second].map(BatchedRequest::Acquire).into());
+
+        assert_eq!(batch(plain.clone()).version_min(), OLDEST_FORMAT_VERSION);
+        assert_eq!(batch(newer).version_min(), SETS_VERSION);
     }
 }

@@ -26,7 +26,7 @@ use super::{Event, SETS_VERSION, runs::TICKS_VERSION};
 #[cfg(feature = "test-support")]
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
-    codec::Since,
+    codec::{OLDEST_FORMAT_VERSION, Since},
     types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token, limits::ENTRY_BYTES_MAX},
 };
 
@@ -201,7 +201,7 @@ pub(crate) struct Acquire {
     #[serde(with = "Since::<TICKS_VERSION>")]
     pub late_ms: u64,
     /// All names, if it asks for more than one plain name. Leaving it out would grant a part, so the request is refused while a
-    /// member doesn't know it ([`Request::version_min`](crate::rpc::Request::version_min)).
+    /// member doesn't know it ([`Self::version_min`]).
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<NameSet>,
     /// The program that it belongs to, if that is not simply its owner: see `sets/passing.rs`. The leader
@@ -211,6 +211,11 @@ pub(crate) struct Acquire {
 }
 
 impl Acquire {
+    /// The oldest format version in which it keeps its meaning, alone or in a batch.
+    pub(crate) fn version_min(&self) -> u8 {
+        if self.set.is_some() { SETS_VERSION } else { OLDEST_FORMAT_VERSION }
+    }
+
     /// Its name, or all names and roots of its set.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
         let members = self.set.iter().flat_map(NameSet::members).map(|member| &member.name);

@@ -11,6 +11,7 @@ use crate::{
         lifecycle::Lifecycle,
         settings::AgentSettings,
     },
+    codec::OLDEST_FORMAT_VERSION,
     config::Timing,
     lease::{Answer, Requester, UsualAnswers},
     raft::Replica,
@@ -114,14 +115,25 @@ impl Router {
         Err(RequestError::Refused(format!("the lease on {name:?} with token {token} {denial}")))
     }
 
-    /// Refuses a request with a set while the cluster has an older format version. Its leader might not understand it.
+    /// Refuses a request while the cluster has an older format version than it needs. Its leader might not understand it.
     async fn check_version(&self, request: &Request, timeout: Duration) -> Result<(), RequestError> {
-        let is_too_old = || self.replica.read().table().version() < request.version_min();
-        if request.version_min() < SETS_VERSION || !is_too_old() {
+        let needed = request.version_min();
+        let is_too_old = || self.replica.read().table().version() < needed;
+        if needed == OLDEST_FORMAT_VERSION || !is_too_old() {
             return Ok(());
         }
         self.catch_up(timeout).await?;
-        if is_too_old() { Err(RequestError::Refused(CommandError::NoSetsYet.to_string())) } else { Ok(()) }
+        if !is_too_old() {
+            return Ok(());
+        }
+
+        Err(RequestError::Refused(match needed {
+            SETS_VERSION => CommandError::NoSetsYet.to_string(),
+            _ => format!(
+                "this request needs format version {needed}, which the cluster uses only when all of its members \
+                 know it; upgrade every agent, and check with `leasehold status`"
+            ),
+        }))
     }
 
     /// Catches up with the leader before a request is sent, which has no effect if this fails.

@@ -72,6 +72,8 @@ async fn run_three_copies(secret: Option<&str>) {
     }
 
     let printed = fs::read_to_string(terminal.path()).unwrap();
+    assert!(printed.contains("a new cluster waits"), "no copy has said what it waits for:\n{printed}");
+
     let mut tokens: Vec<u64> = Vec::new();
     for turn in printed.split("working with token ").skip(1) {
         assert!(turn.contains("done\n"), "two copies have worked at once:\n{printed}");

@@ -36,6 +36,8 @@ impl ClusterHandle {
     /// holder gives it up, or until it expires. The lease of a holder that can't be reached expires, too. A client, and an agent whose
     /// acquire has not returned yet, may learn of the revocation only from the next renewal.
     ///
+    /// **A holder with a watchdog is killed,** unless it gives the lease up in time.
+    ///
     /// Not cancel-safe: after dropping the future, the leases may be revoked or not. Calling it again is harmless.
     ///
     /// # Errors

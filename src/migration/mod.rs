@@ -84,8 +84,8 @@ pub enum Migration {
 /// [`StorageError::FormatVersion`]. Leases, queues, tokens and members stay as they are.
 ///
 /// Stop all agents of the cluster, and convert the directory of each: programs of format 3 can't talk to later ones. A
-/// directory in a current format is not changed, so a program can call this before each start of its agent. The manual has
-/// [the steps](crate::operations::upgrades#upgrading-from-format-3), and `leasehold migrate --help` the details.
+/// directory in a current format is not changed, so a program can call this before each start of its agent.
+/// `leasehold migrate --help` has the steps.
 ///
 /// Hazard: convert the directory that the agent used last, never a backup or a copy. With an older state, a lease can be granted
 /// twice with the same token.

@@ -270,7 +270,7 @@ def test_upgrade_forgets_no_token(bank):
     bank.run(OLD_SET_UP[1])
     with pytest.raises(Rejected, match="Upgrading the table of 0.1.5"):
         SqlFence.open(bank.other, NAME, 9)
-    assert "### Upgrading the table of 0.1.5" in manual.PAGE
+    assert "## Upgrading the table of 0.1.5" in manual.UPGRADES
 
     bank.run(*bank.database.UPGRADE)
     assert bank.tokens() == [7]

@@ -359,6 +359,7 @@ class Cluster:
 
         A lease in a `with` block, or with a watchdog, keeps the name until its holder gives it up, or until it expires.
         Any other lease of Python is released at once, even if its work still runs.
+        A holder with a watchdog is killed, unless it gives the lease up in time.
 
         If it revokes only some of them, it raises `UnknownEffect`, whose message names those and the others.
         """

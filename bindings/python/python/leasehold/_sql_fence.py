@@ -357,6 +357,6 @@ def _has_table(database: Connection) -> bool:
         if not database.execute(database.dialect.has_names):
             raise Rejected(
                 "the table `fence` lacks the unique key `name`, which on MariaDB and MySQL must be a VARBINARY(512) in "
-                'InnoDB; keep its tokens, and follow "Upgrading the table of 0.1.5" in the manual\'s page on fencing'
+                'InnoDB; keep its tokens, and follow "Upgrading the table of 0.1.5" in the manual\'s page on upgrades'
             )
     return True

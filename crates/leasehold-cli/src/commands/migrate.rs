@@ -8,15 +8,24 @@ use leasehold::{Migration, StorageError};
 use crate::{error::CliError, output};
 
 pub(crate) const HELP: &str = "\
-An agent refuses a data directory of format 3. Stop all agents of the cluster,
-run this for the directory of each, and start them with this release. A killed
-agent is as good as one that has shut down. The order doesn't matter: the
-cluster serves as soon as a quorum runs, and the others can be migrated later.
-The old content is kept in DIR/before-migration, so the disk needs room for a
-second copy. If root runs this, the new files get the owner of the old ones.
+An agent refuses a data directory of format 3. Commit 5134bc2, which precedes
+0.1.0, writes that format, and can't talk to any numbered release. So the whole
+cluster stops, and clients need this release, too:
+
+1. Stop the holders if you can, and then all agents. A killed agent is as good
+   as one that has shut down.
+2. Run this command for the directory that each agent used last. The old content
+   is kept in DIR/before-migration, so the disk needs room for a second copy.
+   If root runs this, the new files get the owner of the old ones.
+3. Start the agents with this release and the same directories, in any order.
+   The cluster serves as soon as a quorum runs, so the others can be migrated
+   later. Then start the clients.
+4. Check the cluster with `leasehold status` and `leasehold leases`.
+5. Delete before-migration in each data directory.
 
 Never migrate a backup or a copy: format 3 doesn't record which directory is the
 original, and with an older state a lease can be granted twice with one token.
+If only a backup is left, start that agent with an empty directory.
 
 What is kept: leases with their tokens and metadata, lock delays, revocations,
 the order of queues, ended lease ids, the cluster id, members, votes and log

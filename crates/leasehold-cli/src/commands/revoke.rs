@@ -22,6 +22,8 @@ release or the watchdog keep the name until their work has ended. In any case,
 the lease expires at most one ttl after the last renewal. Exit code 1 if the
 lease has no holder.
 
+A holder with a watchdog is killed, unless it gives the lease up in time.
+
 If the name is a part of a set or a subtree, that whole lease is revoked.
 
 Each lease of a shared name is revoked separately. Some of these revocations can

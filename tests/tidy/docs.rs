@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::source_files::{find_word, read_files, repository_root};
 
 /// Names that look like those of this repository, but belong to other projects.
-const EXTERNAL: &[&str] = &["pg_advisory_lock", "proxy_set_header"];
+const EXTERNAL: &[&str] = &["pg_advisory_lock", r#"proxy_set_header Authorization "";"#];
 
 /// Documents that also have the names of earlier releases.
 const WITH_OLD_NAMES: &[&str] = &["CHANGELOG.md"];

@@ -157,6 +157,7 @@ async fn rolling_restart_of_three_members_loses_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "opens 150 files, too many beside other tests under a limit of 256; .ci/full runs it"]
 async fn rolling_restart_of_five_members_loses_no_lease() {
     check_rolling_restart(5).await;
 }

@@ -37,7 +37,9 @@ enum WaitKind {
     Unusual,
     /// A healthy start can have it.
     Ordinary,
-    /// The settings or the amount of data decide its length. So a long wait is healthy, too, and no voter is missing.
+    /// The same, and a leader is heard, so the voters are not its cause.
+    WithLeader,
+    /// The settings decide its length, so a long wait is healthy, too.
     Timed,
 }
 
@@ -67,6 +69,10 @@ impl Advice {
 
     pub(crate) fn ordinary(self) -> Self {
         Self { kind: WaitKind::Ordinary, ..self }
+    }
+
+    pub(crate) fn with_leader(self) -> Self {
+        Self { kind: WaitKind::WithLeader, ..self }
     }
 
     pub(crate) fn with_suspicion(self, suspicion: Option<&'static str>) -> Self {
@@ -167,7 +173,7 @@ impl ProgressLog {
         progress.since = if is_same { progress.since.min(now) } else { now };
         let has_lasted = now.since(progress.since);
         let mut described = wait.describe(has_lasted);
-        if !progress.voters.is_empty() && wait.kind != WaitKind::Timed {
+        if !progress.voters.is_empty() && matches!(wait.kind, WaitKind::Unusual | WaitKind::Ordinary) {
             let voters = progress.voters.join(", ");
             described =
                 described.detail(text!["a majority of the last known voters must run: ", user(voters)]);
@@ -182,7 +188,7 @@ impl ProgressLog {
             let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { REPEAT_INTERVAL };
             let is_healthy = match wait.kind {
                 WaitKind::Unusual => false,
-                WaitKind::Ordinary => has_lasted < usual_time,
+                WaitKind::Ordinary | WaitKind::WithLeader => has_lasted < usual_time,
                 WaitKind::Timed => true,
             };
             if is_healthy || progress.warnings.admit(now).is_none() {

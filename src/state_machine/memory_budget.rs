@@ -161,15 +161,16 @@ impl LeaseTable {
     pub(crate) fn memory_refusal(&self, acquire: &Acquire) -> Option<String> {
         let refusal = self.check_memory(acquire).err()?;
 
-        // Only the entry of a job makes the table forget old runs. Without it, they would fill the budget for ever.
         let runs = self.runs.len() as u64;
-        if acquire.period_ms > 0 && runs > 0 {
-            return None;
-        }
-
         if runs * RUN_MEMORY <= self.usage.memory / 2 {
             return Some(refusal.to_string());
         }
+
+        // Only the entry of a job makes the table forget old runs. Without it, they would fill the budget for ever.
+        if acquire.period_ms > 0 {
+            return None;
+        }
+
         Some(format!(
             "the remembered runs of {runs} jobs take most of the cluster's memory, and its memory budget is {} MiB; \
              raise it with `leasehold memory-budget`, and give jobs fewer names or shorter periods: a run stays \

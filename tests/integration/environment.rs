@@ -186,7 +186,7 @@ async fn relative_paths_keep_their_meaning_in_another_working_directory() {
     assert!(!secret.reload().unwrap());
     let missing = tls.reload().unwrap_err().to_string();
     assert!(missing.contains(first.path().file_name().unwrap().to_str().unwrap()), "{missing}");
-    file_lease.acquire().await.unwrap();
+    let _guard = file_lease.acquire().await.unwrap();
     let timing = Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() };
     builder.timing(timing).start().await.unwrap().shutdown().await;
     #[cfg(target_os = "linux")]

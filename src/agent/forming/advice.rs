@@ -193,10 +193,10 @@ fn advise(reason: &WaitFor) -> Advice {
             Advice::new("waiting to become a member of the cluster", "check that a majority of the voters runs")
         }
         WaitFor::MissingEntries(count) => Advice::new(
-            text!["catching up with the leader, which is {count} log entries ahead"],
-            "this ends by itself; if it takes long, check the speed of this agent's link and disk",
+            text!["catching up with the leader"].detail(text!["it is {count} log entries ahead"]),
+            "if that number doesn't fall, check this agent's link and disk",
         )
-        .timed(),
+        .with_leader(),
         WaitFor::Readmission { refusal } => {
             Advice::new("this agent is not a member any more, and the leader refuses to register it", refusal)
         }

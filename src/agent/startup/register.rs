@@ -84,7 +84,7 @@ async fn become_member(
     if registration.is_founder() && !wait.is_zero() {
         progress
             .note(format!("a new cluster waits for {wait:?}, until the leases of an earlier one have ended"));
-    } else if settings.discovery().is_some() {
+    } else if settings.discovery().is_some() || node.consensus().has_quorum() {
         progress.note("catching up with the leader".to_owned());
     }
     if is_fixed {

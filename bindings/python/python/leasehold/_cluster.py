@@ -88,6 +88,10 @@ class Tls:
         # No field, so that comparisons and `dataclasses.asdict` see only the arguments.
         vars(self)["_directory"] = working_directory()
 
+    def __getstate__(self) -> dict[str, Any]:
+        # A pickle may go to another machine.
+        return {name: value for name, value in vars(self).items() if name != "_directory"}
+
     def __repr__(self) -> str:
         is_text = isinstance(self.key, str) and "-----BEGIN " in self.key
         key = repr(self.key) if isinstance(self.key, str | os.PathLike) and not is_text else "<hidden>"

@@ -2,10 +2,13 @@
 //! otherwise `forwarder.rs`.
 //!
 //! A request to the leader can be repeated without harm. [`Attempts`] explains why, and decides what is known about
-//! the request if the timeout passes without a response.
+//! the request if the timeout passes without a response. `leader_route/backoff.rs` decides how long to pause after a failure.
+
+mod backoff;
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use self::backoff::{Backoff, Crowd, Failure, PAUSE_MIN};
 use super::{forwarder::Forwarder, leader_handler::LeaderHandler};
 use crate::{
     agent::context::NodeContext,
@@ -17,13 +20,6 @@ use crate::{
     transport::{Peer, Transport},
     types::{Deadline, NodeId, round_to_ms},
 };
-
-/// openraft reports the leader in two places, one after the other. A retry at once could find them different again and again, and
-/// keep openraft from running.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-
-/// The pause between the retries of a join or a stop doubles once for this many agents that may be retrying, too.
-const AGENTS_PER_DOUBLING: usize = 8;
 
 /// See the module's documentation.
 pub(crate) struct LeaderRoute {
@@ -38,8 +34,7 @@ pub(crate) struct LeaderRoute {
     replica: Arc<Replica>,
     handler: LeaderHandler,
     forwarder: Forwarder,
-    /// Each join or stop that is being retried has a clone, which counts them.
-    retrying: Arc<()>,
+    crowd: Crowd,
 }
 
 impl LeaderRoute {
@@ -56,7 +51,7 @@ impl LeaderRoute {
             replica,
             handler,
             forwarder: Forwarder::new(context),
-            retrying: Arc::default(),
+            crowd: Crowd::default(),
         })
     }
 
@@ -74,52 +69,45 @@ impl LeaderRoute {
     /// request that is on its way may still take effect.
     pub(super) async fn ask(&self, request: &Request, timeout: Duration) -> Answer {
         let mut now = self.clock.now();
-        let (mut attempts, mut missed) = (Attempts::new(now, timeout), 0);
-        let mut failures = 0;
-        let mut pause_for_new_leader = PAUSE_MIN;
-        let mut retrying: Option<Arc<()>> = None;
+        let mut attempts = Attempts::new(now, timeout);
+        let mut backoff = Backoff::new(request, &self.crowd);
+        let mut missed_answers = 0;
+
         while let Some(left) = attempts.remaining(now) {
-            let (leader, updated) = (self.consensus.leadership().leader, attempts.updated(request));
-            let within = left.min(ANSWER_TIME_MAX);
+            let leader = self.consensus.leadership().leader;
+            let updated = attempts.updated(request);
             attempts.start(async move {
-                let attempt = self.ask_once(updated.as_deref().unwrap_or(request), leader, within);
-                self.answer_times.measure(request, attempt).await
+                let copy = updated.as_deref().unwrap_or(request);
+                self.answer_times
+                    .measure(request, self.ask_once(copy, leader, left.min(ANSWER_TIME_MAX)))
+                    .await
             });
-            let mut waited = attempts.wait(self.wait_until_missed(request, leader, missed)).await;
-            missed += u32::from(matches!(waited, Waited::Due));
-            if matches!(waited, Waited::Failed(_)) {
-                failures += 1;
-                // A whole fleet may join or stop at once, and a new leader makes all of them wait. Leases can't afford long pauses.
-                let mut rounds = 1;
-                if matches!(
-                    request,
-                    Request::Join { .. } | Request::StepDown { .. } | Request::RemoveSelf { .. }
-                ) {
-                    let waiting = Arc::strong_count(retrying.get_or_insert_with(|| self.retrying.clone()));
-                    let crowd = waiting.max(self.consensus.count_members());
-                    rounds = usize::min(failures, 1 + crowd / AGENTS_PER_DOUBLING);
-                }
 
-                // A new leader refuses commands until a quorum has answered it, and a request can be faster than that answer.
-                let mut longest = attempts.pause(rounds);
-                if leader.is_some() && matches!(waited, Waited::Failed(RequestError::NotLeader { .. })) {
-                    longest = longest.min(pause_for_new_leader);
-                    pause_for_new_leader = pause_for_new_leader.saturating_mul(2);
-                }
+            match attempts.wait(self.wait_until_missed(request, leader, missed_answers)).await {
+                Waited::Answered(answer) => return answer,
+                Waited::Due => missed_answers += 1,
+                Waited::Failed(error) => {
+                    let pause =
+                        backoff.next_pause(Failure::of(&error, leader), self.consensus.count_members());
+                    let longest = attempts.pause(pause.rounds).min(pause.at_most);
 
-                let pause = async {
-                    runtime::sleep(PAUSE_MIN).await;
-                    runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await
-                };
-                waited = attempts.wait(pause).await;
-            }
-            if let Waited::Answered(answer) = waited {
-                return answer;
+                    // An earlier copy may be answered during the pause.
+                    if let Waited::Answered(answer) = attempts.wait(self.pause(longest, leader)).await {
+                        return answer;
+                    }
+                }
             }
             now = self.clock.now();
         }
+
         // Boxed, because it is rare, and would make the futures of all requests larger.
         Box::pin(attempts.time_out("no leader", &[])).await
+    }
+
+    /// Pauses after a copy to this leader has failed. Another leader ends the pause early.
+    async fn pause(&self, longest: Duration, leader: Option<NodeId>) {
+        runtime::sleep(PAUSE_MIN).await;
+        let _ = runtime::timeout(longest, self.wait_for_leader_other_than(leader)).await;
     }
 
     /// How long the leader's answers have taken lately.
@@ -141,16 +129,12 @@ impl LeaderRoute {
         if leader == self.node_id {
             let arrived = self.clock.now();
             let result = runtime::timeout(timeout, self.handler.handle(request.clone(), arrived)).await;
-            return result.map(|response| response?.into_result()).unwrap_or_else(|runtime::TimedOut| {
-                let timeout = round_to_ms(timeout);
-                Err(match request {
-                    Request::Renew { .. } | Request::ReadIndex => RequestError::Unavailable(
-                        format!("no majority confirmed the leader within {timeout:?}").into(),
-                    ),
-                    _ => RequestError::Unknown(format!("not committed within {timeout:?}").into()),
-                })
-            });
+            return match result {
+                Ok(response) => response?.into_result(),
+                Err(runtime::TimedOut) => Err(own_timeout_error(request, timeout)),
+            };
         }
+
         // Boxed, so that the futures of requests at the leader stay small.
         Box::pin(self.forwarder.forward(request, leader, timeout)).await
     }
@@ -165,18 +149,31 @@ impl LeaderRoute {
             _ => moment,
         };
         runtime::sleep(head_start).await;
-        let overdue = async {
-            // Nothing gets lost inside this process.
-            let Some(node) = leader.filter(|leader| *leader != self.node_id) else { return pending().await };
-            let late = self.answer_times.hedge_delay(request, moment, 0);
-            runtime::sleep(late.saturating_sub(head_start)).await;
-            if let Some(address) = self.consensus.address_of(node) {
-                self.transport.suspect(&Peer { address, node: Some(node) });
-            }
-            let hedge_delay = self.answer_times.hedge_delay(request, self.hedge_delay_min, missed);
-            runtime::sleep(hedge_delay.saturating_sub(late)).await;
-        };
+
+        let overdue = self.wait_until_overdue(request, leader, missed, head_start);
         Box::pin(runtime::select2(self.wait_for_leader_other_than(leader), overdue)).await;
+    }
+
+    /// Waits until the answer to a copy is overdue that was sent `elapsed` ago. Each answer that was `missed` before makes that later.
+    async fn wait_until_overdue(
+        &self,
+        request: &Request,
+        leader: Option<NodeId>,
+        missed: u32,
+        elapsed: Duration,
+    ) {
+        // Nothing gets lost inside this process.
+        let Some(node) = leader.filter(|leader| *leader != self.node_id) else { return pending().await };
+
+        // The transport gets time to look for a relay before the next copy needs one.
+        let suspect_after = self.answer_times.hedge_delay(request, self.timing.election_timeout_min, 0);
+        runtime::sleep(suspect_after.saturating_sub(elapsed)).await;
+        if let Some(address) = self.consensus.address_of(node) {
+            self.transport.suspect(&Peer { address, node: Some(node) });
+        }
+
+        let overdue_after = self.answer_times.hedge_delay(request, self.hedge_delay_min, missed);
+        runtime::sleep(overdue_after.saturating_sub(suspect_after)).await;
     }
 
     /// Never resolves if this node has stopped.
@@ -210,5 +207,16 @@ impl LeaderRoute {
                 format!("this agent did not apply log index {index} within {within:?}").into(),
             )
         })
+    }
+}
+
+/// The error if this node leads, and has not handled the request in time.
+fn own_timeout_error(request: &Request, timeout: Duration) -> RequestError {
+    let timeout = round_to_ms(timeout);
+    match request {
+        Request::Renew { .. } | Request::ReadIndex => {
+            RequestError::Unavailable(format!("no majority confirmed the leader within {timeout:?}").into())
+        }
+        _ => RequestError::Unknown(format!("not committed within {timeout:?}").into()),
     }
 }

@@ -9,7 +9,7 @@ use crate::{
         Cause,
         words::{cause_in, was_stopped_before},
     },
-    state_machine::{HolderInfo, NameReport, RunInfo},
+    state_machine::{HolderInfo, RunInfo},
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
@@ -188,49 +188,9 @@ fn describe_held(name: &Name, holder: &HolderInfo) -> Diagnostic {
         .help("try again later, or wait for it")
 }
 
-fn has_free_permits(holder: &HolderInfo) -> bool {
+pub(super) fn has_free_permits(holder: &HolderInfo) -> bool {
     matches!(holder.mode, Mode::Permits { of } if holder.holders < u64::from(of))
         && holder.waiter_ahead.is_none()
-}
-
-/// The cause and the remedy, if a request for a permit has another total than this holder.
-#[must_use]
-pub fn other_total(requested: Mode, holder: &HolderInfo) -> Option<Diagnostic> {
-    match (requested, holder.mode) {
-        (Mode::Permits { of: ours }, Mode::Permits { of: theirs }) if ours != theirs => Some(
-            text!["permits with different totals exclude each other"]
-                .because(text!["the holders have a total of {theirs}, and this request of {ours}"])
-                .help("give all of them the same number of permits"),
-        ),
-        _ => None,
-    }
-}
-
-/// As [`other_total`], and also if the first waiter has another total, and so holds the free permits back.
-///
-/// The report of a long queue is large, so it is awaited only if it can show that.
-pub async fn find_other_total(
-    requested: Mode,
-    holder: &HolderInfo,
-    report: impl Future<Output = Result<NameReport, ReadError>>,
-) -> Option<Diagnostic> {
-    if requested != holder.mode || holder.waiters == 0 || !has_free_permits(holder) {
-        return other_total(requested, holder);
-    }
-
-    let report = report.await.ok()?;
-    let first = report.waiters.first()?;
-    match (requested, first.mode) {
-        (Mode::Permits { of: ours }, Mode::Permits { of: theirs }) if ours != theirs => {
-            let waiter = Diagnostic::quote_if_needed(&first.agent);
-            Some(
-                text!["permits with different totals exclude each other"]
-                    .because(text!["the earlier waiter {waiter} has a total of {theirs}, and this request of {ours}"])
-                    .help("finish or undo the change of the total, because that waiter needs all holders to end"),
-            )
-        }
-        _ => None,
-    }
 }
 
 impl AcquireError {

@@ -9,6 +9,7 @@ mod access;
 mod init;
 mod lease;
 mod members;
+mod permit_totals;
 mod readable;
 mod recover;
 mod retryable;
@@ -34,7 +35,7 @@ pub(crate) use self::{
 /// For the command line and the Python package, which show errors to people. Not part of the public interface.
 #[doc(hidden)]
 pub mod diagnostics {
-    pub use super::lease::{find_other_total, other_total};
+    pub use super::permit_totals::{find_other_total, other_total};
     use crate::rpc::{Cause, words::cause_in};
     pub use crate::types::{Diagnose, Diagnostic, SettingNames};
 

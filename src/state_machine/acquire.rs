@@ -15,7 +15,7 @@ use super::{
     outcome::CommandError, rare_options::RareOptions, sets::Demand,
 };
 use crate::types::{
-    Mode, NameSet,
+    Mode, Name, NameSet,
     limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
 };
 
@@ -25,6 +25,44 @@ pub(super) const TTL_MS_MAX: u64 = TTL_MAX.as_secs() * 1_000;
 pub(super) const LOCK_DELAY_MS_MAX: u64 = LOCK_DELAY_MAX.as_secs() * 1_000;
 /// [`PERIOD_MAX`] in milliseconds.
 pub(super) const PERIOD_MS_MAX: u64 = PERIOD_MAX.as_secs() * 1_000;
+
+/// Where a new request goes, if the table has room for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    Grant,
+    /// The last holder returns, which ends its lock delay.
+    GrantInLockDelay,
+    Queue {
+        ahead: usize,
+    },
+}
+
+/// What a request finds at a plain name. The default is a name that nobody uses.
+#[derive(Debug, Clone, Copy, Default)]
+struct NameUse {
+    /// Whether the holders or the lock delay exclude the request.
+    excludes_request: bool,
+    has_lock_delay: bool,
+    waiters: usize,
+}
+
+impl NameUse {
+    /// The first rule that applies decides. The sets are asked last, because that may take a search.
+    fn place(self, sets_allow: impl FnOnce() -> bool) -> Placement {
+        let queue = Placement::Queue { ahead: self.waiters };
+        if self.excludes_request {
+            return queue;
+        }
+
+        // A lock delay admits only the last holder, which goes before all waiters.
+        if self.has_lock_delay {
+            return Placement::GrantInLockDelay;
+        }
+
+        // A request that is compatible with the holders still overtakes no waiter (rule L6).
+        if self.waiters == 0 && sets_allow() { Placement::Grant } else { queue }
+    }
+}
 
 impl LeaseTable {
     pub(super) fn acquire(&mut self, ctx: &mut ApplyContext<'_>, acquire: &Acquire) -> Outcome {
@@ -68,7 +106,7 @@ impl LeaseTable {
     }
 
     /// The answer if the lease id holds or waits.
-    pub(super) fn answer_to_live(&self, acquire: &Acquire) -> Option<Outcome> {
+    fn answer_to_live(&self, acquire: &Acquire) -> Option<Outcome> {
         let (id, set) = (&acquire.lease_id, acquire.set.as_ref());
         let queued = || Some(Outcome::Queued { position: self.position(id)? });
         let (owner, has_same_names, outcome) = match self.locations.get(id)? {
@@ -130,18 +168,30 @@ impl LeaseTable {
         }
     }
 
-    /// Checks that there is room for a request with this many names. If it has to wait, `ahead` is the length of its queue.
-    pub(super) fn check_room(&self, names: usize, ahead: Option<usize>) -> Result<(), CommandError> {
-        match ahead {
-            _ if self.total_count() + names > self.limits.leases => {
-                Err(CommandError::TableFull { max: self.limits.leases as u64 })
-            }
-            None if !self.has_next_token() => Err(CommandError::OutOfTokens),
-            Some(ahead) if ahead >= self.limits.waiters_per_name => {
-                Err(CommandError::QueueFull { max: self.limits.waiters_per_name as u64 })
-            }
-            _ => Ok(()),
+    /// Checks that there is room for a request with this many names. The first limit that is reached gives the error.
+    pub(super) fn check_room(
+        &self,
+        acquire: &Acquire,
+        names: usize,
+        placement: Placement,
+    ) -> Result<(), CommandError> {
+        if self.total_count() + names > self.limits.leases {
+            return Err(CommandError::TableFull { max: self.limits.leases as u64 });
         }
+
+        if let Placement::Queue { ahead } = placement {
+            if ahead >= self.limits.waiters_per_name {
+                return Err(CommandError::QueueFull { max: self.limits.waiters_per_name as u64 });
+            }
+        } else if !self.has_next_token() {
+            return Err(CommandError::OutOfTokens);
+        }
+
+        let is_new_job = acquire.period_ms > 0 && !self.runs.contains_key(&acquire.name);
+        if is_new_job && self.usage.runs >= self.limits.runs {
+            return Err(CommandError::RunsFull { max: self.limits.runs as u64 });
+        }
+        self.check_memory(acquire)
     }
 
     /// Grants or queues. `Err` is a refusal that uses up the lease id.
@@ -158,9 +208,15 @@ impl LeaseTable {
         if self.last_token.is_none() {
             return refuse(CommandError::NotBootstrapped);
         }
-        if let Some(set) = &acquire.set {
-            return self.acquire_set(ctx, acquire, set);
+
+        match &acquire.set {
+            Some(set) => self.acquire_set(ctx, acquire, set),
+            None => self.acquire_plain(ctx, acquire),
         }
+    }
+
+    /// The same for a request without a set.
+    fn acquire_plain(&mut self, ctx: &mut ApplyContext<'_>, acquire: &Acquire) -> Result<Outcome, Outcome> {
         let is_run = acquire.period_ms > 0;
         if is_run {
             self.update_runs(ctx.wall_unix_ms, &acquire.name);
@@ -168,50 +224,71 @@ impl LeaseTable {
                 return Err(outcome);
             }
         }
-        let known = self.names.get_key_value(&acquire.name);
-        let has_lock_delay = known.is_some_and(|(_, state)| state.lock_delay.is_some());
-        let ahead = known.map_or(0, |(_, state)| state.queue.len());
-        let demand = || Demand::of_acquire(acquire, index);
-        // The last holder goes before all waiters during its own lock delay.
-        let free = known.is_none_or(|(_, state)| state.can_grant(acquire.mode, Some(&acquire.owner.agent)))
-            && (has_lock_delay || ahead == 0 && (self.sets.is_empty() || self.sets_allow(&demand())));
-        if !free && !acquire.wait {
+
+        let (name, name_use) = self.look_up(acquire);
+        let demand = || Demand::of_acquire(acquire, ctx.index);
+        let placement = name_use.place(|| self.sets.is_empty() || self.sets_allow(&demand()));
+        if matches!(placement, Placement::Queue { .. }) && !acquire.wait {
             return Err(self.obstacle(&demand()).unwrap_or(Outcome::NotHeld));
         }
-        self.check_room(1, (!free).then_some(ahead)).map_err(Outcome::Refused)?;
-        if is_run && !self.runs.contains_key(&acquire.name) && self.usage.runs >= self.limits.runs {
-            return refuse(CommandError::RunsFull { max: self.limits.runs as u64 });
-        }
-        if let Err(error) = self.check_memory(acquire) {
-            return refuse(error);
-        }
-        // Clones of the table's own name share its text.
-        let name = known.map_or(&acquire.name, |(name, _)| name).clone();
+        self.check_room(acquire, 1, placement).map_err(Outcome::Refused)?;
+
+        // The request is accepted, and counts against the limits from here on.
         let owner = self.usage.add(&name, &acquire.owner, acquire.extra_bytes());
         let waiter = self.waiter_for(ctx, acquire, owner);
         if is_run {
             self.usage.add_run();
         }
-        if free {
-            if has_lock_delay {
+
+        let token = match placement {
+            Placement::Queue { ahead } => return Ok(self.queue_plain(ctx, acquire, name, waiter, ahead)),
+            Placement::Grant => self.grant(ctx, &name, waiter, false, None),
+            Placement::GrantInLockDelay => {
                 self.end_lock_delay(ctx, &name);
-            }
-            let token = self.grant(ctx, &name, waiter, false, None);
-            if has_lock_delay {
-                // A holder that returns during its lock delay may be compatible with the first waiters.
+                let token = self.grant(ctx, &name, waiter, false, None);
+                // The returning holder may be compatible with the first waiters.
                 self.grant_to_next_waiters(ctx, &name);
+                token
             }
-            return token
-                .map(|token| Outcome::Granted { token })
-                .ok_or(Outcome::Refused(CommandError::OutOfTokens));
-        }
+        };
+        token.map(|token| Outcome::Granted { token }).ok_or(Outcome::Refused(CommandError::OutOfTokens))
+    }
+
+    /// The name of a plain request, and its use. A known name is a clone of the table's own, so the two share their text.
+    fn look_up(&self, acquire: &Acquire) -> (Name, NameUse) {
+        let Some((name, state)) = self.names.get_key_value(&acquire.name) else {
+            return (acquire.name.clone(), NameUse::default());
+        };
+        let name_use = NameUse {
+            excludes_request: !state.can_grant(acquire.mode, Some(&acquire.owner.agent)),
+            has_lock_delay: state.lock_delay.is_some(),
+            waiters: state.queue.len(),
+        };
+        (name.clone(), name_use)
+    }
+
+    fn queue_plain(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        acquire: &Acquire,
+        name: Name,
+        waiter: Waiter,
+        ahead: usize,
+    ) -> Outcome {
         self.enqueue(name.clone(), waiter);
         ctx.events.push(acquire.queued_event(name));
         if self.sets.waiters.is_empty() {
-            return Ok(Outcome::Queued { position: ahead as u64 + 1 });
+            return Outcome::Queued { position: ahead as u64 + 1 };
         }
+
+        // A new waiter may close a circle with waiting sets, which a grant then breaks (`sets/passing.rs`).
         self.grant_to_held_back(ctx, &acquire.lease_id);
-        Ok(self.answer_to_live(acquire).unwrap_or(Outcome::Refused(CommandError::OutOfTokens)))
+        self.answer_to_accepted(acquire)
+    }
+
+    /// The answer to a request that has just entered the table. It can only have left again because the tokens are used up.
+    pub(super) fn answer_to_accepted(&self, acquire: &Acquire) -> Outcome {
+        self.answer_to_live(acquire).unwrap_or(Outcome::Refused(CommandError::OutOfTokens))
     }
 }
 
@@ -237,4 +314,26 @@ fn permanent_error(acquire: &Acquire) -> Option<CommandError> {
     }
     let error = acquire.set.as_ref()?.check_options(mode, lock_delay_ms > 0, period_ms > 0).err()?;
     Some(CommandError::InvalidSet(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Placement::*, *};
+
+    #[test]
+    fn only_the_last_holder_in_its_lock_delay_overtakes_waiters() {
+        let open = NameUse::default();
+        let own_delay = NameUse { has_lock_delay: true, waiters: 2, ..open };
+
+        for (name_use, sets_allow, expected) in [
+            (open, true, Grant),
+            (open, false, Queue { ahead: 0 }),
+            (NameUse { excludes_request: true, ..open }, true, Queue { ahead: 0 }),
+            (NameUse { waiters: 2, ..open }, true, Queue { ahead: 2 }),
+            (own_delay, false, GrantInLockDelay),
+            (NameUse { excludes_request: true, ..own_delay }, true, Queue { ahead: 2 }),
+        ] {
+            assert_eq!(name_use.place(|| sets_allow), expected, "{name_use:?}, {sets_allow}");
+        }
+    }
 }

@@ -1,4 +1,14 @@
 //! How a set enters and leaves the table. All of its names change in one step, so no part of it is ever visible alone.
+//!
+//! | from | to | function |
+//! | --- | --- | --- |
+//! | a request | a waiter or a lease | `acquire_set` |
+//! | a waiter | a lease | `take_set_waiter`, then `grant_set`; `turns.rs` decides when |
+//! | a waiter | its end | `remove_set_waiter` |
+//! | a lease | its end | `end_set_lease` |
+//!
+//! A set counts in `usage` from its request to its end. A snapshot is restored with the two `insert` functions, so they only fill the
+//! indexes, and report no event.
 
 use std::sync::Arc;
 
@@ -6,7 +16,7 @@ use super::{Demand, SETS_VERSION, SetLease, SetWaiter, passing::LastSearch};
 use crate::{
     state_machine::{
         Acquire, CommandError, EndReason, FinalState, LeaseLocation, LeaseTable, Outcome, Revocation,
-        apply::ApplyContext,
+        acquire::Placement, apply::ApplyContext,
     },
     types::{Name, NameSet, Token},
 };
@@ -19,46 +29,85 @@ impl LeaseTable {
         acquire: &Acquire,
         set: &NameSet,
     ) -> Result<Outcome, Outcome> {
-        let refuse = |error| Err(Outcome::Refused(error));
         if self.version() < SETS_VERSION {
-            return refuse(CommandError::NoSetsYet);
+            return Err(Outcome::Refused(CommandError::NoSetsYet));
         }
+
         let demand = Demand::of_acquire(acquire, ctx.index);
-        let free = self.grantable(&demand, &mut LastSearch::default()).and_then(<[_]>::first);
-        if free.is_none() && !acquire.wait {
+        if let Some([first, ..]) = self.grantable(&demand, &mut LastSearch::default()) {
+            let request = self.accept_set(ctx, acquire, set, Placement::Grant)?;
+            self.grant_set(ctx, request, &first.name, false);
+            return Ok(self.answer_to_accepted(acquire));
+        }
+        if !acquire.wait {
             return Err(self.obstacle(&demand).unwrap_or(Outcome::NotHeld));
         }
-        let lanes =
-            set.members().iter().filter_map(|one| self.sets.wanted.lane(one.name.as_str(), one.is_subtree));
-        let waiters = lanes.map(|lane| lane.len()).max().unwrap_or(0);
-        self.check_room(set.len(), free.is_none().then_some(waiters)).map_err(Outcome::Refused)?;
-        self.check_memory(acquire).map_err(Outcome::Refused)?;
-        let owner = self.usage.add_set(set, &acquire.owner, acquire.extra_bytes());
-        let waiter = SetWaiter { set: set.clone(), waiter: self.waiter_for(ctx, acquire, owner) };
-        if let Some(member) = free {
-            self.grant_set(ctx, waiter, &member.name, false);
-        } else {
-            self.insert_set_waiter(waiter);
-            ctx.events.push(acquire.queued_event(set.first().clone()));
-            self.grant_to_held_back(ctx, &acquire.lease_id);
-        }
-        Ok(self.answer_to_live(acquire).unwrap_or(Outcome::Refused(CommandError::OutOfTokens)))
+
+        let ahead = self.most_sets_waiting_for_a_member(set);
+        let request = self.accept_set(ctx, acquire, set, Placement::Queue { ahead })?;
+        self.insert_set_waiter(request);
+        ctx.events.push(acquire.queued_event(set.first().clone()));
+
+        // A new waiter may close a circle, which a grant then breaks (`passing.rs`).
+        self.grant_to_held_back(ctx, &acquire.lease_id);
+        Ok(self.answer_to_accepted(acquire))
     }
 
-    /// Grants a set with the next token, or this one name if any will do.
+    /// A set waits in one line for each of its members, and the limit of a queue applies to the longest.
+    fn most_sets_waiting_for_a_member(&self, set: &NameSet) -> usize {
+        let lanes =
+            set.members().iter().filter_map(|one| self.sets.wanted.lane(one.name.as_str(), one.is_subtree));
+        lanes.map(|lane| lane.len()).max().unwrap_or(0)
+    }
+
+    /// Counts a request against the limits, or refuses it. The caller has to grant or queue the result.
+    fn accept_set(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        acquire: &Acquire,
+        set: &NameSet,
+        placement: Placement,
+    ) -> Result<SetWaiter, Outcome> {
+        self.check_room(acquire, set.len(), placement).map_err(Outcome::Refused)?;
+        let owner = self.usage.add_set(set, &acquire.owner, acquire.extra_bytes());
+        Ok(SetWaiter { set: set.clone(), waiter: self.waiter_for(ctx, acquire, owner) })
+    }
+
+    /// Grants a request that is in no line, with the next token. If any one of its names will do, it gets `first_free`.
     pub(super) fn grant_set(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        SetWaiter { set, mut waiter }: SetWaiter,
+        request: SetWaiter,
+        first_free: &Name,
+        from_queue: bool,
+    ) {
+        if request.set.is_any() {
+            self.grant_one_name(ctx, request, first_free, from_queue);
+        } else {
+            self.grant_all_names(ctx, request, from_queue);
+        }
+    }
+
+    fn grant_one_name(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        request: SetWaiter,
         name: &Name,
         from_queue: bool,
     ) {
-        if set.is_any() {
-            self.usage.remove_set(&set, &waiter.owner, waiter.extra_bytes());
-            waiter.owner = self.usage.add(name, &waiter.owner, waiter.extra_bytes());
-            self.grant(ctx, name, waiter, from_queue, from_queue.then_some(set));
-            return;
-        }
+        let SetWaiter { set, mut waiter } = request;
+
+        // The request becomes a plain lease, so its other names stop counting.
+        self.usage.remove_set(&set, &waiter.owner, waiter.extra_bytes());
+        waiter.owner = self.usage.add(name, &waiter.owner, waiter.extra_bytes());
+
+        // Only a waiter was visible at the other names, so only its event lists them.
+        let waited_for = if from_queue { Some(set) } else { None };
+        self.grant(ctx, name, waiter, from_queue, waited_for);
+    }
+
+    fn grant_all_names(&mut self, ctx: &mut ApplyContext<'_>, request: SetWaiter, from_queue: bool) {
+        let SetWaiter { set, waiter } = request;
         let asked_at_index = waiter.queued_at_index;
         if let Some(lease) = self.new_lease(ctx, set.first(), waiter, from_queue, Some(set.clone())) {
             self.insert_set_lease(SetLease { set, asked_at_index, lease });
@@ -86,7 +135,7 @@ impl LeaseTable {
         self.sets.waiters.insert(order, Arc::new(waiter));
     }
 
-    /// Takes a waiter out of all its lines. The caller grants it, or forgets it.
+    /// Takes a waiter out of all its lines. Its lease id stays in `locations` and `by_ttl`, until the caller grants or ends it.
     pub(super) fn take_set_waiter(&mut self, order: u64) -> Option<SetWaiter> {
         let waiter = Arc::unwrap_or_clone(self.sets.waiters.remove(&order)?);
         self.waiter_count = self.waiter_count.saturating_sub(1);
@@ -136,9 +185,12 @@ impl LeaseTable {
         if held.lease.revocation.is_some() {
             return Some(Outcome::AlreadyRevoked);
         }
+
+        // A set can't be transferred, so no waiter can be its successor.
         if revocation.successor.is_some() {
             return Some(Outcome::NoSuchWaiter);
         }
+
         let SetLease { set, lease, .. } = Arc::make_mut(held);
         ctx.events.push(lease.revoke(set.first(), revocation.clone(), Some(set.clone())));
         Some(Outcome::Revoked)

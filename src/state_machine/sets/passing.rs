@@ -42,7 +42,10 @@
 //! - *Letting every holder of any lease pass.* In a fleet, each process holds something.
 //! - *Passing after a timeout.* That needs a clock, and makes each such case a pause.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    ops::ControlFlow::{self, Break, Continue},
+};
 
 use super::conflicts::{Blocker, Demand};
 use crate::{
@@ -126,10 +129,39 @@ struct Awaited {
     waiters: BTreeSet<LeaseId>,
 }
 
-/// The last search that found nothing: where it began, whether it was for a set, and what it saw. Many requests behind one
-/// waiter then cost one search. It is valid until the table changes.
+/// What a search looks for. A waiter that waits for a part of it waits for the request.
+#[derive(Debug)]
+struct Goal<'a> {
+    /// The program of the request.
+    program: &'a Program,
+    /// The request itself, and the waiters that are known to wait for it.
+    waiters: BTreeSet<LeaseId>,
+}
+
+/// A search has reached its [`Goal`].
+struct Found;
+
+/// The last search that found nothing. Many requests behind one waiter then cost one search. It is valid until the table changes.
 #[derive(Debug, Default)]
-pub(crate) struct LastSearch(Option<(LeaseId, bool, Awaited)>);
+pub(crate) struct LastSearch(Option<FailedSearch>);
+
+#[derive(Debug)]
+struct FailedSearch {
+    from: LeaseId,
+    is_for_set: bool,
+    seen: Awaited,
+}
+
+impl LastSearch {
+    /// Whether this search would fail, too: it would take the same way, and no part of its goal lies on that way.
+    fn rules_out(&self, from: LeaseId, is_for_set: bool, goal: &Goal<'_>) -> bool {
+        let Some(last) = &self.0 else { return false };
+        let is_same_way = last.from == from && last.is_for_set == is_for_set;
+        is_same_way
+            && !last.seen.programs.contains(goal.program)
+            && last.seen.waiters.is_disjoint(&goal.waiters)
+    }
+}
 
 impl LeaseTable {
     /// The members that a request can be granted now: all, or one of them if it asks for any.
@@ -151,30 +183,33 @@ impl LeaseTable {
             return true;
         }
         injected!(NoPassing => return false);
-        let is_set = demand.plain_name().is_none();
-        // The request itself, and the waiters that are known to wait for it.
-        let mut goals = BTreeSet::from([demand.lease_id]);
-        self.can_be_awaited(demand)
-            && ahead.all(|waiter| {
-                if goals.contains(&waiter.lease_id) {
-                    return true;
-                }
-                if let Some((from, was_set, seen)) = &last.0
-                    && (*from, *was_set) == (waiter.lease_id, is_set)
-                    && !seen.programs.contains(&demand.program)
-                    && seen.waiters.is_disjoint(&goals)
-                {
-                    return false;
-                }
-                let id = waiter.lease_id;
-                match Search::new(self, is_set, Some((&demand.program, &goals))).run(waiter) {
-                    None => goals.insert(id),
-                    Some(seen) => {
-                        last.0 = Some((id, is_set, seen));
-                        false
-                    }
-                }
-            })
+        if !self.can_be_awaited(demand) {
+            return false;
+        }
+
+        let is_for_set = demand.plain_name().is_none();
+        let mut goal = Goal { program: &demand.program, waiters: BTreeSet::from([demand.lease_id]) };
+        for waiter in ahead {
+            let from = waiter.lease_id;
+            if goal.waiters.contains(&from) {
+                continue;
+            }
+            if last.rules_out(from, is_for_set, &goal) {
+                return false;
+            }
+
+            if let Continue(seen) = Search::new(self, is_for_set, Some(&goal)).run(waiter) {
+                *last = LastSearch(Some(FailedSearch { from, is_for_set, seen }));
+                return false;
+            }
+            goal.waiters.insert(from);
+        }
+        true
+    }
+
+    /// Everything that a waiter waits for.
+    fn awaited_by(&self, waiter: &Demand, is_for_set: bool) -> Awaited {
+        Search::new(self, is_for_set, None).run(waiter.clone()).continue_value().unwrap_or_default()
     }
 
     /// False if nothing waits for a request: its program has no lease, and no later waiter overlaps it.
@@ -196,7 +231,7 @@ impl LeaseTable {
         if self.sets.held_back.is_empty() || !self.programs.has_leases(&new.program) {
             return Vec::new();
         }
-        let awaited = Search::new(self, false, None).run(new.clone()).unwrap_or_default();
+        let awaited = self.awaited_by(new, false);
         let held_back = |id: &LeaseId| {
             let demand = self.demand_of(id)?;
             let name = demand.plain_name().filter(|name| self.sets.held_back.contains(*name))?;
@@ -210,9 +245,13 @@ impl LeaseTable {
         if self.sets.held_back_sets.is_empty() || !self.programs.has_leases(&new.program) {
             return Vec::new();
         }
-        let awaited = Search::new(self, true, None).run(new.clone());
-        let on_circle = awaited.filter(|awaited| awaited.programs.contains(&new.program)).unwrap_or_default();
-        let sets = on_circle
+        let awaited = self.awaited_by(new, true);
+        let closes_circle = awaited.programs.contains(&new.program);
+        if !closes_circle {
+            return Vec::new();
+        }
+
+        let sets = awaited
             .waiters
             .iter()
             .filter_map(|id| self.demand_of(id))
@@ -221,12 +260,11 @@ impl LeaseTable {
     }
 }
 
-/// Walks from a waiter to everything that it waits for, the nearest first. Each step returns `None` if it has found the goal.
+/// Walks from a waiter to everything that it waits for, the nearest first. Each step breaks off if it has found the goal.
 struct Search<'a> {
     table: &'a LeaseTable,
     is_for_set: bool,
-    /// A program, and waiters.
-    goal: Option<(&'a Program, &'a BTreeSet<LeaseId>)>,
+    goal: Option<&'a Goal<'a>>,
     steps_left: usize,
     seen: Awaited,
     /// The waiters to go on from, each with the last index at which a set in its way may have asked.
@@ -239,11 +277,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn new(
-        table: &'a LeaseTable,
-        is_for_set: bool,
-        goal: Option<(&'a Program, &'a BTreeSet<LeaseId>)>,
-    ) -> Self {
+    fn new(table: &'a LeaseTable, is_for_set: bool, goal: Option<&'a Goal<'a>>) -> Self {
         Self {
             table,
             is_for_set,
@@ -257,10 +291,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Everything that this waiter waits for. `None` if the goal is among it.
-    fn run(mut self, from: Demand) -> Option<Awaited> {
+    /// Everything that this waiter waits for. It breaks off if the goal is among it.
+    fn run(mut self, from: Demand) -> ControlFlow<Found, Awaited> {
+        // A set doesn't pass this waiter for the sake of a set that asked later, or sets could starve it.
         let asked_max = if self.is_for_set { from.order } else { u64::MAX };
         self.reach_waiter(from, asked_max)?;
+
         while self.steps_left > 0 {
             if let Some((waiter, asked_max)) = self.waiters.pop_front() {
                 for member in waiter.members() {
@@ -276,21 +312,30 @@ impl<'a> Search<'a> {
                 break;
             }
         }
-        Some(self.seen)
+        Continue(self.seen)
     }
 
     /// Goes to what one member of a waiter waits for.
-    fn visit(&mut self, waiter: &Demand, member: &SetMember, is_shared: bool, asked_max: u64) -> Option<()> {
-        let (table, mode) = (self.table, if is_shared { Mode::Shared } else { Mode::Exclusive });
+    fn visit(
+        &mut self,
+        waiter: &Demand,
+        member: &SetMember,
+        is_shared: bool,
+        asked_max: u64,
+    ) -> ControlFlow<Found> {
+        let table = self.table;
+        let mode = if is_shared { Mode::Shared } else { Mode::Exclusive };
         let key = (member.clone(), is_shared, asked_max);
         let visited = self.visited.get(&key).copied();
         self.visited.insert(key, visited.unwrap_or(0).max(waiter.order));
+
         // Before the leases, which can be many: an earlier waiter is often known to wait for the goal.
         for (_, set) in
             table.sets_ahead(member, mode, visited.unwrap_or(0)..waiter.order).take(self.steps_left)
         {
             self.reach_waiter(Demand::of_set(set), asked_max)?;
         }
+
         if visited.is_none() {
             for (_, blocker) in table.blockers(member, mode).take(self.steps_left) {
                 self.steps_left = self.steps_left.saturating_sub(1);
@@ -303,6 +348,7 @@ impl<'a> Search<'a> {
                 }
             }
         }
+
         for (name, first) in table.queues_ahead(member, waiter).take(self.steps_left) {
             self.reach_waiter(Demand::of_plain(name, first), asked_max)?;
             // The others in the queue are not visited. They wait for no more than an exclusive waiter in this place would.
@@ -310,28 +356,52 @@ impl<'a> Search<'a> {
                 self.visit(waiter, &SetMember::plain(name), false, asked_max)?;
             }
         }
-        Some(())
+        Continue(())
     }
 
-    fn reach_program(&mut self, program: Program) -> Option<()> {
-        if self.goal.is_some_and(|(goal, _)| *goal == program) {
-            return None;
+    fn reach_program(&mut self, program: Program) -> ControlFlow<Found> {
+        if self.goal.is_some_and(|goal| *goal.program == program) {
+            return Break(Found);
         }
         if self.seen.programs.insert(program.clone()) {
             self.programs.push_back(program);
         }
-        Some(())
+        Continue(())
     }
 
-    fn reach_waiter(&mut self, waiter: Demand, asked_max: u64) -> Option<()> {
-        if self.goal.is_some_and(|(_, goals)| goals.contains(&waiter.lease_id)) {
-            return None;
+    fn reach_waiter(&mut self, waiter: Demand, asked_max: u64) -> ControlFlow<Found> {
+        if self.goal.is_some_and(|goal| goal.waiters.contains(&waiter.lease_id)) {
+            return Break(Found);
         }
         self.steps_left = self.steps_left.saturating_sub(1);
         self.seen.waiters.insert(waiter.lease_id);
         if self.queued.insert((waiter.lease_id, asked_max)) {
             self.waiters.push_back((waiter, asked_max));
         }
-        Some(())
+        Continue(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_search_rules_out_only_the_same_way_to_a_goal_that_it_has_not_seen() {
+        let id = LeaseId::from_bits;
+        let program = |node| Program::Process(NodeId::from_bits(node));
+        let seen = Awaited { programs: [program(1)].into(), waiters: [id(1), id(2)].into() };
+        let last = LastSearch(Some(FailedSearch { from: id(1), is_for_set: false, seen }));
+
+        for (from, is_for_set, node, request, expected) in [
+            (1, false, 9, 9, true),
+            (2, false, 9, 9, false),
+            (1, true, 9, 9, false),
+            (1, false, 1, 9, false),
+            (1, false, 9, 2, false),
+        ] {
+            let goal = Goal { program: &program(node), waiters: [id(request)].into() };
+            assert_eq!(last.rules_out(id(from), is_for_set, &goal), expected, "{from}, {goal:?}");
+        }
     }
 }

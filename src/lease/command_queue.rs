@@ -20,6 +20,7 @@
 //! counts only until it is answered, not while it waits in the queue of its name.
 
 mod batch;
+mod lane_load;
 mod retry;
 #[cfg(test)]
 #[path = "tests/command_queue.rs"]
@@ -36,7 +37,7 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 
 pub(super) use self::batch::BATCH_TIME_MAX;
-use self::batch::Batch;
+use self::{batch::Batch, lane_load::LaneLoad};
 use super::{
     acquisition::Acquisition,
     pending_releases::PendingRelease,
@@ -48,9 +49,6 @@ use crate::{
     runtime::{self, BoxFuture, lock},
     types::{Deadline, LeaseId, Moment, limits::BATCHED_REQUESTS_MAX},
 };
-
-/// A task that has not begun after this time may be stuck behind a task of the program that blocks its thread.
-const TASK_DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// The longest wait for a [`Wave`]. Its callers may be busy, or not be polled.
 const WAVE_TIME_MAX: Duration = Duration::from_millis(1);
@@ -136,6 +134,36 @@ struct LaneState {
     task_spawned: Option<Moment>,
 }
 
+impl Command {
+    fn lane(&self) -> Lane {
+        match self {
+            Self::Acquire(_) => Lane::Acquires,
+            Self::Release(..) => Lane::Releases,
+            Self::Renew(_) => Lane::Renewals,
+            Self::Ready(_) => Lane::Admitted,
+        }
+    }
+}
+
+impl LaneState {
+    fn load(&self, limit: usize) -> LaneLoad {
+        LaneLoad { waiting: self.waiting.len(), in_flight: self.in_flight, limit }
+    }
+
+    /// Removes and returns the commands that were given up, each time that a long queue has doubled. So they can't pile up while
+    /// nothing is sent, and a push takes constant time on average.
+    fn sweep(&mut self, limit: usize) -> VecDeque<Queued> {
+        if self.waiting.len() < self.sweep_at.max(limit) {
+            return VecDeque::new();
+        }
+
+        let (given_up, waiting) = self.waiting.drain(..).partition(Queued::is_given_up);
+        self.waiting = waiting;
+        self.sweep_at = 2 * self.waiting.len();
+        given_up
+    }
+}
+
 impl Queued {
     fn is_given_up(&self) -> bool {
         !matches!(self.command, Command::Release(..)) && self.reply.is_closed()
@@ -176,40 +204,27 @@ impl CommandQueue {
 
     /// Adds a command, which is sent until it is answered or the time is over. Also returns whether it has to wait for its turn.
     pub(super) fn push(self: &Arc<Self>, command: Command, timeout: Duration) -> (Reply, bool) {
-        let lane = match command {
-            Command::Acquire(_) => Lane::Acquires,
-            Command::Release(..) => Lane::Releases,
-            Command::Renew(_) => Lane::Renewals,
-            Command::Ready(_) => Lane::Admitted,
-        };
-        let (now, limit, (reply, receiver)) =
-            (self.requester.clock().now(), self.limit(lane), oneshot::channel());
+        let lane = command.lane();
+        let now = self.requester.clock().now();
+        let limit = self.limit(lane);
+        let deadline = Deadline::new(now, timeout);
+        let (reply, receiver) = oneshot::channel();
+
         let mut state = lock(&self.lanes[lane as usize]);
-        let mut given_up = Vec::new();
-        if state.waiting.len() >= state.sweep_at.max(limit) {
-            let (gone, waiting): (VecDeque<_>, _) = state.waiting.drain(..).partition(Queued::is_given_up);
-            given_up.extend(gone);
-            (state.sweep_at, state.waiting) = (2 * waiting.len(), waiting);
-        }
-        let has_to_wait = state.in_flight + state.waiting.len() >= limit;
-        state.waiting.push_back(Queued {
-            command,
-            deadline: Deadline::new(now, timeout),
-            may_have_effect: false,
-            reply,
-        });
-        // The first caller may have spawned the task, and then have blocked its thread. So the second one spawns a task, too.
-        let needs_task = state.in_flight < limit
-            && (state.waiting.len() == 2
-                || state.task_spawned.is_none_or(|at| now.since(at) > TASK_DELAY_MAX));
-        if state.waiting.len() == BATCHED_REQUESTS_MAX {
+        let _given_up = state.sweep(limit);
+        state.waiting.push_back(Queued { command, deadline, may_have_effect: false, reply });
+
+        let load = state.load(limit);
+        if load.waiting == BATCHED_REQUESTS_MAX {
             self.may_send.notify_waiters();
         }
-        if needs_task {
+        if load.needs_task(state.task_spawned.map(|at| now.since(at))) {
             state.task_spawned = Some(now);
             drop(state);
             self.spawn_task(lane);
         }
+
+        let has_to_wait = load.sendable() < load.waiting;
         (Reply(receiver), has_to_wait)
     }
 
@@ -242,28 +257,39 @@ impl CommandQueue {
         wave
     }
 
-    /// Lets the callers add their commands that are about to.
+    /// Waits for a moment, so that callers which are about to add a command get into the same batch.
     async fn wait_for_wave(&self, lane: Lane) {
-        let state = || lock(&self.lanes[lane as usize]);
+        // A renewal must not be late, so it waits only for the tasks that are ready to run.
         if lane == Lane::Renewals {
             return runtime::yield_now().await;
         }
-        if state().in_flight > 0 {
+
+        // A command in an idle lane doesn't even wait for those.
+        if lock(&self.lanes[lane as usize]).in_flight > 0 {
             runtime::yield_now().await;
         }
-        let is_over = async {
-            loop {
-                let may_send = self.may_send.notified();
-                if lock(&self.last_wave).strong_count() == 0
-                    || !(1..BATCHED_REQUESTS_MAX).contains(&state().waiting.len())
-                {
-                    return;
-                }
-                may_send.await;
-            }
-        };
-        if runtime::timeout(WAVE_TIME_MAX, is_over).await.is_err() {
+
+        // A wave that takes too long is forgotten, so it delays only one batch.
+        if runtime::timeout(WAVE_TIME_MAX, self.wait_while_batch_may_grow(lane)).await.is_err() {
             *lock(&self.last_wave) = Weak::new();
+        }
+    }
+
+    async fn wait_while_batch_may_grow(&self, lane: Lane) {
+        loop {
+            // Created first, so that no notification is missed.
+            let may_send = self.may_send.notified();
+            let has_wave_ended = lock(&self.last_wave).strong_count() == 0;
+            if has_wave_ended {
+                return;
+            }
+
+            // Another task has taken the commands, or their batch is full.
+            let waiting = lock(&self.lanes[lane as usize]).waiting.len();
+            if waiting == 0 || waiting >= BATCHED_REQUESTS_MAX {
+                return;
+            }
+            may_send.await;
         }
     }
 
@@ -288,12 +314,14 @@ struct SpawnedTask {
 
 impl SpawnedTask {
     fn take_batches(&mut self) -> Vec<Batch> {
-        let (queue, limit) = (&self.queue, self.queue.limit(self.lane));
+        let queue = &self.queue;
+        let limit = queue.limit(self.lane);
         let commands: Vec<_> = {
             let mut state = lock(&queue.lanes[self.lane as usize]);
-            let count = state.waiting.len().min(limit.saturating_sub(state.in_flight));
+            let count = state.load(limit).sendable();
             state.in_flight += count;
-            (self.has_run, state.task_spawned) = (true, None);
+            state.task_spawned = None;
+            self.has_run = true;
             state.waiting.drain(..count).collect()
         };
         Batch::divide(queue, self.lane, commands)

@@ -7,6 +7,7 @@
 mod cluster_events;
 mod hung_host;
 mod losses;
+mod message_times;
 mod stop;
 
 use std::{
@@ -17,14 +18,16 @@ use std::{
 
 use tokio::sync::Notify;
 
-use self::losses::Losses;
+use self::{
+    losses::Losses,
+    message_times::{HEDGE_FLOOR_MAX, MessageTimes},
+};
 use super::{
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
 };
 use crate::{
-    config::timers::ANSWER_TIME_MAX,
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
@@ -42,10 +45,6 @@ const UNPOLLED_MAX: Duration = Duration::from_secs(15);
 /// A waiter is always renewed this many times after its last poll, because no future is polled while the machine is
 /// suspended.
 const UNPOLLED_RENEWALS: u32 = 1;
-/// Another message follows if one has no response for this fraction of the shortest ttl in it, within the limits below.
-const TIMEOUTS_PER_TTL: u32 = 6;
-const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// See the module's documentation.
 pub(crate) struct Renewer {
@@ -166,7 +165,7 @@ impl RenewalEntry {
     fn ttl(&self) -> Duration {
         match &self.subject {
             // If the lease was just dropped, that also releases it.
-            Subject::Lease { state, .. } => state.upgrade().map_or(TIMEOUT_MAX, |state| state.ttl()),
+            Subject::Lease { state, .. } => state.upgrade().map_or(HEDGE_FLOOR_MAX, |state| state.ttl()),
             Subject::Waiter(waiter) => waiter.ttl,
         }
     }
@@ -175,6 +174,23 @@ impl RenewalEntry {
     fn is_late(&self) -> bool {
         let Subject::Lease { state, .. } = &self.subject else { return false };
         state.upgrade().is_some_and(|state| state.remaining() < state.ttl() / 3)
+    }
+
+    /// Returns whether a due renewal goes into the message. A waiter whose future is not polled loses its place instead.
+    fn begin_renewal(&mut self, id: &LeaseId, now: Moment) -> bool {
+        // The lease may have ended since. A renewal would only delay the waiters behind it.
+        if self.next_renewal().is_none() {
+            return false;
+        }
+
+        if let Subject::Waiter(waiter) = &mut self.subject
+            && !waiter.count_renewal(now)
+        {
+            runtime::log_limited!(warn, %id, "left the queue of a name, because the acquire future was not polled for too long");
+            waiter.lost.send_replace(true);
+            return false;
+        }
+        true
     }
 
     fn handle_renewal(&mut self, sent: Moment) {
@@ -417,31 +433,42 @@ impl Renewer {
     async fn renew(self: &Arc<Self>, requester: Arc<dyn Requester>) {
         loop {
             self.pause_while_host_hangs().await;
-            for (lease_id, ttl) in std::mem::take(&mut self.lock().to_release) {
-                let sender = requester.clone();
-                requester.spawn(Box::pin(async move {
-                    // After its ttl, the lease has expired anyway.
-                    Call::release(lease_id, None).send(&*sender, ttl).await;
-                }));
-            }
+            self.release_revoked(&requester);
+
             let now = self.clock.now();
             let Some((message, due)) = self.take_due(now) else {
-                let sleep = {
-                    let mut state = self.lock();
-                    let next = state.schedule.first();
-                    let sleep = next.map(|at| at.since(now).min(SLEEP_MAX));
-                    state.wakes_at = sleep.map_or(Moment::NEVER, |sleep| now + sleep);
-                    sleep
-                };
-                match sleep {
-                    None => self.wake.notified().await,
-                    Some(sleep) => drop(runtime::select2(self.wake.notified(), runtime::sleep(sleep)).await),
-                }
+                self.sleep_until_due(now).await;
                 continue;
             };
+
             // In its own task, so that a late response doesn't delay other renewals.
-            let (renewer, sender) = (self.clone(), requester.clone());
+            let renewer = self.clone();
+            let sender = requester.clone();
             requester.spawn(Box::pin(async move { renewer.send(sender, message, due).await }));
+        }
+    }
+
+    fn release_revoked(&self, requester: &Arc<dyn Requester>) {
+        for (lease_id, ttl) in std::mem::take(&mut self.lock().to_release) {
+            let sender = requester.clone();
+            requester.spawn(Box::pin(async move {
+                // After its ttl, the lease has expired anyway.
+                Call::release(lease_id, None).send(&*sender, ttl).await;
+            }));
+        }
+    }
+
+    /// Sleeps until the first renewal is due, or the task is woken.
+    async fn sleep_until_due(&self, now: Moment) {
+        let sleep = {
+            let mut state = self.lock();
+            let sleep = state.schedule.first().map(|at| at.since(now).min(SLEEP_MAX));
+            state.wakes_at = sleep.map_or(Moment::NEVER, |sleep| now + sleep);
+            sleep
+        };
+        match sleep {
+            None => self.wake.notified().await,
+            Some(sleep) => drop(runtime::select2(self.wake.notified(), runtime::sleep(sleep)).await),
         }
     }
 
@@ -453,19 +480,7 @@ impl Renewer {
         state.last_message += 1;
         due.ids.retain(|id| {
             let Some(entry) = state.entries.get_mut(id) else { return false };
-            // The lease may have ended since. A renewal would only delay the waiters behind it.
-            let is_sent = entry.next_renewal().is_some()
-                && match &mut entry.subject {
-                    Subject::Lease { .. } => true,
-                    Subject::Waiter(waiter) => {
-                        let is_polled = waiter.count_renewal(now);
-                        if !is_polled {
-                            runtime::log_limited!(warn, %id, "left the queue of a name, because the acquire future was not polled for too long");
-                            waiter.lost.send_replace(true);
-                        }
-                        is_polled
-                    }
-                };
+            let is_sent = entry.begin_renewal(id, now);
             entry.next = if is_sent { NextRenewal::Sent(state.last_message) } else { NextRenewal::None };
             if !is_sent {
                 state.losses.observe(id, entry);
@@ -480,13 +495,14 @@ impl Renewer {
         if ids.is_empty() {
             return;
         }
-        let least = (shortest_ttl / TIMEOUTS_PER_TTL).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let hedge_delay =
-            (2 * requester.usual_answers().other).min(shortest_ttl / RENEWALS_PER_TTL).max(least);
-        // A slow answer may be too late for the shortest lease, and still save the others.
-        let timeout = (longest_ttl - longest_ttl / RENEWALS_PER_TTL).min(ANSWER_TIME_MAX).max(hedge_delay);
-        let (call, sent) = (Call::renew(ids.clone()), self.clock.now());
-        let mut answer = requester.ask(call.request(), timeout, Some(least / 2));
+
+        let MessageTimes { patience, hedge_delay, timeout } =
+            MessageTimes::new(shortest_ttl, longest_ttl, requester.usual_answers().other);
+        let call = Call::renew(ids.clone());
+        let sent = self.clock.now();
+        let mut answer = requester.ask(call.request(), timeout, Some(patience));
+
+        // After the hedge delay, the renewals go into another message, and this one stays open.
         let (answer, is_late) = match runtime::timeout(hedge_delay, answer.as_mut()).await {
             Ok(answer) => (answer, false),
             Err(runtime::TimedOut) => {
@@ -495,9 +511,11 @@ impl Renewer {
             }
         };
         injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + hedge_delay } else { sent });
+
         match answer.result.and_then(|response| call.reply(response)) {
             Ok(results) => self.handle_results(message, &ids, results, sent),
-            _ if is_late => {}
+            // The renewals were scheduled again at the hedge delay.
+            Err(_) if is_late => {}
             Err(error) => {
                 tracing::debug!(leases = ids.len(), %error, "a renewal has failed; sending it again");
                 self.handle_silence(message, &ids);
@@ -535,9 +553,15 @@ impl Renewer {
                 RenewResult::Extended => {
                     late += usize::from(entry.is_late());
                     entry.handle_renewal(sent);
-                    // Just before its deadline, a lease has no next renewal.
-                    let is_lease = matches!(entry.subject, Subject::Lease { .. });
-                    if is_in_message || is_lease && !matches!(entry.next, NextRenewal::Sent(_)) {
+                    let needs_schedule = match entry.next {
+                        // The response to a newer message will schedule it.
+                        NextRenewal::Sent(_) => is_in_message,
+                        // This response is late. A lease has a new deadline now, and just before the old one it had no next renewal.
+                        NextRenewal::Due(_) | NextRenewal::None => {
+                            matches!(entry.subject, Subject::Lease { .. })
+                        }
+                    };
+                    if needs_schedule {
                         state.reschedule(*id);
                     }
                 }

@@ -80,13 +80,52 @@ struct Part {
 
 impl Part {
     /// The receiver fails if the node stops before there is a result.
-    fn new(commands: Vec<Entry>) -> (Self, oneshot::Receiver<Outcomes>) {
+    fn new(commands: Vec<Entry>) -> (Self, PartReceiver) {
         let (outcomes, receiver) = oneshot::channel();
+        let receiver = PartReceiver { commands: commands.len(), outcomes: receiver };
         (Self { commands, outcomes }, receiver)
     }
 
     fn bytes_max(&self) -> usize {
         self.commands.iter().map(Entry::bytes_max).sum()
+    }
+}
+
+/// When the commands of a request start a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BatchStart {
+    /// Without the queue if the leader is idle, and otherwise as [`Self::Queued`].
+    AtOnceIfIdle,
+    /// As soon as a slot is free.
+    Queued,
+    /// After [`WAITER_DELAY`], unless the batch of another request has taken them along.
+    Delayed,
+}
+
+impl BatchStart {
+    fn of(commands: usize, will_all_wait: bool) -> Self {
+        match (commands, will_all_wait) {
+            (_, true) => Self::Delayed,
+            (1, false) => Self::AtOnceIfIdle,
+            (_, false) => Self::Queued,
+        }
+    }
+}
+
+/// Receives the outcomes of a [`Part`].
+struct PartReceiver {
+    commands: usize,
+    outcomes: oneshot::Receiver<Outcomes>,
+}
+
+/// Appends one result for each command of these parts. If the future is dropped, the results so far stay.
+async fn receive_results(parts: Vec<PartReceiver>, results: &mut Vec<Result<Outcome, ConsensusError>>) {
+    for PartReceiver { commands, outcomes } in parts {
+        match outcomes.await {
+            Ok(Ok(outcomes)) if outcomes.len() == commands => results.extend(outcomes.into_iter().map(Ok)),
+            Ok(Err(error)) => results.extend(vec![Err(error); commands]),
+            Ok(Ok(_)) | Err(_) => results.extend(vec![Err(stopped()); commands]),
+        }
     }
 }
 
@@ -208,19 +247,25 @@ impl ProposalQueue {
 
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
     async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
-        let (count, has_acquire) = (commands.len(), commands.iter().any(is_acquire));
-        let can_wait = commands.iter().all(|command| self.can_wait(command));
-        let parts = pack(commands, Entry::bytes_max, self.entry_bytes_max()).into_iter();
-        let (request, receivers): (Vec<_>, Vec<_>) = parts.map(Part::new).unzip();
-        let counts: Vec<_> = request.iter().map(|part| part.commands.len()).collect();
-        let request = match count {
-            0 => None,
-            1 if !can_wait => self.propose_if_idle(request),
-            _ => Some(request),
+        let count = commands.len();
+        if count == 0 {
+            return Vec::new();
+        }
+        let has_acquire = commands.iter().any(is_acquire);
+        let start = BatchStart::of(count, commands.iter().all(|command| self.can_wait(command)));
+
+        let parts = pack(commands, Entry::bytes_max, self.entry_bytes_max());
+        let (request, receivers): (Vec<_>, Vec<_>) = parts.into_iter().map(Part::new).unzip();
+        let unproposed = match start {
+            BatchStart::AtOnceIfIdle => self.propose_if_idle(request),
+            BatchStart::Queued | BatchStart::Delayed => Some(request),
         };
-        let queued = request.map(|request| WaitingProposals::push(&self.queue, has_acquire, count, request));
-        let start_batch = async {
-            if can_wait {
+        let queued =
+            unproposed.map(|request| WaitingProposals::push(&self.queue, has_acquire, count, request));
+
+        // The results may come during the delay. Only they or a stop end the wait.
+        let start_batch_then_await_stop = async {
+            if start == BatchStart::Delayed {
                 runtime::sleep(WAITER_DELAY).await;
             }
             if queued.is_some() {
@@ -229,15 +274,7 @@ impl ProposalQueue {
             self.tasks.stopping().await;
         };
         let mut results = Vec::with_capacity(count);
-        let receive = async {
-            for (outcomes, count) in receivers.into_iter().zip(counts) {
-                match outcomes.await.unwrap_or_else(|_| Err(stopped())) {
-                    Ok(outcomes) if outcomes.len() == count => results.extend(outcomes.into_iter().map(Ok)),
-                    failure => results.extend(vec![Err(failure.err().unwrap_or_else(stopped)); count]),
-                }
-            }
-        };
-        runtime::select2(receive, start_batch).await;
+        runtime::select2(receive_results(receivers, &mut results), start_batch_then_await_stop).await;
         results
     }
 
@@ -249,17 +286,11 @@ impl ProposalQueue {
             if lock(&self.queue).entries.is_empty() {
                 continue;
             }
+
             let mut slot = self.next_slot(&mut leadership).await;
-            // The requests of this batch may have left a notification.
-            let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
-            let (batch, count) = {
-                let mut queue = lock(&self.queue);
-                let batch = queue.take(BATCH_MAX);
-                if !queue.entries.is_empty() {
-                    self.entry_queued.notify_one();
-                }
-                batch
-            };
+            let (batch, count) = self.take_batch();
+
+            // A small batch takes the other slot, too, so that no batch starts beside it.
             if let Some(slot) = &mut slot
                 && count < LARGE_BATCH
                 && let Ok(other) = self.slots.clone().try_acquire_owned()
@@ -268,6 +299,19 @@ impl ProposalQueue {
             }
             self.proposal_of(batch, slot).await;
         }
+    }
+
+    /// Removes the requests of the next batch from the queue, and returns them with their number of commands.
+    fn take_batch(&self) -> (Vec<Vec<Part>>, usize) {
+        // The requests of this batch may have left a notification, which would start the next batch too early.
+        let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
+
+        let mut queue = lock(&self.queue);
+        let batch = queue.take(BATCH_MAX);
+        if !queue.entries.is_empty() {
+            self.entry_queued.notify_one();
+        }
+        batch
     }
 
     /// Proposes a request without the queue, if nothing waits and nothing is being committed. That saves a switch of tasks.
@@ -337,12 +381,27 @@ impl Consensus {
             let not_leader = |_| Err(ConsensusError::NotLeader { leader: None }.into());
             return commands.into_iter().map(|command| command.and_then(not_leader)).collect();
         }
+
         let _pending = self.proposals.check_quotas(&mut commands);
         let mut allowed = Vec::with_capacity(commands.len());
-        let checks: Vec<_> = commands.into_iter().map(|command| command.map(|it| allowed.push(it))).collect();
-        let mut results = self.proposals.propose(allowed).await.into_iter();
-        let mut next = |()| results.next().unwrap_or_else(|| Err(stopped())).map_err(E::from);
-        checks.into_iter().map(|check| check.and_then(&mut next)).collect()
+        let mut refusals = Vec::with_capacity(commands.len());
+        for command in commands {
+            match command {
+                Ok(entry) => {
+                    allowed.push(entry);
+                    refusals.push(None);
+                }
+                Err(refusal) => refusals.push(Some(refusal)),
+            }
+        }
+
+        // The results of the allowed commands fill the gaps between the refusals.
+        let mut proposed = self.proposals.propose(allowed).await.into_iter();
+        let results = refusals.into_iter().map(|refusal| match refusal {
+            Some(refusal) => Err(refusal),
+            None => proposed.next().unwrap_or_else(|| Err(stopped())).map_err(E::from),
+        });
+        results.collect()
     }
 
     /// The same for one command.
@@ -353,7 +412,7 @@ impl Consensus {
 
     /// Proposes a command of the leader itself. It is added to the log only if this node is the leader of `term`.
     pub(crate) async fn propose_in(&self, term: u64, command: Entry) -> Result<Outcome, ConsensusError> {
-        let (part, outcomes) = Part::new(vec![command]);
+        let (part, PartReceiver { outcomes, .. }) = Part::new(vec![command]);
         let (proposal, responder) = entry_of(vec![part], None);
         let sent = self.raft.write(proposal).with_leader(types::leader_of(term)).responder(responder).await;
         sent.map_err(|error| ConsensusError::Stopped(error.to_string()))?;
@@ -453,6 +512,18 @@ mod tests {
             ["ab", "cd", "e"].map(|request| WaitingProposals::push(&queue, true, request.len(), request));
         assert_eq!(lock(&queue).take(3), (vec!["ab"], 2));
         assert_eq!(lock(&queue).take(3), (vec!["cd", "e"], 3));
+    }
+
+    #[test]
+    fn waiters_start_a_batch_late_and_only_a_lone_command_skips_the_queue() {
+        for (commands, will_all_wait, expected) in [
+            (1, false, BatchStart::AtOnceIfIdle),
+            (2, false, BatchStart::Queued),
+            (1, true, BatchStart::Delayed),
+            (2, true, BatchStart::Delayed),
+        ] {
+            assert_eq!(BatchStart::of(commands, will_all_wait), expected, "{commands}");
+        }
     }
 
     #[test]

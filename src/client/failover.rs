@@ -21,16 +21,20 @@
 //! If agents refuse the client because they belong to another cluster, [`FailoverClient::follow_cluster`] looks whether
 //! that one has replaced the client's (`connection.rs`). Then the leases are lost, and the client continues with the new
 //! cluster. A request that refers to a lease or to a log index is not repeated at another one.
+//!
+//! `failover/sending.rs` has the steps of one request, and `failover/reaction.rs` decides what the end of a copy means for the client.
 
 mod following;
+mod reaction;
 mod reconnections;
+mod sending;
 mod single_agents;
 
 use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -38,16 +42,16 @@ use std::{
 
 use tokio::sync::Notify;
 
-use self::reconnections::{AgentChanges, Reconnections};
+use self::reconnections::Reconnections;
 use super::{
     connection::{ClusterConnection, Connector},
     hosts::Hosts,
 };
 use crate::{
     admission::{Class, ConcurrencyLimit, ReservedCapacity},
-    config::{Timing, timers::ANSWER_TIME_MAX},
+    config::Timing,
     expiry::holder::LossReason,
-    lease::{Answer, AnswerTimes, Attempts, Renewer, Requester, UsualAnswers, Waited, try_ask_once},
+    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_once},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
@@ -56,15 +60,8 @@ use crate::{
 };
 
 const CLOSED: &str = "the client was closed";
-const CLUSTER_REPLACED: &str = "another cluster has replaced the one that the request was for; ask again";
 /// How long a closing client tries to release its leases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest wait for one agent, if there are others and answers are usually quick. That agent has to find the leader itself.
-/// If an election takes longer, the next agent wouldn't find a leader either.
-const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
-/// The same if there is only one address.
-const ONLY_HEDGE_DELAY_MAX: Duration = Duration::from_secs(5);
-const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 /// After an agent has refused a batch, as one of release 0.1.1 does, requests are sent alone for this time.
 const WITHOUT_BATCHES: Duration = Duration::from_secs(10);
 
@@ -164,16 +161,6 @@ impl FailoverClient {
         result
     }
 
-    /// The time after which the answer to the next attempt is missed. `patience` is the caller's choice for it.
-    fn hedge_delay(&self, request: &Request, patience: Duration, remaining: Duration) -> Duration {
-        let least = match self.hosts.borrow().count() {
-            1 => ONLY_HEDGE_DELAY_MAX,
-            _ => patience.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX),
-        };
-        // Whatever answers have taken, another agent must get its chance.
-        self.answer_times.hedge_delay(request, least, 0).min(least.max(remaining / 2)).min(remaining)
-    }
-
     /// Makes the next address the current one, unless another request has already moved on from the failed one.
     fn move_on(&self, failed: &str, failure: &RequestError) {
         self.agent_failed.notify_one();
@@ -184,191 +171,6 @@ impl FailoverClient {
             }
             moves
         });
-    }
-
-    /// Sends the request to one agent. If that is not the `current` one, and answers first, it takes its place. `seen` is for an
-    /// address that may be a load balancer.
-    async fn attempt(
-        &self,
-        connection: &ClusterConnection,
-        request: &Request,
-        (at, current, seen): (&str, &str, Option<AgentChanges>),
-        (left, hedge_delay): (Duration, Duration),
-    ) -> Result<Response, RequestError> {
-        let (_place, left) = self.capacity.enter(request, left).await?;
-        let timeout = match request.wait_time() {
-            Some(wait_time) => left.min(wait_time + HEDGE_DELAY_MAX.max(2 * self.usual_answers().other)),
-            None => left.min(ANSWER_TIME_MAX),
-        };
-        let mut is_unreachable = false;
-        let response = async {
-            let response = self.ask_over(connection, at, request, timeout).await;
-            is_unreachable =
-                matches!(&response, Err(CallError::NotSent { reason, .. }) if reason.is_unreachable());
-            response.map_err(|error| RequestError::from(&error))?.into_result()
-        };
-        let began = Stopwatch::start();
-        let result = self.answer_times.measure(request, response).await;
-        let is_acquire = Class::of(request) == Class::Acquire;
-        if is_acquire && result.is_ok() {
-            self.limit.note_answer();
-        }
-        match &result {
-            Err(failure) if is_acquire && failure.is_overload() => {
-                if self.limit.note_refusal() {
-                    self.move_on(at, failure);
-                }
-            }
-            Err(RequestError::Refused(_)) if matches!(request, Request::Batch(_)) => {
-                *lock(&self.batch_refused) = Some(Stopwatch::start());
-            }
-            Ok(_) if at != current => drop(self.hosts.send_if_modified(|hosts| hosts.replace(current, at))),
-            Ok(_) | Err(RequestError::Refused(_)) => {}
-            // Others were asked long ago, and the agent may have recovered since. But one without a connection is left, or each
-            // request would spend its time on the same few agents.
-            Err(_) if !is_unreachable && request.wait_time().is_none() && began.elapsed() > hedge_delay => {}
-            Err(failure) => {
-                if let Some(seen) = seen.filter(|_| !failure.is_overload()) {
-                    self.reconnections.start(&self.tasks, &connection.transport, at, seen);
-                }
-                self.move_on(at, failure);
-            }
-        }
-        result
-    }
-
-    /// Waits until the request should go to another agent than this one.
-    async fn wait_until_missed(&self, request: &Request, (at, current): (&str, &str), hedge_delay: Duration) {
-        if request.wait_time().is_none() {
-            // Most requests end in this time, and needn't watch the hosts.
-            runtime::sleep(hedge_delay / 4).await;
-            let mut hosts = self.hosts.subscribe();
-            let is_overtaken = hosts.wait_for(|hosts| at == current && hosts.is_overtaken(at));
-            let _ = runtime::timeout(hedge_delay - hedge_delay / 4, is_overtaken).await;
-            return self.agent_failed.notify_one();
-        }
-        // This request waits for an event, so it could take long to notice a silent agent by itself.
-        let mut hosts = self.hosts.subscribe();
-        if hosts.wait_for(|hosts| hosts.current() != at).await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Waits until a load balancer leads to another agent. It makes new connections while the answer is overdue.
-    async fn wait_for_other_agent(
-        &self,
-        request: &Request,
-        at: &str,
-        seen: Option<AgentChanges>,
-        patience: Duration,
-    ) {
-        let Some(seen) = seen else { return std::future::pending().await };
-        let reconnect = async {
-            while request.wait_time().is_none() {
-                let least = patience.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX);
-                runtime::sleep(self.answer_times.hedge_delay(request, least, 0)).await;
-                self.reconnections.start(&self.tasks, &self.connection().transport, at, seen);
-            }
-            std::future::pending::<()>().await;
-        };
-        // Boxed, because it is rare, and would make the futures of all requests larger.
-        Box::pin(runtime::select2(self.reconnections.changed(at, seen), reconnect)).await;
-    }
-
-    async fn ask_with_failover(
-        &self,
-        request: &Request,
-        timeout: Duration,
-        patience: Option<Duration>,
-    ) -> Answer {
-        let mut attempts = Attempts::new(self.clock.now(), timeout);
-        // The agent before the next one, while an earlier copy has no answer.
-        let mut missed_at: Option<String> = None;
-        // Each open attempt owns its address.
-        let mut sent_to: Vec<(Weak<str>, Option<AgentChanges>, Stopwatch)> = Vec::new();
-        let mut failures = 0;
-        let mut connection = self.connection();
-        loop {
-            let is_replaced = self.connection.borrow().node != connection.node;
-            if (is_replaced && belongs_to_cluster(request))
-                || request.has_acquire_of_other_than(connection.node)
-            {
-                let failure = RequestError::Unavailable(CLUSTER_REPLACED.into());
-                return Answer::for_old_cluster(failure, attempts.may_have_effect());
-            }
-            if is_replaced {
-                connection = self.connection();
-                attempts.drop_open();
-            }
-            let Some(left) = attempts.remaining(self.clock.now()) else {
-                let addresses = self.connector.described_addresses();
-                return Box::pin(attempts.time_out("no agent", &addresses)).await;
-            };
-            if request.wait_time().is_some() {
-                // It has no effect, and would keep a place at the agent that this client has left.
-                attempts.drop_open();
-            }
-            let (at, current, seen) = {
-                let hosts = self.hosts.borrow();
-                let at = missed_at.take().and_then(|missed| hosts.after(&missed)).unwrap_or(hosts.current());
-                let seen = hosts.may_be_balancer(at).then(|| self.reconnections.changes(at));
-                (at.to_owned(), hosts.current().to_owned(), seen)
-            };
-            let patience = patience.unwrap_or((left / 2).max(timeout / 4));
-            let hedge_delay = self.hedge_delay(request, patience, left);
-            // A change may wait for disks, and two copies of it at one agent would only wait together. But an answer can be lost.
-            sent_to.retain(|(address, _, sent)| {
-                address.strong_count() > 0 && sent.elapsed() < ANSWER_TIME_MAX / 2
-            });
-            let is_there = |(address, then, _): &(Weak<str>, _, _)| {
-                *then == seen && address.upgrade().is_some_and(|address| *address == *at)
-            };
-            if !request.changes_log() || !sent_to.iter().any(is_there) {
-                let (updated, over) = (attempts.updated(request), connection.clone());
-                let (address, current) = (Arc::<str>::from(at.as_str()), current.clone());
-                sent_to.push((Arc::downgrade(&address), seen, Stopwatch::start()));
-                attempts.start(async move {
-                    self.attempt(
-                        &over,
-                        updated.as_deref().unwrap_or(request),
-                        (&address, &current, seen),
-                        (left, hedge_delay),
-                    )
-                    .await
-                });
-            }
-            // A request with a short timeout must find the other agent before its end.
-            let other_agent = self.wait_for_other_agent(request, &at, seen, patience.min(left / 4));
-            let missed = self.wait_until_missed(request, (&at, &current), hedge_delay);
-            let missed = runtime::select2(missed, other_agent);
-            let mut waited = attempts.wait(missed).await;
-            let is_overtaken = at == current && self.hosts.borrow().is_overtaken(&at);
-            if request.wait_time().is_none() && attempts.has_open() && !is_overtaken {
-                missed_at = Some(at);
-            }
-            if let Waited::Failed(refusal) = &waited
-                && refusal.is_overload()
-                && Class::of(request) == Class::Acquire
-            {
-                let pause = self.limit.pause().min(attempts.remaining(self.clock.now()).unwrap_or_default());
-                waited = match attempts.wait(runtime::sleep(pause)).await {
-                    Waited::Due if !attempts.may_have_effect() => {
-                        return Answer::new(Err(refusal.clone()), false);
-                    }
-                    waited => waited,
-                };
-            }
-            failures += usize::from(matches!(waited, Waited::Failed(_)));
-            // Pause only after each address was tried once.
-            let agents = self.hosts.borrow().count();
-            if matches!(waited, Waited::Failed(_)) && failures % agents == 0 {
-                let pause = runtime::sleep(attempts.pause(failures / agents));
-                waited = attempts.wait(pause).await;
-            }
-            if let Waited::Answered(answer) = waited {
-                return answer;
-            }
-        }
     }
 
     fn release_timeout(&self) -> Duration {
@@ -415,19 +217,6 @@ impl FailoverClient {
 /// Whether the agent refused the client because it belongs to another cluster.
 fn is_from_other_cluster(error: &CallError) -> bool {
     matches!(error, CallError::NotSent { reason, .. } if reason.is_other_cluster() || reason.is_outdated_generation())
-}
-
-/// Whether the request refers to a lease, a member or a log index of one cluster.
-fn belongs_to_cluster(request: &Request) -> bool {
-    !matches!(
-        request,
-        Request::Status
-            | Request::AppliedIndex
-            | Request::Members
-            | Request::Holder { .. }
-            | Request::NameReport { .. }
-            | Request::Leases { .. }
-    )
 }
 
 /// Reports when dropped that the client is closed. So this also happens if the runtime ends before the task has run.

@@ -71,16 +71,10 @@ impl LeaseTable {
 
     /// Checks invariants 1, 2 and 3.
     fn check_locations(&self) -> Result<(), Violation> {
-        let (mut holders, mut waiters, mut lock_delays) =
-            (self.sets.leases.len(), self.sets.waiters.len(), 0);
+        let holders = self.sets.leases.len() + self.check_plain_holders()?;
+        let mut waiters = self.sets.waiters.len();
+        let mut lock_delays = 0;
         for (name, state) in &self.names {
-            for lease in state.holders.iter() {
-                let id = lease.lease_id;
-                let location = self.locations.get(&id);
-                let is_right = matches!(location, Some(LeaseLocation::Holder(of, token)) if of == name && *token == lease.token);
-                require(is_right, 1, || format!("{id} holds {name}, but its location is {location:?}"))?;
-                holders += 1;
-            }
             for (ticket, waiter) in state.queue.tickets() {
                 let id = waiter.lease_id;
                 let location = self.locations.get(&id);
@@ -116,6 +110,23 @@ impl LeaseTable {
         let mut ids = self.locations.iter().map(|(id, _)| id);
         let ended = ids.find(|id| self.tombstones.get(id).is_some() || self.lock_delays.contains_key(id));
         require(ended.is_none(), 3, || format!("{ended:?} holds or waits, and has ended"))
+    }
+
+    /// Checks that the id of each holder of a plain name points at it, and returns their number.
+    fn check_plain_holders(&self) -> Result<usize, Violation> {
+        let mut holders = Vec::with_capacity(self.locations.len());
+        for (name, state) in &self.names {
+            holders.extend(state.holders.iter().map(|lease| (lease.lease_id, name.as_str(), lease.token)));
+        }
+
+        // In the order of the names, each lookup in a large table would miss the processor's caches.
+        holders.sort_unstable_by_key(|(id, ..)| *id);
+        for &(id, name, token) in &holders {
+            let location = self.locations.get(&id);
+            let is_right = matches!(location, Some(LeaseLocation::Holder(of, with)) if of.as_str() == name && *with == token);
+            require(is_right, 1, || format!("{id} holds {name}, but its location is {location:?}"))?;
+        }
+        Ok(holders.len())
     }
 
     /// Checks invariant 4.

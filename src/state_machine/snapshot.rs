@@ -18,6 +18,10 @@
 //!
 //! [`LeaseTable::read`] checks everything: checksum, counts and invariants. It allocates no more memory than
 //! the size of the input justifies, plus one record.
+//!
+//! The leases come in the order of their names, and their ids are random. Entering each id into the indexes at once would miss the
+//! processor's caches in a large table. So the ids are sorted first. That takes less memory than the deadlines of a leader, which
+//! never reads a snapshot.
 
 use std::{
     collections::BTreeMap,
@@ -254,6 +258,8 @@ impl LeaseTable {
                 }
             }
         }
+        table.index_holders()?;
+
         let counts = table.counts();
         for (what, expected, found) in [
             ("leases", header.leases, counts.leases),
@@ -271,24 +277,38 @@ impl LeaseTable {
         Ok(table)
     }
 
+    /// The lease is not found by its id before [`index_holders`](Self::index_holders).
     fn restore_lease(&mut self, name: Name, mut lease: LeaseRecord) -> Result<(), SnapshotError> {
         let (id, token) = (lease.lease_id, lease.token);
         lease.owner = self.usage.add(&name, &lease.owner, lease.extra_bytes());
-        self.by_ttl.insert(lease.ttl_ms, id);
         self.programs.add_lease(&lease);
         if lease.options.period_ms > 0 {
             self.usage.add_run();
-        }
-        // Clones of the table's own name share its text.
-        let shared = self.names.get_key_value(&name).map_or(&name, |(name, _)| name).clone();
-        if self.locations.insert(id, LeaseLocation::Holder(shared, token)).is_some() {
-            return Err(contradiction(format!("the lease id {id} appears twice")));
         }
         let holders = &mut Arc::make_mut(self.names.entry(name).or_default()).holders;
         if holders.iter().next_back().is_some_and(|last| last.token >= token) {
             return Err(contradiction(format!("the lease {id} is not in the order of the tokens")));
         }
         holders.insert(lease);
+        Ok(())
+    }
+
+    /// Enters the holders of all plain names into the indexes, in the order of their ids.
+    fn index_holders(&mut self) -> Result<(), SnapshotError> {
+        let mut holders = Vec::with_capacity(self.names.values().map(|state| state.holders.len()).sum());
+        for (name, state) in &self.names {
+            for lease in state.holders.iter() {
+                holders.push((lease.lease_id, name.clone(), lease.token, lease.ttl_ms));
+            }
+        }
+        holders.sort_unstable_by_key(|(id, ..)| *id);
+
+        for (id, name, token, ttl_ms) in holders {
+            self.by_ttl.insert(ttl_ms, id);
+            if self.locations.insert(id, LeaseLocation::Holder(name, token)).is_some() {
+                return Err(contradiction(format!("the lease id {id} appears twice")));
+            }
+        }
         Ok(())
     }
 

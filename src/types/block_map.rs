@@ -54,6 +54,12 @@ impl<K: Ord + Copy, V> BlockMap<K, V> {
         self.len == 0
     }
 
+    /// Whether it has as few blocks as possible, as after insertions in the order of the keys.
+    #[cfg(test)]
+    pub(crate) fn is_packed(&self) -> bool {
+        self.blocks.len() == self.len.div_ceil(BLOCK_MAX)
+    }
+
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         let (_, block) = self.blocks.range(..=*key).next_back()?;
         let at = find(block, key).ok()?;

@@ -391,6 +391,31 @@ fn snapshot_with_many_records_restores_to_the_same_table() {
     );
 }
 
+/// In the order of the names, a large table takes much longer to restore.
+#[test]
+fn restored_leases_are_indexed_in_the_order_of_their_ids() {
+    let mut table = LeaseTable::new();
+    let bootstrap = Command::Bootstrap { tokens_above: Token::new(0) };
+    let acquires = (1..=1_000_u128).map(|n| {
+        let name = Name::new(format!("name-{n}")).unwrap();
+        Command::Acquire(Acquire {
+            name,
+            lease_id: LeaseId::from_bits(n * 389 % 1_009),
+            seen: 0,
+            ..acquire()
+        })
+    });
+    for command in std::iter::once(bootstrap).chain(acquires) {
+        table.apply(table.applied + 1, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());
+    }
+    assert!(!table.locations.is_packed());
+
+    let restored = LeaseTable::restore(&table.snapshot().to_bytes()).unwrap();
+    assert!(restored.locations.is_packed());
+    assert!(restored.locations.iter().eq(table.locations.iter()));
+    assert!(restored.ids_by_ttl((0, id(0))).eq(table.ids_by_ttl((0, id(0)))));
+}
+
 #[test]
 fn damaged_snapshot_is_refused() {
     let bytes = table().snapshot().to_bytes();
@@ -530,6 +555,7 @@ fn snapshot_with_a_broken_invariant_is_refused() {
     assert!(contradicts(forge(|f| f.header.ended_ids = 1)));
     assert!(contradicts(forge(|f| f.header.lock_delays = 0)));
     assert!(contradicts(forge(|f| f.waiters[0].1.lease_id = f.leases[0].1.lease_id)));
+    assert!(contradicts(forge(|f| f.leases[3].1.lease_id = f.leases[0].1.lease_id)));
     assert!(contradicts(forge(|f| f.leases.swap(1, 2))));
     assert!(contradicts(forge(|f| f.lock_delays.push(f.lock_delays[0].clone()))));
     assert_eq!(broken(|f| f.waiters[0].0 = Name::new("free").unwrap()), 2);

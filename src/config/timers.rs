@@ -51,7 +51,7 @@
 //! | an election is repeated | 400 to 550 ms + 2 to 3 R + 3 to 5 S | `raft/elections/campaigns.rs` |
 //! | log entries are sent again | 400 ms + 2 (R + S) | `raft/elections/peers.rs` |
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/answer_times.rs` |
-//! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer.rs` |
+//! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer/message_times.rs` |
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a relay is looked for | when one of the above suspects a peer; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |

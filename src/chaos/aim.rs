@@ -4,8 +4,11 @@
 //! of time. It chooses a *site*, which is a check in the code of a client, and one of the awaits between that check and the next.
 //! Consecutive seeds choose consecutive awaits, so a few seeds cover a short loop.
 //!
-//! A pause that ends while the successor begins must find the same place in two processes: see `steps.rs`.
+//! A pause that ends while the successor begins must find the same place in two processes: see `steps.rs`. A pause doesn't
+//! delay a request that has been sent: see `request_faults.rs`.
 
+mod request_faults;
+mod requests;
 mod steps;
 
 use std::{
@@ -14,9 +17,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, Notify, oneshot};
 
-use self::steps::Steps;
+use self::{request_faults::RequestFault, requests::Requests, steps::Steps};
+pub(super) use self::{request_faults::random_request_faults, requests::Interception};
 use super::{
     environment::NemesisOp,
     executor::{Rng, RngStream},
@@ -24,7 +28,10 @@ use super::{
     sim::Sim,
     swarm,
 };
-use crate::runtime::{self, Either, program_event::LeaseIdentity};
+use crate::{
+    runtime::{self, Either, program_event::LeaseIdentity},
+    types::Name,
+};
 
 /// After this many awaits without a check, the count begins again.
 const AWAITS_MAX: u64 = 16;
@@ -44,7 +51,14 @@ const SUCCESSOR_TIME: Duration = Duration::from_millis(500);
 const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
 
 pub(super) fn is_aimed(fault: &Fault) -> bool {
-    matches!(fault, Fault::PauseAfterCheck | Fault::PauseUntilSuccessor | Fault::CrashAfterCheck)
+    matches!(
+        fault,
+        Fault::PauseAfterCheck
+            | Fault::PauseUntilSuccessor
+            | Fault::CrashAfterCheck
+            | Fault::LateRequest
+            | Fault::LostAnswer
+    )
 }
 
 /// The faults of [`FaultPlan::aimed_at_holders`](super::FaultPlan::aimed_at_holders). They are dense, because their lengths depend on
@@ -88,6 +102,12 @@ pub(super) async fn run(
     end: Duration,
     inject: impl AsyncFn(ScheduledFault),
 ) {
+    let mut rng = Rng::of(sim.seed(), RngStream::AimedFault(number));
+    // It stops no agent, so it needs no turn.
+    if scheduled.fault == Fault::LostAnswer {
+        return RequestFault { sim, number, scheduled, end }.lose_answer(&mut rng).await;
+    }
+
     let aim = sim.aim();
     let left = || end.saturating_sub(sim.now() + WRITE_TIME);
     let turn = aim.turn.lock().await;
@@ -96,7 +116,11 @@ pub(super) async fn run(
     }
     aim.busy_until.set(Some(end));
 
-    let mut rng = Rng::of(sim.seed(), RngStream::AimedFault(number));
+    if scheduled.fault == Fault::LateRequest {
+        RequestFault { sim, number, scheduled, end }.delay_request(&mut rng, &inject).await;
+        return aim.busy_until.set(None);
+    }
+
     let for_at_most = |duration: Duration, fault| {
         let duration = duration.min(left());
         aim.busy_until.set(Some(sim.now() + duration));
@@ -132,7 +156,7 @@ pub(super) async fn run(
     let Either::First(Ok(successor)) = runtime::select2(hit, pause).await else { return };
     sim.sleep(STEP_TIME).await;
 
-    end_pause(sim, number, holder.agent);
+    end_early(sim, number, NemesisOp::Resume(holder.agent));
     let duration = SUCCESSOR_PAUSE.min(holder.ttl / 10);
     inject(ScheduledFault::new(scheduled.start, duration, Fault::Pause(Target::Agent(successor.agent))))
         .await;
@@ -153,14 +177,14 @@ fn time_until_grant(sim: &Sim, ttl: Duration) -> Duration {
     ttl + ttl / 50 + lock_delay.unwrap_or_default()
 }
 
-/// Ends the pause with this number before its time.
-fn end_pause(sim: &Sim, number: usize, agent: usize) {
+/// Ends the fault with this number before its time.
+fn end_early(sim: &Sim, number: usize, undo: NemesisOp) {
     sim.recorder().write(|history| {
-        if let Some(record) = history.faults.iter_mut().find(|record| record.number == number) {
-            record.until = sim.now();
+        for record in history.faults.iter_mut().filter(|record| record.number == number) {
+            record.until = record.until.min(sim.now());
         }
     });
-    sim.nemesis(NemesisOp::Resume(agent));
+    sim.nemesis(undo);
     sim.trace_note(format!("fault ends: #{number}"));
 }
 
@@ -227,13 +251,48 @@ pub(super) struct Aim {
     sites: RefCell<Vec<Site>>,
     armed: RefCell<Option<ArmedFault>>,
     pub(super) steps: RefCell<Steps>,
+    pub(super) requests: RefCell<Requests>,
+    new_remote: Notify,
+    has_peers: Cell<bool>,
     /// Two faults at once could leave no majority that passes the lease on.
     busy_until: Cell<Option<Duration>>,
-    /// Locked by a [`Fault::PauseUntilSuccessor`], so that it delays other faults, and doesn't replace them.
+    /// Locked by a [`Fault::PauseUntilSuccessor`] or a late request, so that it delays other faults, and doesn't replace them.
     turn: Mutex<()>,
 }
 
 impl Aim {
+    /// The workload has made a `Remote`, on this agent or outside of the cluster.
+    pub(super) fn handle_remote(&self, agent: Option<usize>) {
+        self.has_peers.set(self.has_peers.get() || agent.is_some());
+        self.new_remote.notify_one();
+    }
+
+    /// Waits until the workload has a `Remote`. For one caller.
+    pub(super) async fn first_remote(&self) {
+        self.new_remote.notified().await;
+    }
+
+    /// Whether the workload has a `Remote` on an agent.
+    pub(super) fn has_peers(&self) -> bool {
+        self.has_peers.get()
+    }
+
+    /// Any task of this agent has checked a lease. The first check is the grant. Returns whether to pause the process now.
+    pub(super) fn handle_any_check(
+        &self,
+        agent: usize,
+        identity: LeaseIdentity,
+        name: Option<Name>,
+        check: &LastCheck,
+    ) -> bool {
+        let mut steps = self.steps.borrow_mut();
+        if steps.knows(check.lease) {
+            return false;
+        }
+        self.requests.borrow_mut().handle_grant(agent, name.clone(), check);
+        steps.handle_grant(agent, identity, name, check)
+    }
+
     fn arm(&self, choice: u64, rng: &mut Rng, since: Duration) -> oneshot::Receiver<(usize, Duration)> {
         let (hit, receiver) = oneshot::channel();
         self.sites.borrow_mut().iter_mut().for_each(|site| site.runs = 0);

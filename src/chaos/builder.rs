@@ -6,7 +6,8 @@ use super::{
     checked_run::CheckedRun,
     environment::{ClusterConfig, DiskLatency, LinkConditions, NemesisOp},
     executor::{Probability, Scheduling},
-    faults::{FaultPlan, SPARE_AGENTS},
+    fault_plan::FaultPlan,
+    faults::SPARE_AGENTS,
     sim::Sim,
 };
 use crate::{Timing, raft::Compaction, runtime::injected_bug::InjectedBug};
@@ -35,6 +36,7 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 /// | [`at`](Self::at) | nothing | operations of the nemesis at fixed times |
 /// | [`faults`](Self::faults) | none | the plan of the nemesis |
 /// | [`fault_time`](Self::fault_time) | 60 s | the time in which there are faults |
+/// | [`calm_time`](Self::calm_time) | 0 | how long the clients run on after that |
 /// | [`start_no_agents`](Self::start_no_agents) | no | whether the script starts the agents itself |
 #[derive(Debug, Clone)]
 #[must_use = "nothing runs until run() is called"]
@@ -47,6 +49,7 @@ pub struct SimBuilder {
     has_set_spares: bool,
     pub(super) faults: Option<FaultPlan>,
     pub(super) fault_time: Duration,
+    pub(super) calm_time: Duration,
     pub(super) bug: Option<InjectedBug>,
 }
 
@@ -77,6 +80,7 @@ impl SimBuilder {
             has_set_spares: false,
             faults: None,
             fault_time: FAULT_TIME,
+            calm_time: Duration::ZERO,
             bug: None,
         }
     }
@@ -227,14 +231,23 @@ impl SimBuilder {
         self
     }
 
+    /// Lets the clients of [`Sim::respawn_on`] run on for this time after all faults are undone. Await [`Sim::finished`] in the workload,
+    /// and check that every task got done, or that every client has worked since [`Sim::healed`].
+    ///
+    /// Allow for restarts, an election, a ttl and your program's timeouts: 20 s suit a ttl of a few seconds.
+    pub fn calm_time(mut self, time: Duration) -> Self {
+        self.calm_time = time;
+        self
+    }
+
     /// Injects a bug into the agents, to test that the checkers find it.
     pub fn inject_bug(mut self, bug: InjectedBug) -> Self {
         self.bug = Some(bug);
         self
     }
 
-    /// Sets the workload: a script as for [`run`](Self::run). It must end soon after all faults are undone
-    /// ([`Sim::healed`]). [`workload::leases`](super::workload::leases) uses every operation on leases.
+    /// Sets the workload: a script as for [`run`](Self::run). It must end soon after the faults and the calm time
+    /// ([`Sim::finished`]). [`workload::leases`](super::workload::leases) uses every operation on leases.
     ///
     /// The run is [checked](CheckedRun::check).
     pub fn workload<F, Fut>(mut self, script: F) -> CheckedRun<F, Fut::Output>

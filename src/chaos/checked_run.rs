@@ -34,7 +34,7 @@ use super::{
 };
 use crate::runtime::{self, Either, failpoint::Failpoint, simulation::panic_message};
 
-/// How long a workload may continue after all faults are undone.
+/// How long a workload may continue after the faults and the calm time.
 const WORKLOAD_END_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Check<T> = Box<dyn Fn(&Report<T>) -> Result<(), String>>;
@@ -80,6 +80,7 @@ where
         let Self { mut builder, script, checks } = self;
         let (number, Variation { faults, cut }) =
             variation::of_next_run().map(|(number, variation)| (Some(number), variation)).unwrap_or_default();
+        let calm_time = builder.calm_time;
         let has_chosen_faults = faults.is_some();
         let (seed, founders, fault_time) = (builder.seed, builder.cluster.agents, builder.fault_time);
         let mut schedule = builder.fault_plan().unwrap_or_default().schedule(seed, founders, fault_time);
@@ -89,7 +90,7 @@ where
         }
         let script = |sim: Sim| async move {
             let time_limit = async {
-                sim.healed().await;
+                sim.finished().await;
                 runtime::sleep(WORKLOAD_END_TIMEOUT).await;
             };
             match runtime::select2(script(sim.clone()), time_limit).await {
@@ -141,6 +142,7 @@ where
             is_void,
             has_chosen_faults,
             polls,
+            calm_time,
             ended,
             cut_at,
             program,
@@ -230,9 +232,16 @@ impl std::str::FromStr for Seeds {
 /// `LEASEHOLD_FAULTS=none`, it injects only the faults with these numbers, and runs each seed once.
 ///
 /// To explain a [`Failure`], it calls `run` with that seed many more times: to replay it, with fewer faults, and with an
-/// earlier [end](Sim::healed). So `run` must build all of its state anew. It reports its progress on standard error.
+/// earlier [end](Sim::finished). So `run` must build all of its state anew. It reports its progress on standard error.
 /// The timeline is written to the folder
 /// `leasehold-timelines` beside the running program.
+///
+/// Without `--release`, these lines in your workspace's `Cargo.toml` halve the time of a seed:
+///
+/// ```toml
+/// [profile.dev.package.validit]
+/// debug-assertions = false
+/// ```
 ///
 /// # Errors
 /// The first [`Failure`], or one without a run if a variable is invalid.

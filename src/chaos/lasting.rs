@@ -49,6 +49,11 @@ pub struct LastingFaults {
 
 impl LastingFaults {
     /// Notes a fault that begins now. `agent` is its target.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants,
+        reason = "a new fault needs a decision"
+    )]
     pub(super) fn add(&mut self, fault: &Fault, agent: usize, now: Duration) {
         self.settled = self.settled.max(now);
         match fault {
@@ -66,11 +71,42 @@ impl LastingFaults {
                 self.disruptions += 1;
             }
             Fault::Disk(..) | Fault::CutLink(..) | Fault::CutOneWay(..) => self.disruptions += 1,
-            _ => {
+            Fault::Crash(_)
+            | Fault::PowerLoss(_)
+            | Fault::Pause(_)
+            | Fault::Isolate(_)
+            | Fault::DropIncoming(_)
+            | Fault::DropOutgoing(_)
+            | Fault::Flap(..) => {
                 self.cut_off.insert(agent);
                 // An agent whose links flap can return during the election, and spoil it or win it.
                 self.disruptions += if matches!(fault, Fault::Flap(..)) { 2 } else { 1 };
             }
+            // No lasting plan has these, so they excuse nothing.
+            Fault::PowerLossOfAll
+            | Fault::ShutDown(_)
+            | Fault::Suspend(_)
+            | Fault::Partition(_)
+            | Fault::Bridge(_)
+            | Fault::MajoritiesRing
+            | Fault::ClockRate(..)
+            | Fault::TimerRate(..)
+            | Fault::ClockForward(..)
+            | Fault::ClockBack(..)
+            | Fault::WallClock(..)
+            | Fault::Failpoints(_)
+            | Fault::Join(..)
+            | Fault::Leave(_)
+            | Fault::LoseDisk(..)
+            | Fault::SwapAddresses(_)
+            | Fault::RestoreDisk(..)
+            | Fault::JoinWithCopy(..)
+            | Fault::CrashInChangeOfVoters
+            | Fault::PauseAfterCheck
+            | Fault::CrashAfterCheck
+            | Fault::PauseUntilSuccessor
+            | Fault::LateRequest
+            | Fault::LostAnswer => {}
         }
     }
 }

@@ -25,9 +25,9 @@
 //! | --- | --- |
 //! | `executor/` | runs tasks in an order that the seed decides; clocks and random numbers; the workload's runtimes of tokio |
 //! | `environment/` | the simulated disks, network and DNS, and the machines of the agents |
-//! | `builder.rs`, `sim.rs`, `sim/` | the settings of a run, the interface for its script, its report |
-//! | `faults.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
-//! | `aim.rs`, `aim/` | the plan for users' programs, which aims at the awaits after a check |
+//! | `builder.rs`, `sim.rs`, `sim/` | the settings of a run, the interface for its script, its clients and their requests, its report |
+//! | `faults.rs`, `fault_plan.rs`, `swarm.rs`, `lasting.rs` | the kinds of faults; random plans for each seed, of faults that end and of faults that stay |
+//! | `aim.rs`, `aim/` | the plan for users' programs, which aims at the awaits after a check, and at requests |
 //! | `nemesis.rs`, `churn.rs` | injects the planned faults; which members may leave or lose their disks |
 //! | `workload.rs`, `workload/`, `convergence.rs` | clients that use every feature; the cluster must recover after the faults |
 //! | `history.rs`, `recorder.rs`, `check/` | the history of a run, its recorder, and a checker for each rule |
@@ -51,6 +51,7 @@ mod convergence;
 pub(crate) mod environment;
 pub(crate) mod executor;
 mod failure;
+mod fault_plan;
 mod faults;
 pub mod history;
 mod lasting;
@@ -76,12 +77,13 @@ pub use self::{
         NemesisOp,
     },
     failure::Failure,
-    faults::{Fault, FaultPlan, SPARE_AGENTS, ScheduledFault, Target},
+    fault_plan::FaultPlan,
+    faults::{Fault, SPARE_AGENTS, ScheduledFault, Target},
     history::History,
     lasting::LastingFaults,
     proxy::{FaultProxy, ProxyRule},
     shrink::shrink,
-    sim::{ClientTask, ClientTaskEnded, Report, Sim, SimError, SimErrorKind, note},
+    sim::{ClientTask, ClientTaskEnded, Remote, RemoteError, Report, Sim, SimError, SimErrorKind, note},
     timeline::timeline,
     trace::{DropCause, MessageKind, TRACE_EVENTS_MAX, Trace, TraceEvent},
 };

@@ -3,11 +3,14 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
+use futures_util::future::join;
+
 use super::{
     aim,
     churn::Churn,
     environment::{CopyMethod, DiskFault, LinkConditions, NemesisOp},
-    faults::{Fault, FaultPlan, ScheduledFault, Target},
+    fault_plan::FaultPlan,
+    faults::{Fault, ScheduledFault, Target},
     history::FaultRecord,
     sim::Sim,
 };
@@ -30,20 +33,27 @@ type StoppedBy = Rc<[Cell<u32>]>;
 /// Injects the faults of the schedule that the plan includes, until the fault time is over. Then undoes everything.
 pub(super) async fn run(
     sim: &Sim,
-    schedule: Vec<(usize, ScheduledFault)>,
+    mut schedule: Vec<(usize, ScheduledFault)>,
     plan: &FaultPlan,
     fault_time: Duration,
 ) {
     let stopped_by: StoppedBy = (0..sim.agents()).map(|_| Cell::new(0)).collect();
     let churn = Rc::new(Churn::default());
-    let end = sim.now() + fault_time;
-    for (number, scheduled) in schedule {
+    let began = sim.now();
+    let end = began + fault_time;
+    let first_for_requests =
+        plan.first_for_requests(sim.seed(), sim.founders(), fault_time).unwrap_or(schedule.len());
+    let for_requests = schedule.split_off(first_for_requests);
+
+    let spawn = |(number, scheduled): (usize, ScheduledFault)| {
+        let Some(wait) = scheduled.start.checked_sub(sim.now() - began) else { return };
         let (task_sim, stopped_by, churn) = (sim.clone(), stopped_by.clone(), churn.clone());
         let is_included = plan.includes(number);
         sim.spawn(async move {
-            task_sim.sleep(scheduled.start).await;
+            task_sim.sleep(wait).await;
             // A fault that is left out has a task, too. So the run is exactly the same until then.
-            if !is_included {
+            let needs_peers = number >= first_for_requests && !aim::is_aimed(&scheduled.fault);
+            if !is_included || needs_peers && !task_sim.aim().has_peers() {
                 return;
             }
             let inject =
@@ -54,14 +64,29 @@ pub(super) async fn run(
                 inject(plain).await;
             }
         });
-    }
+    };
+    schedule.into_iter().for_each(&spawn);
+
+    // Even tasks that do nothing would change the runs of a workload without requests.
+    let spawn_for_requests = async {
+        sim.aim().first_remote().await;
+        for_requests.into_iter().for_each(&spawn);
+    };
     let stopped = restart_stopped(sim, &stopped_by, end);
-    runtime::select2(stopped, restart_after_failpoints(sim, &stopped_by, end)).await;
+    runtime::select2(stopped, join(restart_after_failpoints(sim, &stopped_by, end), spawn_for_requests))
+        .await;
+
     // Faults can end in the same moment as the fault time.
     sim.sleep(Duration::from_millis(10)).await;
     heal_all(sim);
     let task_sim = sim.clone();
     sim.spawn(async move { restart_after_errors(&task_sim).await });
+}
+
+/// Waits for this time, and restarts the agents that stop meanwhile, such as one that notices a fault of its disk late.
+pub(super) async fn keep_running(sim: &Sim, time: Duration) {
+    let stopped_by: StoppedBy = (0..sim.agents()).map(|_| Cell::new(0)).collect();
+    restart_stopped(sim, &stopped_by, sim.now().saturating_add(time)).await;
 }
 
 /// The fault to inject now. One that needs an occasion waits for it, and is `None` if there is none in its time.
@@ -410,7 +435,9 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         | Fault::CrashInChangeOfVoters
         | Fault::PauseAfterCheck
         | Fault::CrashAfterCheck
-        | Fault::PauseUntilSuccessor => {}
+        | Fault::PauseUntilSuccessor
+        | Fault::LateRequest
+        | Fault::LostAnswer => {}
         Fault::LoseDisk(_, joins) => sim.nemesis(NemesisOp::Wipe { agent, joins: *joins }),
         Fault::SwapAddresses(_) => {
             let [one, other] = swapped(sim, agent);
@@ -430,6 +457,11 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
     }
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants,
+    reason = "a new fault needs a decision"
+)]
 fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
     for (from, to) in cuts {
         sim.nemesis(NemesisOp::Heal { from: *from, to: *to });
@@ -446,7 +478,36 @@ fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         Fault::TimerRate(..) => sim.nemesis(NemesisOp::TimerRate { agent, ppm: 0 }),
         Fault::Disk(..) => sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Repair }),
         Fault::Failpoints(_) => sim.nemesis(NemesisOp::DisarmFailpoints),
-        _ => {}
+        // These are cuts only.
+        Fault::DropIncoming(_)
+        | Fault::DropOutgoing(_)
+        | Fault::Partition(_)
+        | Fault::Bridge(_)
+        | Fault::CutLink(..)
+        | Fault::CutOneWay(..)
+        | Fault::MajoritiesRing => {}
+        // `inject` starts their agents again.
+        Fault::Crash(_)
+        | Fault::PowerLoss(_)
+        | Fault::PowerLossOfAll
+        | Fault::ShutDown(_)
+        | Fault::Leave(_)
+        | Fault::LoseDisk(..)
+        | Fault::SwapAddresses(_)
+        | Fault::RestoreDisk(..) => {}
+        // These stay.
+        Fault::ClockForward(..)
+        | Fault::ClockBack(..)
+        | Fault::WallClock(..)
+        | Fault::Join(..)
+        | Fault::JoinWithCopy(..) => {}
+        // These only inject other faults, or hit one request.
+        Fault::CrashInChangeOfVoters
+        | Fault::PauseAfterCheck
+        | Fault::CrashAfterCheck
+        | Fault::PauseUntilSuccessor
+        | Fault::LateRequest
+        | Fault::LostAnswer => {}
     }
 }
 

@@ -1,26 +1,22 @@
 //! A simulated run: a cluster, and a script that uses it.
 
+mod clients;
 mod program;
+mod remote;
+mod requests;
 mod run;
 
 use std::{
-    cell::RefCell,
-    collections::BTreeSet,
-    fmt,
-    future::Future,
-    panic::Location,
-    pin::Pin,
-    rc::Rc,
-    sync::Arc,
-    task::{Context, Poll},
+    cell::RefCell, collections::BTreeSet, fmt, future::Future, panic::Location, rc::Rc, sync::Arc,
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
-use tokio::sync::oneshot;
-
-pub use self::program::note;
 pub(super) use self::run::{Abort, Outcome};
+pub use self::{
+    clients::{ClientTask, ClientTaskEnded},
+    program::note,
+    remote::{Remote, RemoteError},
+};
 use super::{
     builder::SimBuilder,
     environment::{Failpoints, NemesisOp, SimCluster, machine},
@@ -28,7 +24,7 @@ use super::{
     history::{History, RecordedNote},
     recorder::Recorder,
     trace::{TRACE_EVENTS_MAX, Trace, TraceEvent, Tracer},
-    unsimulated::{Detector, Origin},
+    unsimulated::Detector,
 };
 use crate::{
     Agent, AgentBuilder, Lease, Mode, Moment,
@@ -38,13 +34,11 @@ use crate::{
 
 /// The maximum time for founding the cluster.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before a client that ended is started again.
-const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 
 /// A simulated cluster, as the script of a run uses it. Clones are the same cluster.
 ///
 /// The script and its [clients](Self::spawn_on) can await agents, leases, and the timers, tasks and channels of [tokio](#tokio).
-/// Sockets and other threads [fail the run](#what-fails-a-run).
+/// Sockets and other threads [fail the run](#what-fails-a-run), so send requests through a [`Remote`]. No fault hits a channel.
 /// [The guide](crate::guide::testing_your_program#a-simulation) has a complete test.
 ///
 /// ```
@@ -81,9 +75,11 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 ///
 /// - A task or timer belongs to the process that has made it, so make it inside of the client's `async` block. It follows that
 ///   machine's clock, and is paused and [killed](super::FaultPlan#destructors) with the agent. No fault hits the tasks of the
-///   script, so such a task can stand in for a database.
+///   script.
 /// - A timer fires up to 2 ms late, and the first timer of a process up to 5 ms.
-/// - After a pause, the seed decides whether due timers or the loss of a lease come first.
+/// - After a pause, the seed decides whether due timers or the loss of a lease come first. If the lease has run out meanwhile,
+///   [`Lease::guard`] can poll work once more that became due before that, as in a process that is paused inside of `guard`. Your
+///   own `select!` on [`Lease::lost`] doesn't, so use a [`Remote`] for its writes.
 /// - A panic in a task fails the run with its line, even if the program catches it.
 /// - A `Sim` isn't `Send`, so a task makes its notes with [`note`](super::note()).
 /// - Under `#[tokio::test]`, a second thread polls the tasks. The run is the same as under `#[test]`, but slower.
@@ -98,7 +94,7 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// | `spawn_blocking`, `tokio::fs`; in a task, `block_in_place` and `block_on` | a direct call, and a sleep for its duration |
 /// | `spawn_local` outside of the client's own `LocalSet`; the `Handle` of the test's runtime | `tokio::spawn`, [`spawn_on`](Self::spawn_on) |
 /// | a loop that yields and never waits, so that no time passes | a sleep in the loop |
-/// | tokio's sockets, signals and child processes, also in providers such as Redis | a value in memory, or `leasehold chaos exec` |
+/// | tokio's sockets, signals and child processes, also in providers such as Redis | a [`Remote`], or `leasehold chaos exec` |
 /// | `yield_now` outside of a spawned task, where it would wait for the test's runtime | a sleep, or a `#[test]` without a runtime |
 /// | a wake from another thread | [`spawn_on`](Self::spawn_on) |
 /// | on Linux, a wait until the end, while an unnamed thread that the workload has started still runs | [`spawn_on`](Self::spawn_on) |
@@ -107,6 +103,7 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// # What the simulation can't detect
 ///
 /// - `std::time::Instant::now`, `SystemTime::now`, `std::thread::sleep` and blocking I/O use real time, and take no simulated time.
+///   For tokio, a deadline from that `Instant` has long passed.
 ///   Use `tokio::time`, [`now`](Self::now), [`wall_unix_ms`](Self::wall_unix_ms) and [`sleep`](Self::sleep).
 /// - A timer, socket or thread from before the run is detected only if it wakes a client during the run. A thread that wakes a task
 ///   of tokio may be missed.
@@ -129,18 +126,19 @@ const RESPAWN_DELAY: Duration = Duration::from_millis(200);
 /// | tokio's `watch`, which wakes its receivers in random order | `Notify`, a channel for each receiver, or `--cfg tokio_unstable` |
 /// | tokio's `Instant` of another process or of the script | durations, [`now`](Self::now), [`SystemClock`](crate::SystemClock) |
 /// | the ids of tokio's tasks, and the order in which a crash runs the destructors of several tasks | a plan [without destructors](super::FaultPlan#destructors) |
-/// | random numbers and ids | [`random_below`](Self::random_below), [`random_duration`](Self::random_duration) |
+/// | random numbers and ids | [`random_below`](Self::random_below), [`random_duration`](Self::random_duration); in a task, a generator with a seed from `random_below` |
 /// | files and statics that outlive a run | new files and values inside the workload |
 ///
 /// With `RUSTFLAGS="--cfg tokio_unstable"`, tokio draws its random numbers from the seed. Under `#[tokio::test]`, that holds only in
 /// spawned tasks.
 ///
-/// The failure is real all the same. Its report then describes the first run, with all of its faults.
+/// The failure is real all the same. If the replays fail in the same way, its report still has the faults that it needs, and the
+/// time from which they fail. Otherwise it describes the first run, with all of its faults.
 #[derive(Clone)]
 pub struct Sim {
     shared: Rc<Shared>,
-    /// Whether the clients that this clone starts get a runtime of tokio.
-    has_tokio_clients: bool,
+    /// Whether the clients that this clone starts are the simulation's own.
+    has_own_clients: bool,
 }
 
 struct Shared {
@@ -152,8 +150,15 @@ struct Shared {
     cluster: SimCluster,
     seed: u64,
     workload_rng: RefCell<Rng>,
-    /// Whether the nemesis has undone all faults.
-    healed: watch::Sender<bool>,
+    phase: watch::Sender<Phase>,
+}
+
+/// How far a run has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Faults,
+    Calm,
+    Finished,
 }
 
 /// The result of a run.
@@ -339,9 +344,19 @@ impl Sim {
 
     /// Resolves when the [fault time](SimBuilder::fault_time) is over and all faults are undone. Cancel-safe.
     pub async fn healed(&self) {
-        let mut healed = self.shared.healed.subscribe();
+        self.reached(Phase::Calm).await;
+    }
+
+    /// Resolves when the [calm time](SimBuilder::calm_time) after [`healed`](Self::healed) is over, too. Return the workload's result
+    /// then. To find the moment of a failure, [`run_seeds`](super::run_seeds) lets both resolve early. Cancel-safe.
+    pub async fn finished(&self) {
+        self.reached(Phase::Finished).await;
+    }
+
+    async fn reached(&self, phase: Phase) {
+        let mut present = self.shared.phase.subscribe();
         // The sender lives as long as `self`.
-        let _ = healed.wait_for(|healed| *healed).await;
+        let _ = present.wait_for(|present| *present >= phase).await;
     }
 
     /// Records for the checkers that a client on this agent got a lease. The recorder observes from now on whether the
@@ -419,55 +434,10 @@ impl Sim {
     /// Performs an operation of the nemesis now.
     pub fn nemesis(&self, op: NemesisOp) {
         self.recorder().record_op(&op);
+        if let NemesisOp::Resume(agent) = op {
+            self.handle_resume(machine(agent));
+        }
         self.cluster().nemesis(&op);
-    }
-
-    /// Runs a client in the process of an agent. The client is paused when the agent is, uses the agent's clock, and is
-    /// dropped when the process ends, or [leaked](super::FaultPlan#destructors). If there is no process, it is dropped at once.
-    /// It can [use tokio](Self#tokio).
-    #[track_caller]
-    pub fn spawn_on<F>(&self, agent: usize, client: F) -> ClientTask<F::Output>
-    where
-        F: Future + 'static,
-    {
-        let origin = Origin { agent, location: Location::caller() };
-        self.spawn_client(agent, self.follow(origin, || client))
-    }
-
-    fn spawn_client<F: Future + 'static>(&self, agent: usize, client: F) -> ClientTask<F::Output> {
-        let (output_tx, output_rx) = oneshot::channel();
-        let process = self.shared.executor.process(machine(agent));
-        self.shared.executor.spawn(process, async move {
-            if let Ok(output) = simulation::catch_panic(client).await {
-                let _ = output_tx.send(output);
-            }
-        });
-        ClientTask(output_rx)
-    }
-
-    /// Runs a client in the process of an agent, and runs it again whenever it or the process has ended, until [all
-    /// faults are undone](Self::healed). Then it is dropped. Its [tasks of tokio](Self#tokio) end only with the process, unless
-    /// it keeps them in a `JoinSet`.
-    #[track_caller]
-    pub fn respawn_on<F, Fut>(&self, agent: usize, client: F)
-    where
-        F: Fn(Agent) -> Fut + 'static,
-        Fut: Future<Output = ()> + 'static,
-    {
-        let (sim, origin) = (self.clone(), Origin { agent, location: Location::caller() });
-        self.spawn(async move {
-            let respawn = async {
-                loop {
-                    let handle = sim.ready(agent).await;
-                    let client = sim.follow(origin, || client(handle));
-                    let client_sim = sim.clone();
-                    let until_healed = async move { runtime::select2(client_sim.healed(), client).await };
-                    let _ = sim.spawn_client(agent, until_healed).await;
-                    sim.sleep(RESPAWN_DELAY).await;
-                }
-            };
-            runtime::select2(sim.healed(), respawn).await;
-        });
     }
 
     /// Waits, by the clock of the agent in whose process this is called, otherwise by the true time. Cancel-safe.
@@ -521,6 +491,10 @@ impl Sim {
 
     fn record_note(&self, text: String, location: &'static Location<'static>) {
         let agent = self.shared.executor.current().machine.checked_sub(machine(0));
+        self.record_note_of(agent, text, location);
+    }
+
+    fn record_note_of(&self, agent: Option<usize>, text: String, location: &'static Location<'static>) {
         let note = RecordedNote { at: self.now(), agent, text, location };
         self.trace_note(note.text.clone());
         self.recorder().write(|history| {
@@ -549,27 +523,5 @@ impl fmt::Debug for Sim {
             .field("seed", &self.shared.seed)
             .field("now", &self.now())
             .finish_non_exhaustive()
-    }
-}
-
-/// The output of a client that runs in the process of an agent. The client continues if this is dropped.
-#[derive(Debug)]
-#[must_use = "it has the output of the client"]
-pub struct ClientTask<T>(oneshot::Receiver<T>);
-
-/// The client ended with its agent's process, or panicked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the client ended with its agent's process")]
-pub struct ClientTaskEnded;
-
-impl<T> Future for ClientTask<T> {
-    type Output = Result<T, ClientTaskEnded>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = self.0.poll_unpin(cx);
-        if polled.is_pending() {
-            simulation::count_own_wait();
-        }
-        polled.map_err(|_| ClientTaskEnded)
     }
 }

@@ -53,6 +53,10 @@ const KINDS: [Kind; 18] = [
     Kind::DiskWithoutSyncs,
 ];
 
+/// A seed that has drawn no kind gets one of this many first ones. It leaves out the last three, those of disks: a disk that is
+/// slow or ignores syncs shows little without another fault.
+const KINDS_ALONE: u64 = KINDS.len() as u64 - 3;
+
 /// Linux lets NTP change the speed of timers by at most 10 %.
 const TIMER_PPM_MAX: i64 = 100_000;
 
@@ -74,7 +78,7 @@ pub(super) fn random_faults(
         kinds.retain(|kind| *kind != Kind::DiskWithoutSyncs);
     }
     if kinds.is_empty() {
-        kinds.push(KINDS[rng.below(15) as usize]);
+        kinds.push(KINDS[rng.below(KINDS_ALONE) as usize]);
     }
     let gap_ms = rng.between(300, 6_000);
     let mut at = Duration::ZERO;

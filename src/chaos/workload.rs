@@ -15,7 +15,7 @@ pub use self::{lasting::lasting, overlapping::sets, overload::overload};
 use super::{
     builder::SimBuilder,
     convergence::converge,
-    faults::FaultPlan,
+    fault_plan::FaultPlan,
     history::{Call, CallRequest, CallResponse, FencedWrite, RecordedSet, WatchedNames},
     recorder::record_leaders,
     sim::Sim,
@@ -73,7 +73,7 @@ pub fn cluster(seed: u64, agents: usize, faults: FaultPlan) -> SimBuilder {
 /// Runs clients on every agent until all faults are undone. Then kills as many agents as the cluster tolerates, and
 /// acquires every name. For [`SimBuilder::workload`](super::SimBuilder::workload).
 pub async fn leases(sim: Sim) {
-    let sim = sim.without_tokio_clients();
+    let sim = sim.for_own_clients();
     sim.recorder().write(|history| history.ttl_max = TTL_MAX);
     let workload = Rc::new(Workload { sim: sim.clone(), fences: RefCell::default(), hold_time: 3 * S });
     for agent in 0..sim.agents() {

@@ -283,7 +283,7 @@ impl Lease {
     /// # Errors
     /// [`LeaseLost`] if the lease was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, LeaseLost> {
-        match runtime::select2(runtime::interruption(self.lost()), future).await {
+        match runtime::guarded(&self.state, self.lost(), future).await {
             Either::First(lost) => Err(lost),
             Either::Second(output) => self.check().map(|()| output),
         }

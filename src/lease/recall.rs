@@ -59,3 +59,11 @@ impl Lease {
         }
     }
 }
+
+#[cfg(feature = "chaos")]
+impl super::ClusterHandle {
+    /// Whether the agent or client has begun to stop or to leave.
+    pub(crate) fn is_recalling(&self) -> bool {
+        self.context.renewer.is_recalling()
+    }
+}

@@ -7,6 +7,7 @@
 //! | `host.rs` | the thread on which agents and clients run, beside the program's runtime |
 //! | `host_probe.rs` | for how long the program's runtime has run no task |
 //! | `simulation.rs` | the interface that a simulation implements |
+//! | `guarded_work.rs` | lets a simulated pause come between a guard's look at its lease and its work |
 //! | `tokio_trap.rs` | notices that code in a simulation uses tokio's runtime |
 //! | `watch.rs` | a replacement for tokio's `watch` that wakes its receivers in a fixed order |
 //! | `clock.rs` | the clock for leases, and the wall clock |
@@ -42,6 +43,8 @@ mod dispatch;
 pub(crate) mod failpoint;
 pub(crate) mod file_system;
 mod foreign;
+#[cfg(feature = "chaos")]
+pub(crate) mod guarded_work;
 mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
@@ -82,10 +85,10 @@ pub(crate) use self::{
     tasks::Tasks,
 };
 
-#[cfg(feature = "chaos")]
-pub(crate) use self::dispatch::*;
 #[cfg(feature = "tls")]
 pub(crate) use self::turns::{in_turns, in_turns_or_beside};
+#[cfg(feature = "chaos")]
+pub(crate) use self::{dispatch::*, guarded_work::guarded};
 #[cfg(not(feature = "chaos"))]
 pub(crate) use {
     self::{
@@ -168,6 +171,12 @@ pub(crate) async fn interruption<F: Future>(future: F) -> F::Output {
 
 #[cfg(not(feature = "chaos"))]
 pub(crate) use std::convert::identity as interruption;
+
+/// Runs the program's work until its lease is lost. The loss wins if both are ready.
+#[cfg(not(feature = "chaos"))]
+pub(crate) fn guarded<S, L: Future, F: Future>(_lease: &S, lost: L, work: F) -> Select2<L, F> {
+    select2(lost, work)
+}
 
 /// Waits until one of two futures is ready, and drops the other one. If both are ready, the first one wins,
 /// so that a simulation can replay the choice.

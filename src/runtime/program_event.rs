@@ -1,11 +1,14 @@
 //! Tells a simulation what a program does with its leases, so that a workload needn't record it.
 
-use std::{cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Duration};
+use std::{any::Any, cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Duration};
 
+use super::guarded_work::WorkWaker;
 use crate::types::{LeaseId, Name, NodeId};
 
 /// Stands for a lease. No other lease has the same address while this exists.
 pub(crate) type LeaseIdentity = Weak<dyn Send + Sync>;
+
+type SimCall = Box<dyn FnOnce(&dyn Any) + Send>;
 
 /// What the running task has done.
 pub(crate) enum ProgramEvent {
@@ -17,12 +20,14 @@ pub(crate) enum ProgramEvent {
     Checked(LeaseIdentity, &'static Location<'static>, Duration),
     /// It has ended a lease, or learnt of its end.
     Ended(LeaseIdentity),
+    /// It begins work under a guard.
+    Guarded(Weak<WorkWaker>),
     /// It has locked a file, which the system unlocks at the end of the process.
     Locked(Weak<File>),
     /// The process on this machine must crash after this time, if the alarm is still pending then.
     AlarmSet { machine: usize, left: Duration, pending: Weak<()> },
-    /// The call at this location has made a note for the report.
-    Noted(String, &'static Location<'static>),
+    /// It has called the simulation without having a `Sim`. This function gets one.
+    Called(SimCall),
     /// It is a task of tokio, and has reached an await or its end.
     TokioTaskPolled,
     /// Its process has ended.

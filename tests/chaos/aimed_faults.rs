@@ -29,7 +29,7 @@ use crate::{
     seeds::{run_seeds, seeds, variants},
 };
 
-/// The worker of `docs/testing-your-program.md` with `Sim::sleep`, and variations of it.
+/// A worker like that of `docs/testing-your-program.md`, with `Sim::sleep` for its database, and variations of it.
 #[derive(Clone, Copy)]
 struct Worker {
     ttl: Duration,

@@ -72,6 +72,7 @@ fn a_failed_check_gets_its_moment_its_fault_its_holders_its_notes_and_a_timeline
         "faults that it needs (1 of 3)",
         "pause, the holder (agent [0])",
         "holders at that time:",
+        "^^^ the violation",
         "invoices: granted to agent-0",
         r"agent 0: writes <b>late</b>\u{1b}[2J  (tests/chaos/failure_reports.rs:",
         "LEASEHOLD_SEEDS=0 LEASEHOLD_FAULTS=1 ",
@@ -119,7 +120,14 @@ fn a_check_that_always_fails_keeps_the_end_of_the_run_and_needs_no_fault() {
     let failure = run_seeds(0..1, run).unwrap_err();
     assert!(failure.violations[0].at > 6 * S);
     let text = failure.to_string();
-    for part in ["no progress", "is the end of the run", "needs no fault", "LEASEHOLD_FAULTS=none"] {
+    for part in [
+        "no progress",
+        "is the end of the run",
+        "^^^ the run ends",
+        "std::time::Instant",
+        "needs no fault",
+        "LEASEHOLD_FAULTS=none",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }
@@ -130,11 +138,68 @@ fn the_report_says_that_a_replay_differs() {
     let result = run_seeds(0..1, |seed| {
         calls += 1;
         let script = move |sim: Sim| async move { sim.sleep(calls * MS).await };
-        cluster(seed).workload(script).check(|_| Err("wrong".to_owned())).run()
+        cluster(seed)
+            .workload(script)
+            .check(move |_| if calls == 1 { Err("wrong".to_owned()) } else { Ok(()) })
+            .run()
     });
     let failure = result.unwrap_err();
     assert!(failure.is_repeatable == Some(false) && failure.shrunk.is_none() && failure.timeline.is_some());
     assert!(failure.to_string().contains("A replay of the seed DIFFERS"), "{failure}");
+    assert!(!failure.to_string().contains("^^^ the violation"), "{failure}");
+}
+
+#[test]
+fn replays_that_differ_and_fail_alike_are_searched_for_the_cause() {
+    let mut calls = 0;
+    let result = run_seeds(0..1, |seed| {
+        calls += 1;
+        let script = move |sim: Sim| async move {
+            let client = sim.clone();
+            let began = sim.now();
+            drop(sim.spawn_on(0, async move {
+                for step in 0..30 {
+                    client.note(format!("step {step} of call {calls}"));
+                    client.sleep(10 * MS).await;
+                }
+            }));
+            sim.finished().await;
+            if sim.now() > began + 100 * MS { Err("damaged".to_owned()) } else { Ok(()) }
+        };
+        let sim = Sim::builder().seed(seed).agents(1).fault_time(300 * MS);
+        sim.workload(script).check(|run| run.value.clone()).run()
+    });
+
+    let text = result.unwrap_err().to_string();
+    assert!(text.contains("step 9 ") && text.contains("^^^ replays fail from here on"), "{text}");
+}
+
+/// Works on one job after the other, each for a second. It never finishes a job in which it was paused.
+async fn finish_jobs(sim: Sim) -> Result<(), String> {
+    let open = Rc::new(RefCell::new(0));
+    let client = sim.clone();
+    let jobs = open.clone();
+    drop(sim.spawn_on(0, async move {
+        client.sleep(200 * MS).await;
+        jobs.replace(3);
+        for _ in 0..3 {
+            let began = client.now();
+            client.sleep(S).await;
+            *jobs.borrow_mut() -= u32::from(client.now() < began + 2 * S);
+        }
+    }));
+
+    sim.finished().await;
+    if open.take() > 0 { Err("a job is not done".to_owned()) } else { Ok(()) }
+}
+
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn work_that_a_shorter_run_leaves_unfinished_is_not_marked_as_the_violation() {
+    let run = |seed| cluster(seed).calm_time(S).workload(finish_jobs).check(|run| run.value.clone()).run();
+    let failure = run_seeds(0..1, run).unwrap_err();
+    assert!(failure.to_string().contains("^^^ the run ends"), "{failure}");
+    assert_eq!(fault_numbers(failure.shrunk.as_ref().unwrap()), [1]);
 }
 
 /// Runs a command in a shell, and returns the report of the test in it.

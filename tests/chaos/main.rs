@@ -35,6 +35,10 @@
 //! | `shrink.rs` | a failing seed is shrunk to the faults that it needs |
 //! | `failure_reports.rs` | the failure of a user's workload explains itself |
 //! | `aimed_faults.rs` | the plan for users' programs finds their bugs, and correct programs pass |
+//! | `planted_bugs.rs` | it also finds bugs under guards, in requests, and between peers |
+//! | `remotes.rs` | the requests of a program travel over the simulated network |
+//! | `guarded_work.rs` | a pause can come between a guard's look at its lease and its work |
+//! | `clients.rs` | when the clients of a workload start and end |
 //! | `uni_db.rs` | the calls of uni-db 6, against the provider of its example |
 //! | `unrecorded_calls.rs` | the checkers don't blame a workload for what it doesn't record |
 //! | `tokio_code.rs` | the timers and tasks of tokio run in simulated time, and end with their agent |
@@ -56,6 +60,7 @@ mod aimed_faults;
 mod batching;
 mod bootstrap;
 mod cancellation;
+mod clients;
 mod cluster;
 mod copied_disks;
 mod deployment;
@@ -65,6 +70,7 @@ mod failpoints;
 mod failure_reports;
 mod fleet;
 mod graceful_stops;
+mod guarded_work;
 mod injected_bugs;
 mod lasting;
 mod leadership;
@@ -77,10 +83,12 @@ mod mixed_releases;
 mod narrow_windows;
 mod outages;
 mod overload;
+mod planted_bugs;
 mod random_script;
 #[path = "../common/recorded_log.rs"]
 mod recorded_log;
 mod redeployment;
+mod remotes;
 mod replay;
 mod schedules;
 mod seeds;

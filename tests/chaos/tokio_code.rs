@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{MS, S, seeds::seeds};
 
 /// The result of a function, which must be the same without a runtime and in both kinds of runtimes.
-fn everywhere<T: PartialEq + std::fmt::Debug>(run: impl Fn() -> T) -> T {
+pub(crate) fn everywhere<T: PartialEq + std::fmt::Debug>(run: impl Fn() -> T) -> T {
     let result = run();
     for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
@@ -407,4 +407,17 @@ fn a_random_choice_replays_with_unstable_tokio_or_the_report_names_both_remedies
     for remedy in ["`biased;`", "--cfg tokio_unstable"] {
         assert_eq!(failure.to_string().contains(remedy), !cfg!(tokio_unstable), "{failure}");
     }
+}
+
+#[test]
+fn timers_fire_on_a_machine_that_has_just_booted() {
+    let script = |sim: Sim| async move {
+        // Each power loss draws another uptime.
+        while sim.clock(0).since(leasehold::Moment::ZERO) > 900 * S {
+            sim.nemesis(NemesisOp::PowerLoss(0));
+        }
+        sim.nemesis(NemesisOp::Restart(0));
+        timeout(S, sim.spawn_on(0, async { sleep(10 * MS).await })).await
+    };
+    assert_eq!(Sim::builder().agents(1).run(script).unwrap().value, Ok(Ok(())));
 }

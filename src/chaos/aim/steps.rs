@@ -155,18 +155,18 @@ impl Steps {
         receiver
     }
 
-    /// Any task of this agent has checked a lease. The first check is the grant. Returns whether to pause the process now.
-    pub(in crate::chaos) fn handle_any_check(
+    pub(super) fn knows(&self, lease: LeaseKey) -> bool {
+        self.leases.contains_key(&lease)
+    }
+
+    /// Returns whether to pause the process now.
+    pub(super) fn handle_grant(
         &mut self,
         agent: usize,
         identity: LeaseIdentity,
         name: Option<Name>,
         check: &LastCheck,
     ) -> bool {
-        if self.leases.contains_key(&check.lease) {
-            return false;
-        }
-
         let mut is_hit = false;
         if let Some(WaitingFault { goal: Goal::Successor { names, lease, place }, .. }) = &mut self.fault
             && names.contains(&name)

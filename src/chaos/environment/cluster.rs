@@ -435,6 +435,10 @@ impl SimCluster {
         self.0.network.link_wait_max()
     }
 
+    pub(crate) fn network(&self) -> &SimNetwork {
+        &self.0.network
+    }
+
     pub(crate) fn failpoints(&self) -> &Failpoints {
         &self.0.failpoints
     }

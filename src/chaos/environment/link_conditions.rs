@@ -30,6 +30,9 @@ pub struct LinkConditions {
 /// A message that would wait for longer than this breaks its connection. Over TCP, an unanswered ping does that.
 const QUEUE_MAX: Duration = Duration::from_secs(3);
 
+/// Stands for an agent at the end of a link that leaves the cluster.
+pub(super) const OUTSIDE: usize = usize::MAX;
+
 impl Default for LinkConditions {
     fn default() -> Self {
         let us = Duration::from_micros;
@@ -86,6 +89,8 @@ pub(super) struct Links {
     wait_max: Duration,
     cuts: BTreeSet<(usize, usize)>,
     isolated: BTreeSet<usize>,
+    /// True in few seeds, because an old holder does more harm if it still reaches its database.
+    isolates_from_outside: bool,
 }
 
 impl Links {
@@ -98,6 +103,7 @@ impl Links {
             wait_max: Duration::ZERO,
             cuts: BTreeSet::new(),
             isolated: BTreeSet::new(),
+            isolates_from_outside: seed % 4 == 3,
         }
     }
 
@@ -141,6 +147,9 @@ impl Links {
 
     /// Whether messages from one agent to the other are dropped.
     pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
+        if (from == OUTSIDE || to == OUTSIDE) && !self.isolates_from_outside {
+            return false;
+        }
         from != to
             && (self.cuts.contains(&(from, to))
                 || self.isolated.contains(&from)

@@ -33,7 +33,7 @@ pub(crate) use self::{
     cluster::{ClusterConfig, SimCluster, machine},
     failpoints::Failpoints,
     middleboxes::BALANCER,
-    network::lock,
+    network::{Undelivered, lock},
 };
 pub use self::{
     disk::{CopyMethod, DiskFault, DiskLatency},

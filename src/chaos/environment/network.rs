@@ -37,7 +37,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     connection::SimConnection,
     dns::Dns,
-    link_conditions::{LinkConditions, Links, MessageFate},
+    link_conditions::{LinkConditions, Links, MessageFate, OUTSIDE},
     middleboxes::Middleboxes,
     transport::SimTransport,
 };
@@ -61,6 +61,14 @@ pub(crate) enum ProcessEnd {
     Killed,
     /// Nothing resets its connections.
     PowerLost,
+}
+
+/// How the loss of a program's message shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Undelivered {
+    /// The connection is reset, so the caller notices at once.
+    Reset,
+    Silent,
 }
 
 /// Clones are the same network.
@@ -168,6 +176,29 @@ impl SimNetwork {
     /// Whether messages get through in both directions.
     pub(super) fn connects(&self, one: usize, other: usize) -> bool {
         !self.shared.is_cut(one, other) && !self.shared.is_cut(other, one)
+    }
+
+    /// Whether a message of the program gets through. `None` is outside of the cluster.
+    pub(crate) fn reaches(&self, from: Option<usize>, to: Option<usize>) -> bool {
+        !self.shared.is_cut(from.unwrap_or(OUTSIDE), to.unwrap_or(OUTSIDE))
+    }
+
+    /// Waits while such a message is on its way. Call it in a task of the harness.
+    pub(crate) async fn carry(&self, from: Option<usize>, to: Option<usize>) -> Result<(), Undelivered> {
+        // No fault hits a message within one machine. It takes time, so that a loop of calls doesn't stop the clock.
+        if from == to {
+            sleep(LinkConditions::default().delay.1).await;
+            return Ok(());
+        }
+
+        let has_left = self.reaches(from, to);
+        let fate = self.shared.fate_of(from.unwrap_or(OUTSIDE), to.unwrap_or(OUTSIDE), 0);
+        sleep(fate.delay).await;
+        match fate.lost {
+            None if has_left && self.reaches(from, to) => Ok(()),
+            Some(true) => Err(Undelivered::Reset),
+            None | Some(false) => Err(Undelivered::Silent),
+        }
     }
 
     pub(super) fn set_message_time(&self, time: Duration) {

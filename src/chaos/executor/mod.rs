@@ -249,6 +249,13 @@ impl Executor {
             .any(|next| Duration::from_nanos(next.saturating_sub(START)) <= time)
     }
 
+    /// Whether a machine has a timer for this waker that was due more than this long ago.
+    pub(crate) fn has_overdue_timer(&self, machine: usize, waker: &Waker, overdue: Duration) -> bool {
+        let now = self.0.clocks.timers(machine);
+        let timers = &self.0.state.borrow().machines[machine].timers;
+        timers.iter().any(|((at, _), other)| now.since(*at) > overdue && other.data() == waker.data())
+    }
+
     /// Whether another thread has woken a task.
     pub(crate) fn was_woken_from_outside(&self) -> bool {
         self.0.woken.has_outside_wake()

@@ -22,6 +22,8 @@ pub(crate) enum RngStream {
     AimedFaults,
     /// The choices of the aimed fault with this number.
     AimedFault(usize),
+    /// The faults that are aimed at the requests of a program.
+    RequestFaults,
     /// The faults of a swarm.
     SwarmFaults,
     /// An agent's own random numbers: ids, jitter, election timeouts. One stream for each process on a machine.
@@ -73,6 +75,7 @@ impl RngStream {
             Self::Gossip => (16, 0, 0),
             Self::Tokio(machine, incarnation) => (17, machine, incarnation),
             Self::AimedFault(number) => (33, number, 0),
+            Self::RequestFaults => (34, 0, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

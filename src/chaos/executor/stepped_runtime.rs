@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::START;
-use crate::types::Moment;
+use crate::{runtime::guarded_work::IS_STEPPING_TOKIO, types::Moment};
 
 struct Marker {
     is_queued: AtomicBool,
@@ -47,7 +47,7 @@ pub(super) struct SteppedRuntime {
 impl SteppedRuntime {
     /// A call of `spawn_blocking` sets `has_blocked`.
     #[cfg_attr(not(tokio_unstable), expect(unused_variables, reason = "only unstable tokio takes a seed"))]
-    pub(super) fn new(seed: u64, has_blocked: Arc<AtomicBool>) -> io::Result<Self> {
+    pub(super) fn new(seed: u64, now: Moment, has_blocked: Arc<AtomicBool>) -> io::Result<Self> {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true).event_interval(1);
         // Tasks that were woken between two steps are in the global queue. They must run before the marker.
@@ -74,8 +74,9 @@ impl SteppedRuntime {
             metrics: runtime.metrics(),
             runtime: Some(runtime),
             marker,
-            // So the `Instant` of a restarted process is later than those of the last one.
-            clock: AtomicU64::new(START),
+            // So the `Instant` of a restarted process is later than those of the last one. The clock of a machine that has
+            // just booted shows less than `START`.
+            clock: AtomicU64::new(START.min(now.as_nanos())),
         })
     }
 
@@ -108,7 +109,8 @@ impl SteppedRuntime {
     /// of another runtime.
     pub(super) fn step(&self, now: Moment) -> bool {
         let Some(runtime) = &self.runtime else { return false };
-        runtime.block_on(async {
+        IS_STEPPING_TOKIO.set(true);
+        let has_polled = runtime.block_on(async {
             self.set_clock(now, Waker::noop());
 
             // The tasks of due timers must be in the queue before the marker.
@@ -116,7 +118,9 @@ impl SteppedRuntime {
                 yield_now().await;
             }
             self.has_tasks() && self.poll_next_task().await
-        })
+        });
+        IS_STEPPING_TOKIO.set(false);
+        has_polled
     }
 
     async fn poll_next_task(&self) -> bool {

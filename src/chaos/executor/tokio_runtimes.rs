@@ -122,7 +122,7 @@ impl Executor {
             let process = self.process(machine);
             let seed =
                 Rng::of(state.borrow().seed, RngStream::Tokio(machine, process.incarnation)).next_u64();
-            let runtime = SteppedRuntime::new(seed, tokio.has_blocked.clone())
+            let runtime = SteppedRuntime::new(seed, clocks.timers(machine), tokio.has_blocked.clone())
                 .inspect_err(|error| self.0.report_panic(&format!("can't build a runtime of tokio: {error}")))
                 .ok()?;
             let started = ProcessRuntime {
@@ -140,6 +140,11 @@ impl Executor {
     /// Calls a function whose timers and tasks of tokio belong to the process of this machine.
     pub(crate) fn with_tokio<T>(&self, machine: usize, call: impl FnOnce() -> T) -> T {
         self.0.with_tokio(machine, call)
+    }
+
+    /// Whether the process of this machine has a runtime.
+    pub(crate) fn has_tokio(&self, machine: usize) -> bool {
+        self.0.tokio.of(machine).is_some()
     }
 
     /// Whether the process of this machine has tasks of tokio.

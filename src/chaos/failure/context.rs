@@ -70,16 +70,17 @@ pub(super) fn write_holders(f: &mut fmt::Formatter<'_>, history: &History, momen
 }
 
 /// Faults, grants, ends of leases and notes around the first violation, in the order of time.
-pub(super) fn write_events(f: &mut fmt::Formatter<'_>, failure: &Failure) -> fmt::Result {
+pub(super) fn write_events(f: &mut fmt::Formatter<'_>, failure: &Failure, mark: &str) -> fmt::Result {
     let (history, moment) = (&*failure.history, failure.moment());
     let mut events = Vec::new();
     for mut kind in [fault_events(failure), lease_events(history)] {
         kind.retain(|(at, _)| *at <= moment);
         kind.sort_by_key(|(at, _)| *at);
+        kind.dedup();
         events.extend_from_slice(last(&kind, BEFORE));
     }
     events.extend(note_events(history, moment));
-    events.push((moment, "^^^ the violation".to_owned()));
+    events.push((moment, format!("^^^ {mark}")));
     events.sort_by_key(|(at, _)| *at);
     writeln!(f, "around that time:")?;
     events.iter().try_for_each(|(at, text)| writeln!(f, "  {:8.3} s  {text}", at.as_secs_f64()))?;
@@ -136,7 +137,7 @@ fn note_events(history: &History, moment: Duration) -> Vec<(Duration, String)> {
 }
 
 /// The user's text without characters that control a terminal, and not too long.
-pub(super) fn one_line(text: &str) -> String {
+pub(in crate::chaos) fn one_line(text: &str) -> String {
     let mut line = String::new();
     for (count, c) in text.chars().enumerate() {
         match c {

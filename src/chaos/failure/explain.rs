@@ -1,9 +1,12 @@
 //! Explains a failure by running its seed again.
 //!
-//! 1. *Replay.* If a replay differs, further runs would tell nothing about this one.
+//! 1. *Replay.* If a replay doesn't fail in the same way, further runs would tell nothing about this one.
 //! 2. *The moment.* A check sees only the result of the workload. So the workload is told to end earlier, and a bisection finds the
 //!    first time at which the check fails.
 //! 3. *The faults.* `shrink.rs` leaves out the faults that the failure doesn't need. These runs end soon after the moment.
+//!
+//! A bisection always ends somewhere, also if runs differ by chance, or if the check only misses work that a shorter run has not
+//! finished. A workload with a calm time is likely to have such a check. In both cases, a moment counts only if further runs confirm it.
 //!
 //! The command of a report names the faults. Its run is explained already, and is made once, so that its log shows one run.
 
@@ -14,7 +17,7 @@ use std::{
 };
 
 use super::{
-    CHECK, Failure, RUN,
+    CHECK, Details, Failure, RUN,
     context::one_line,
     variation::{self, Variation},
 };
@@ -24,6 +27,8 @@ use crate::chaos::{check::Violation, panics, shrink::shrink_faults, timeline::ti
 const REPLAYS: usize = 2;
 /// The precision of the moment.
 const PRECISION: Duration = Duration::from_millis(1);
+/// Damage stays, and unfinished work gets done. So a moment in doubt must also fail the runs that end this much later.
+const CONFIRMATIONS_MS: [u64; 4] = [0, 30, 370, 1_900];
 /// With fewer faults, the violation may happen this much later.
 const MARGIN: Duration = Duration::from_secs(5);
 /// Shrinking makes as many runs as have this many polls together, within the bounds below. A limit of real time would give another
@@ -41,7 +46,7 @@ pub(in crate::chaos) fn explain(
 ) {
     let (Some(first), false) = (failure.violations.first().cloned(), failure.details.is_void) else { return };
     if usual.faults.is_none() {
-        Reruns { run, number: failure.details.number, first }.explain(failure);
+        Reruns { run, number: failure.details.number, first, is_repeatable: true }.explain(failure);
     }
 
     let shown = failure.shown();
@@ -72,24 +77,38 @@ struct Reruns<'a> {
     number: Option<usize>,
     /// The violation that is explained.
     first: Violation,
+    is_repeatable: bool,
 }
 
 impl Reruns<'_> {
     fn explain(&mut self, failure: &mut Failure) {
         show_progress(failure.seed, &format!("fails: {}", one_line(&self.first.text)));
         show_progress(failure.seed, "runs again, to find the moment of the failure");
-        let is_same = |again: Box<Failure>| {
-            again.trace.hash == failure.trace.hash && again.violations == failure.violations
-        };
-        let is_repeatable = (0..REPLAYS).all(|_| self.run(None, None).is_some_and(is_same));
-        failure.is_repeatable = Some(is_repeatable);
+        for _ in 0..REPLAYS {
+            let Some(again) = self.run(None, None) else {
+                failure.is_repeatable = Some(false);
+                return;
+            };
+            self.is_repeatable &=
+                again.trace.hash == failure.trace.hash && again.violations == failure.violations;
+        }
+        failure.is_repeatable = Some(self.is_repeatable);
 
         // A run on another thread has no number, and no variation reaches it.
-        if !is_repeatable || self.number.is_none() {
+        if self.number.is_none() {
             return;
         }
         self.locate(failure, None, None);
-        if !failure.schedule.is_empty() {
+        if failure.schedule.is_empty() {
+            return;
+        }
+        self.shrink(failure);
+
+        // If the faults until the moment don't fail a whole run, the shorter runs have only left work unfinished.
+        let is_in_doubt = !failure.details.calm_time.is_zero() && failure.details.located_until.is_some();
+        if is_in_doubt && !failure.shrunk.as_deref().is_some_and(comes_after_its_faults) {
+            self.set_moment(failure, failure.details.ended, None);
+            failure.shrunk = None;
             self.shrink(failure);
         }
     }
@@ -110,7 +129,8 @@ impl Reruns<'_> {
         if self.first.rule != CHECK || self.run(faults, Some(Duration::ZERO)).is_some() {
             return;
         }
-        let end = failure.history.healed.unwrap_or(failure.details.ended);
+        let Details { ended, calm_time, .. } = failure.details;
+        let end = failure.history.healed.map_or(ended, |healed| ended.min(healed.saturating_add(calm_time)));
         let (mut passes, mut fails) = (Duration::ZERO, bound.map_or(end, |bound| end.min(bound + PRECISION)));
         let mut found = None;
         while fails - passes > PRECISION / 2 {
@@ -121,13 +141,26 @@ impl Reruns<'_> {
             }
         }
         let Some((at, until)) = found else { return };
+
+        if !self.is_repeatable || !calm_time.is_zero() {
+            for later in CONFIRMATIONS_MS.map(Duration::from_millis) {
+                let fails_earlier = !self.is_repeatable && self.run(faults, Some(passes)).is_some();
+                if fails_earlier || self.run(faults, Some(fails + later)).is_none() {
+                    return;
+                }
+            }
+        }
+        self.set_moment(failure, at, Some(until));
+    }
+
+    fn set_moment(&self, failure: &mut Failure, at: Duration, located_until: Option<Duration>) {
         if let Some(violation) =
             failure.violations.iter_mut().find(|violation| are_alike(violation, &self.first))
         {
             violation.at = at;
         }
         failure.violations.sort_by_key(|violation| violation.at);
-        failure.details.located_until = Some(until);
+        failure.details.located_until = located_until;
     }
 
     /// Finds the faults that the failure needs.
@@ -157,17 +190,25 @@ impl Reruns<'_> {
             }
             None => false,
         });
-        failure.details.may_need_fewer = runs_left == 0;
+        failure.details.may_need_fewer = runs_left == 0 || !self.is_repeatable;
         // The report shows a whole run, because its command replays a whole one.
         let Some(mut shrunk) = self.run(Some(&needed), None) else { return };
         if shrunk.trace.hash == failure.trace.hash {
             shrunk.violations.clone_from(&failure.violations);
             shrunk.details.located_until = failure.details.located_until;
-        } else {
+        } else if failure.details.located_until.is_some() {
             self.locate(&mut shrunk, Some(&needed), cut);
         }
         failure.shrunk = Some(shrunk);
     }
+}
+
+/// Whether each fault of a run has begun until its violation.
+fn comes_after_its_faults(failure: &Failure) -> bool {
+    let faults = &failure.history.faults;
+    let has_begun =
+        |number| faults.iter().any(|fault| fault.number == number && fault.from <= failure.moment());
+    faults.iter().all(|fault| has_begun(fault.number))
 }
 
 /// Whether two violations show the same bug. One check or workload can fail for several reasons, such as too little progress in a

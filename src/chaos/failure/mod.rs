@@ -14,6 +14,7 @@ pub(super) mod variation;
 
 use std::{fmt, path::PathBuf, time::Duration};
 
+pub(super) use self::context::one_line;
 use self::replay::Program;
 use super::{check::Violation, faults::ScheduledFault, history::History, trace::Trace};
 
@@ -23,6 +24,9 @@ pub(super) const CHECK: &str = "check";
 pub(super) const RUN: &str = "run";
 /// The maximum number of violations in the text.
 const VIOLATIONS_SHOWN: usize = 5;
+/// Nothing shows that a program has read the real clock, and its failure can look like any other.
+const REAL_CLOCK_HINT: &str = "If the program takes a deadline or a duration from `std::time::Instant` or `SystemTime`, that alone \
+                               can fail it: they aren't simulated. Use `tokio::time::Instant`.";
 
 /// A run that failed. `{}` and `{:?}` print the same report, so `unwrap()` in a test shows it: the violations, the faults, who held
 /// what, the [notes](super::Sim::note) around that moment, and the command that replays the run.
@@ -34,11 +38,11 @@ const VIOLATIONS_SHOWN: usize = 5;
 ///
 /// - **The time** is when the rule was broken, or when an `assert!` in the workload failed. For a [check](super::CheckedRun::check), it
 ///   is the first time at which the check fails on the workload's result so far. That needs a workload that returns when
-///   [`healed`](super::Sim::healed) resolves.
+///   [`finished`](super::Sim::finished) resolves. A check for progress has no such time.
 /// - **The faults** are those that the failure needs. The rest of the report describes the run without all other faults.
 /// - **The holders** have the leases that the cluster had granted then. A paused client may still act on an older lease.
-/// - **The events** are faults, grants, ends of leases, and each note with its line. The last notes before the violation lead to the
-///   faulty line.
+/// - **The events** are faults, grants, ends of leases, and each note and [request](super::Remote) with its line. The last ones before
+///   the violation lead to the faulty line. If its time isn't certain, the mark `^^^` says what is known.
 /// - **The replay** says whether the seed made the same run again. If not, [look for the cause](super::Sim#when-a-replay-differs).
 /// - **The timeline** is an HTML page with the faults, the holders and the notes of the whole run. It is beside the test's binary, in
 ///   cargo's target directory.
@@ -75,11 +79,12 @@ pub(super) struct Details {
     /// Whether faults of the plan were left out.
     pub(super) has_chosen_faults: bool,
     pub(super) polls: u64,
+    pub(super) calm_time: Duration,
     pub(super) ended: Duration,
     pub(super) cut_at: Option<Duration>,
     /// If a check has got a moment: the end of the run that was cut there.
     pub(super) located_until: Option<Duration>,
-    /// Whether shrinking has stopped at its limit.
+    /// Whether shrinking has stopped at its limit, or may have been misled by runs that differ.
     pub(super) may_need_fewer: bool,
     pub(super) timeline_error: Option<String>,
     /// `None` if there is nothing to replay.
@@ -130,6 +135,24 @@ impl Failure {
         let has_no_faults = self.schedule.is_empty() && self.details.number == Some(0);
         let faults = (self.details.has_chosen_faults || has_no_faults).then(|| self.fault_numbers());
         Some(self.details.program.as_ref()?.command(self.seed, faults.as_deref()))
+    }
+
+    /// Whether the workload or its check has failed, and not a rule of the library.
+    fn is_of_program(&self) -> bool {
+        self.violations.first().is_some_and(|violation| [CHECK, RUN].contains(&violation.rule))
+    }
+
+    /// What is known about the moment among the events.
+    fn mark(&self) -> &'static str {
+        let shown = self.shown();
+        match shown.details.located_until {
+            Some(_) if self.is_repeatable == Some(false) => "replays fail from here on; this run may differ",
+            Some(until) if until > shown.moment() => "the workload is told to end; the cause may come later",
+            None if shown.is_of_program() && shown.moment() == shown.details.ended => {
+                "the run ends; the cause may be any earlier step"
+            }
+            Some(_) | None => "the violation",
+        }
     }
 
     /// Says what the time of a check means.
@@ -199,8 +222,11 @@ impl fmt::Display for Failure {
             shown.write_moment(f)?;
             self.write_faults(f)?;
             context::write_holders(f, &shown.history, shown.moment())?;
-            context::write_events(f, shown)?;
+            context::write_events(f, shown, self.mark())?;
             self.write_repeatability(f)?;
+            if shown.is_of_program() {
+                writeln!(f, "{REAL_CLOCK_HINT}")?;
+            }
         }
         if let Some(path) = &self.timeline {
             writeln!(f, "timeline: {}", path.display())?;

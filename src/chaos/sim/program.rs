@@ -18,16 +18,19 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
+use tokio::sync::oneshot;
 
-use super::Sim;
+use super::{Phase, Sim};
 use crate::{
     chaos::{
         aim::{Aim, LastCheck, LeaseKey},
         environment::{NemesisOp, machine},
+        executor::MachineState,
         nemesis::RESTART_DELAY,
         unsimulated::Origin,
     },
     runtime::{
+        guarded_work::WorkWaker,
         program_event::{self, LeaseIdentity, ProgramEvent},
         simulation::ProcessId,
     },
@@ -38,7 +41,17 @@ use crate::{
 #[track_caller]
 pub fn note(text: impl Into<String>) {
     let location = Location::caller();
-    program_event::emit(|| ProgramEvent::Noted(text.into(), location));
+    let text = text.into();
+    with_sim(move |sim| sim.record_note(text, location));
+}
+
+/// Calls a function with the simulation of the running task, on the executor's thread. `None` outside of a simulation.
+pub(super) fn with_sim<T: Send + 'static>(call: impl FnOnce(&Sim) -> T + Send + 'static) -> Option<T> {
+    let (result_tx, mut result) = oneshot::channel();
+    program_event::emit(|| {
+        ProgramEvent::Called(Box::new(|sim| drop(result_tx.send(sim.downcast_ref().map(call)))))
+    });
+    result.try_recv().ok().flatten()
 }
 
 /// What the clients of a run share.
@@ -54,6 +67,7 @@ pub(super) struct ProgramState {
     /// The name of the lease whose first check comes next.
     granted: Cell<Option<Name>>,
     locked_files: RefCell<Vec<(ProcessId, Weak<File>)>>,
+    guards: RefCell<Vec<(ProcessId, Weak<WorkWaker>)>>,
 }
 
 impl Sim {
@@ -62,8 +76,8 @@ impl Sim {
     }
 
     /// For the simulation's own clients. They don't use tokio, and each runtime makes a run slower.
-    pub(in crate::chaos) fn without_tokio_clients(self) -> Self {
-        Self { has_tokio_clients: false, ..self }
+    pub(in crate::chaos) fn for_own_clients(self) -> Self {
+        Self { has_own_clients: true, ..self }
     }
 
     /// Makes a client, and follows it in the present process of its agent.
@@ -74,7 +88,7 @@ impl Sim {
     ) -> LocalBoxFuture<'static, F::Output> {
         let executor = &self.shared.executor;
         let process = executor.process(machine(origin.agent));
-        if self.has_tokio_clients {
+        if !self.has_own_clients {
             executor.start_tokio(process.machine);
         }
 
@@ -99,6 +113,7 @@ impl Sim {
             ProgramEvent::Ended(lease) => {
                 let lease = LeaseKey::of(&lease);
                 self.aim().steps.borrow_mut().handle_lease_end(lease);
+                self.aim().requests.borrow_mut().handle_lease_end(lease);
                 process_checks.borrow_mut().retain(|(_, check)| check.lease != lease);
                 polled.set(polled.get().map(|(start, check)| (start, check.filter(|it| it.lease != lease))))
             }
@@ -108,7 +123,8 @@ impl Sim {
                 files.push((self.shared.executor.current(), file));
             }
             ProgramEvent::AlarmSet { machine, left, pending } => self.handle_alarm(machine, left, pending),
-            ProgramEvent::Noted(text, location) => self.record_note(text, location),
+            ProgramEvent::Guarded(work) => self.handle_guard(work),
+            ProgramEvent::Called(call) => call(self),
             ProgramEvent::TokioTaskPolled => self.handle_tokio_poll(),
             ProgramEvent::ProcessEnded => self.handle_process_end(),
         }
@@ -120,7 +136,7 @@ impl Sim {
         let process = self.shared.executor.current();
         let Some(agent) = process.machine.checked_sub(machine(0)) else { return };
         let check = LastCheck::new(LeaseKey::of(&lease), call, ttl, self.now());
-        if aim.steps.borrow_mut().handle_any_check(agent, lease, name, &check) {
+        if aim.handle_any_check(agent, lease, name, &check) {
             self.shared.executor.pause(process.machine);
         }
 
@@ -139,6 +155,41 @@ impl Sim {
         checks.push((process, check));
     }
 
+    /// The lease that the running client has checked last, or the running task of tokio in this poll.
+    pub(super) fn checked_lease(&self) -> Option<LeaseKey> {
+        let ProgramState { polled, checked_by_task, .. } = &self.shared.program;
+        checked_by_task.get().or_else(|| Some(polled.get()?.1?.lease))
+    }
+
+    fn handle_guard(&self, work: Weak<WorkWaker>) {
+        let ProgramState { polled, guards, .. } = &self.shared.program;
+        let executor = &self.shared.executor;
+        let process = executor.current();
+
+        // The library's tasks and the simulation's own clients write nothing under their guards.
+        if executor.has_tokio(process.machine) && (executor.is_in_tokio_task() || polled.get().is_some()) {
+            let mut guards = guards.borrow_mut();
+            guards.retain(|(_, work)| work.strong_count() > 0);
+            guards.push((process, work));
+        }
+    }
+
+    /// Tells the guards on a machine that its pause ends now.
+    pub(super) fn handle_resume(&self, machine: usize) {
+        let executor = &self.shared.executor;
+        if !matches!(executor.machine_state(machine), MachineState::Paused | MachineState::Suspended) {
+            return;
+        }
+
+        let guards = self.shared.program.guards.borrow();
+        let of_process = guards.iter().filter(|(process, _)| *process == executor.process(machine));
+        for work in of_process.filter_map(|(_, work)| work.upgrade()) {
+            executor.with_tokio(machine, || {
+                work.handle_resume(|waker, overdue| executor.has_overdue_timer(machine, waker, overdue));
+            });
+        }
+    }
+
     /// The harness stands in for the kernel, so a watchdog also crashes a paused process.
     fn handle_alarm(&self, on_machine: usize, left: Duration, pending: Weak<()>) {
         let Some(agent) = on_machine.checked_sub(machine(0)) else { return };
@@ -155,7 +206,7 @@ impl Sim {
             sim.nemesis(NemesisOp::Crash(agent));
 
             // A kill can follow the last fault, when the nemesis restarts no more agents.
-            if *sim.shared.healed.borrow() {
+            if *sim.shared.phase.borrow() > Phase::Faults {
                 sim.sleep(RESTART_DELAY).await;
                 if !sim.has_process(agent) {
                     sim.nemesis(NemesisOp::Restart(agent));
@@ -187,6 +238,7 @@ impl Sim {
         process_checks.borrow_mut().retain(|(process, _)| *process != ended);
         if let Some(agent) = ended.machine.checked_sub(machine(0)) {
             self.aim().steps.borrow_mut().handle_process_end(agent);
+            self.aim().requests.borrow_mut().handle_process_end(agent);
         }
 
         // The system unlocks the files that leaked clients and tasks keep open.

@@ -11,13 +11,13 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use super::{Report, Shared, Sim, SimError, SimErrorKind};
+use super::{Phase, Report, Shared, Sim, SimError, SimErrorKind};
 use crate::{
     chaos::{
         builder::SimBuilder,
         environment::SimCluster,
         executor::{Executor, HARNESS, Idle, Rng, RngStream, TaskPanic, TokioThread},
-        faults::FaultPlan,
+        fault_plan::FaultPlan,
         nemesis, panics,
         recorder::Recorder,
         trace::Tracer,
@@ -71,7 +71,7 @@ impl SimBuilder {
         Err(SimError { seed, kind, trace, history })
     }
 
-    /// Runs the script. When everything until the time `cut` has happened, [`Sim::healed`] resolves although the faults go on. Until then, the run is the same as
+    /// Runs the script. When everything until the time `cut` has happened, [`Sim::finished`] resolves although the faults go on. Until then, the run is the same as
     /// without it.
     pub(in crate::chaos) fn execute<F, Fut, T>(self, script: F, cut: Option<Duration>) -> Outcome<T>
     where
@@ -79,7 +79,17 @@ impl SimBuilder {
         Fut: Future<Output = T>,
     {
         let faults = self.fault_plan();
-        let Self { seed, mut cluster, scheduling, nemesis_ops, starts_agents, fault_time, bug, .. } = self;
+        let Self {
+            seed,
+            mut cluster,
+            scheduling,
+            nemesis_ops,
+            starts_agents,
+            fault_time,
+            calm_time,
+            bug,
+            ..
+        } = self;
         if cluster.fixed_membership {
             cluster.spares = 0;
         }
@@ -102,9 +112,9 @@ impl SimBuilder {
                 recorder: recorder.clone(),
                 seed,
                 workload_rng: RefCell::new(Rng::of(seed, RngStream::Workload)),
-                healed: watch::Sender::new(false),
+                phase: watch::Sender::new(Phase::Faults),
             }),
-            has_tokio_clients: true,
+            has_own_clients: false,
         };
         let _failpoints = failpoint::hook(sim.failpoints().hook());
         let listener = sim.clone();
@@ -126,7 +136,7 @@ impl SimBuilder {
                 sim.bootstrap_cluster()?;
             }
             if let Some(plan) = faults {
-                sim.start_nemesis(plan, fault_time);
+                sim.start_nemesis(plan, fault_time, calm_time);
             }
             for (after, op) in nemesis_ops {
                 let sim = sim.clone();
@@ -163,18 +173,23 @@ impl SimBuilder {
 }
 
 impl Sim {
-    fn start_nemesis(&self, plan: FaultPlan, fault_time: Duration) {
+    fn start_nemesis(&self, plan: FaultPlan, fault_time: Duration, calm_time: Duration) {
         self.recorder().write(|history| {
             history.keeps_drift_bound = plan.keeps_drift_bound();
             history.lasting = plan.is_lasting().then(Default::default);
         });
         self.shared.executor.skips_destructors().set(plan.skips_destructors());
         let schedule = plan.whole().schedule(self.seed(), self.founders(), fault_time);
-        let sim = self.clone().without_tokio_clients();
+        let sim = self.clone().for_own_clients();
         self.spawn(async move {
             nemesis::run(&sim, schedule, &plan, fault_time).await;
             sim.recorder().write(|history| history.healed = Some(sim.now()));
-            sim.shared.healed.send_replace(true);
+            if !calm_time.is_zero() {
+                // A run that was cut short is finished already.
+                sim.shared.phase.send_modify(|phase| *phase = Phase::Calm.max(*phase));
+                nemesis::keep_running(&sim, calm_time).await;
+            }
+            sim.shared.phase.send_replace(Phase::Finished);
         });
     }
 
@@ -191,7 +206,7 @@ impl Sim {
             {
                 if !sim.shared.executor.advance_to_tokio_timer(cut) {
                     happened.set(Some(sim.now()));
-                    sim.shared.healed.send_replace(true);
+                    sim.shared.phase.send_replace(Phase::Finished);
                 }
                 Idle::Poll
             } else {

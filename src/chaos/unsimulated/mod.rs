@@ -60,7 +60,7 @@ impl Cause {
         match self {
             Self::Socket => (
                 "uses a socket, signal or child process of tokio, which the simulation can't run",
-                "Replace the other side by a value in memory, and its delay by a sleep; or test the real \
+                "Replace the other side by a value in memory, behind a `chaos::Remote`; or test the real \
                  program with `leasehold chaos exec`",
             ),
             Self::BlockOn => (

@@ -29,7 +29,7 @@ const LONG_TTL: Duration = Duration::from_secs(60);
 /// until the [fault time](crate::chaos::SimBuilder::fault_time) is over. For
 /// [`FaultPlan::lasting`](crate::chaos::FaultPlan::lasting), which [rule L11](crate::chaos::check::l11) checks.
 pub async fn lasting(sim: Sim) {
-    let sim = sim.without_tokio_clients();
+    let sim = sim.for_own_clients();
     sim.recorder().write(|history| history.ttl_max = LONG_TTL);
     for agent in 0..sim.founders() {
         let (task_sim, handle) = (sim.clone(), sim.ready(agent).await);

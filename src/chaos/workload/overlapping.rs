@@ -40,7 +40,7 @@ const FINISH_TIME: Duration = Duration::from_secs(90);
 /// kills as many agents as the cluster tolerates, and acquires overlapping sets. For
 /// [`SimBuilder::workload`](crate::chaos::SimBuilder::workload).
 pub async fn sets(sim: Sim) {
-    let sim = sim.without_tokio_clients();
+    let sim = sim.for_own_clients();
     sim.recorder().write(|history| history.ttl_max = TTL_MAX);
     let workload = Rc::new(Workload { sim: sim.clone(), fences: RefCell::default(), hold_time: 300 * MS });
     for agent in 0..sim.agents() {

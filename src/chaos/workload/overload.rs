@@ -13,7 +13,7 @@ const TASKS: usize = 192;
 /// request so little time that it shares no message, as a client of release 0.1.1 does. For
 /// [`FaultPlan::overload`](crate::chaos::FaultPlan::overload).
 pub async fn overload(sim: Sim) {
-    let sim = sim.without_tokio_clients();
+    let sim = sim.for_own_clients();
     let start_floods = async {
         for agent in 0..sim.founders() {
             let _ = sim.ready(agent).await;

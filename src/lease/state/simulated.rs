@@ -3,10 +3,14 @@
 use std::{
     panic::Location,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use super::{ENDED, LeaseState, Observers};
-use crate::runtime::program_event::{self, LeaseIdentity, ProgramEvent};
+use crate::runtime::{
+    guarded_work::Deadline,
+    program_event::{self, LeaseIdentity, ProgramEvent},
+};
 
 impl LeaseState {
     #[track_caller]
@@ -39,5 +43,11 @@ impl LeaseState {
     /// if the clock goes back.
     pub(crate) fn has_ended(&self) -> bool {
         self.deadline.load(Ordering::Acquire) == ENDED
+    }
+}
+
+impl Deadline for LeaseState {
+    fn overdue(&self) -> Option<Duration> {
+        if self.has_ended() { None } else { Some(self.clock.now().since(self.deadline())) }
     }
 }

@@ -101,7 +101,7 @@ impl WriteGuard {
     /// # Errors
     /// [`WriteLost`] if the guard was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, WriteLost> {
-        match runtime::select2(runtime::interruption(self.lost()), future).await {
+        match runtime::guarded(&self.state.lease_state, self.lost(), future).await {
             Either::First(lost) => Err(lost),
             Either::Second(output) => self.check().map(|()| output),
         }

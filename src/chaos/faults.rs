@@ -117,7 +117,8 @@ pub enum Fault {
     /// If the holder sends nothing for 4 s, it is isolated, and the fault takes a request of the next holder. It takes turns with the
     /// faults after a check, as [`PauseUntilSuccessor`](Self::PauseUntilSuccessor) does.
     LateRequest,
-    /// One [request](super::Remote::call) of any agent runs, but its answer is lost. The fault waits for a request during its duration.
+    /// One [request](super::Remote::call) of any agent runs, but its answer is lost. In a third of the cases, the caller gets its
+    /// error first, and the request runs up to a second later. The fault waits for a request during its duration.
     LostAnswer,
 }
 

@@ -107,6 +107,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 ///   Use `tokio::time`, [`now`](Self::now), [`wall_unix_ms`](Self::wall_unix_ms) and [`sleep`](Self::sleep).
 /// - A timer, socket or thread from before the run is detected only if it wakes a client during the run. A thread that wakes a task
 ///   of tokio may be missed.
+/// - Faults hit only at awaits. So a write to a plain value is never late, unless a sleep comes between the check and the write.
 /// - A loop that never yields hangs the run. In a client, an await that is ready doesn't yield.
 /// - `tokio::time::advance` and `resume` separate tokio's clock from the machine's.
 /// - If your program replaces the panic hook after the first run, only the `JoinHandle` of a task shows its panic.

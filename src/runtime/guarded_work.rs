@@ -12,10 +12,11 @@
 //! | a timer of the simulation | the executor has such a timer before the deadline |
 //! | a timer of tokio, whose time is private | it fires before another timer, which is set to the deadline when the pause ends |
 //!
-//! None of this wakes a task or draws a random number, so a run is the same until that last poll.
+//! None of this changes a run before the end of such a pause.
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     future::Future,
     pin::Pin,
     sync::{
@@ -31,11 +32,13 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::{
     Either, lock,
     program_event::{self, ProgramEvent},
-    simulation,
+    simulation::{self, TimerId},
 };
 
 /// tokio fires the timers of one such span in any order.
 const TOKIO_RESOLUTION: Duration = Duration::from_millis(1);
+/// An older timer gives the work no last poll.
+const TIMERS_MAX: usize = 256;
 
 thread_local! {
     /// Whether this thread is inside of a simulated runtime of tokio. Outside of its tasks, only timers wake then.
@@ -64,7 +67,8 @@ pin_project_lite::pin_project! {
 pub(crate) fn guarded<L, F>(lease: &Arc<impl Deadline + 'static>, lost: L, work: F) -> Guarded<L, F> {
     let mut offered = None;
     program_event::emit(|| {
-        let waker = Arc::new(WorkWaker { lease: lease.clone(), state: Mutex::default() });
+        let waker =
+            Arc::new(WorkWaker { lease: lease.clone(), state: Mutex::default(), timers: Mutex::default() });
         ProgramEvent::Guarded(Arc::downgrade(offered.insert(waker)))
     });
 
@@ -78,6 +82,10 @@ impl<L: Future, F: Future> Future for Guarded<L, F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
+        if this.followed.as_ref().is_some_and(|(followed, _)| followed.yields_to_timers()) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if let Poll::Ready(lost) = simulation::poll_unobserved(this.lost, cx) {
             if this.followed.as_ref().is_some_and(|(followed, _)| followed.has_last_poll()) {
                 let _ = this.work.poll(cx);
@@ -87,7 +95,8 @@ impl<L: Future, F: Future> Future for Guarded<L, F> {
         let Some((followed, waker)) = this.followed else { return this.work.poll(cx).map(Either::Second) };
 
         *lock(&followed.state) = WorkState { task: Some(cx.waker().clone()), ..WorkState::default() };
-        let polled = this.work.poll(&mut Context::from_waker(waker));
+        let (polled, timers) = simulation::awaited_timers(|| this.work.poll(&mut Context::from_waker(waker)));
+        followed.remember(timers);
 
         // A simulation counts the references to a client's waker, to see whether it can be woken. `followed` has two of these.
         if Arc::strong_count(followed) == 2 {
@@ -101,6 +110,8 @@ impl<L: Future, F: Future> Future for Guarded<L, F> {
 pub(crate) struct WorkWaker {
     lease: Arc<dyn Deadline>,
     state: Mutex<WorkState>,
+    /// The newest timers of the simulation that the work has waited for. A poll of `FuturesUnordered` doesn't reach all of them.
+    timers: Mutex<BTreeMap<u64, TimerId>>,
 }
 
 /// What has happened since the last poll of the work.
@@ -109,7 +120,14 @@ struct WorkState {
     task: Option<Waker>,
     was_due_in_time: bool,
     has_expired_in_pause: bool,
+    has_yielded: bool,
     deadline_timer: Option<(Pin<Box<Sleep>>, Arc<HasFired>)>,
+}
+
+impl WorkState {
+    fn awaits_deadline_timer(&self) -> bool {
+        self.deadline_timer.as_ref().is_some_and(|(_, has_fired)| !has_fired.0.load(Ordering::Relaxed))
+    }
 }
 
 #[derive(Default)]
@@ -122,14 +140,14 @@ impl Wake for HasFired {
 }
 
 impl WorkWaker {
-    /// A pause has ended, and no task has run yet. Call it in the process's runtime of tokio. `had_timer` says whether a timer of
-    /// the simulation with this waker was due more than this long ago.
+    /// A pause has ended, and no task has run yet. Call it in the process's runtime of tokio. `is_overdue` says whether a timer of
+    /// the simulation is still set, and was due more than this long ago.
     #[expect(clippy::disallowed_methods, reason = "the timer must be among those of the program")]
-    pub(crate) fn handle_resume(self: Arc<Self>, had_timer: impl FnOnce(&Waker, Duration) -> bool) {
+    pub(crate) fn handle_resume(&self, is_overdue: impl Fn(TimerId, Duration) -> bool) {
         let Some(overdue) = self.lease.overdue().filter(|overdue| !overdue.is_zero()) else { return };
         let mut state = lock(&self.state);
         state.has_expired_in_pause = true;
-        state.was_due_in_time |= had_timer(&self.clone().into(), overdue);
+        state.was_due_in_time |= lock(&self.timers).values().any(|timer| is_overdue(*timer, overdue));
 
         let Some(deadline) = Instant::now().checked_sub(overdue + TOKIO_RESOLUTION) else { return };
         let mut timer = Box::pin(sleep_until(deadline));
@@ -137,6 +155,22 @@ impl WorkWaker {
         if timer.as_mut().poll(&mut Context::from_waker(&has_fired.clone().into())).is_pending() {
             state.deadline_timer = Some((timer, has_fired));
         }
+    }
+
+    fn remember(&self, awaited: Vec<TimerId>) {
+        let mut timers = lock(&self.timers);
+        timers.extend(awaited.into_iter().map(|timer| (timer.number, timer)));
+        while timers.len() > TIMERS_MAX {
+            timers.pop_first();
+        }
+    }
+
+    /// Whether the task must yield once. tokio polls a task that is ready after a pause before it fires its timers.
+    fn yields_to_timers(&self) -> bool {
+        let mut state = lock(&self.state);
+        IS_STEPPING_TOKIO.get()
+            && state.awaits_deadline_timer()
+            && !std::mem::replace(&mut state.has_yielded, true)
     }
 
     fn has_last_poll(&self) -> bool {
@@ -151,9 +185,7 @@ impl Wake for WorkWaker {
         let is_tokio_timer = IS_STEPPING_TOKIO.get() && tokio::task::try_id().is_none();
 
         let mut state = lock(&self.state);
-        let is_before_deadline =
-            state.deadline_timer.as_ref().is_some_and(|(_, has_fired)| !has_fired.0.load(Ordering::Relaxed));
-        state.was_due_in_time |= is_valid || is_tokio_timer && is_before_deadline;
+        state.was_due_in_time |= is_valid || is_tokio_timer && state.awaits_deadline_timer();
         let task = state.task.clone();
         drop(state);
 

@@ -89,6 +89,8 @@ pub(crate) trait Simulation {
 thread_local! {
     static CURRENT: RefCell<Option<Rc<dyn Simulation>>> = const { RefCell::new(None) };
     static OWN_WAITS: Cell<u64> = const { Cell::new(0) };
+    /// `None` outside of [`awaited_timers`].
+    static AWAITED_TIMERS: RefCell<Option<Vec<TimerId>>> = const { RefCell::new(None) };
     /// The data of the waker with which the present client is observed, and the waker of its task.
     static OBSERVED: RefCell<Option<(*const (), Waker)>> = const { RefCell::new(None) };
 }
@@ -144,6 +146,23 @@ pub(super) fn poll_unobserved<F: Future>(future: Pin<&mut F>, cx: &mut Context<'
     let polled = future.poll(&mut Context::from_waker(&task));
     OWN_WAITS.set(before);
     polled
+}
+
+/// Makes a poll. Also returns the timers for which it has waited.
+pub(super) fn awaited_timers<T>(poll: impl FnOnce() -> T) -> (T, Vec<TimerId>) {
+    let outer = AWAITED_TIMERS.replace(Some(Vec::new()));
+    let polled = std::panic::catch_unwind(AssertUnwindSafe(poll));
+    let timers = AWAITED_TIMERS.replace(outer).unwrap_or_default();
+    note_awaited(&timers);
+    (polled.unwrap_or_else(|payload| std::panic::resume_unwind(payload)), timers)
+}
+
+fn note_awaited(timers: &[TimerId]) {
+    AWAITED_TIMERS.with_borrow_mut(|awaited| {
+        if let Some(awaited) = awaited {
+            awaited.extend_from_slice(timers);
+        }
+    });
 }
 
 /// Counts a future in [`own_waits`]. For public calls that can wait for long with neither a timer nor a `watch` channel.
@@ -231,6 +250,7 @@ impl Future for Sleep {
             let timer = simulation.start_timer(self.until, cx.waker().clone());
             self.timer = Some((timer, cx.waker().clone()));
         }
+        note_awaited(self.timer.as_ref().map(|(timer, _)| *timer).as_slice());
         count_own_wait();
         Poll::Pending
     }

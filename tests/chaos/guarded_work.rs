@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
     Access, Agent, RaftLease, WriteLease,
     chaos::{NemesisOp, Sim},
@@ -77,7 +78,11 @@ fn late_steps(guard: Guard, wait: Wait, due: Duration) -> u32 {
                 Wait::TokioTimerInTask => {
                     tokio::spawn(work(agent, guard, sleep(due), counted)).await.unwrap()
                 }
-                Wait::SimTimer => work(agent, guard, clock.sleep(due), counted).await,
+                Wait::SimTimer => {
+                    // The timer gets another waker than that of the work.
+                    let timers = FuturesUnordered::from_iter([clock.sleep(due)]);
+                    work(agent, guard, timers.count(), counted).await;
+                }
                 Wait::Channel => work(agent, guard, message, counted).await,
             }
         });

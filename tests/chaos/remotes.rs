@@ -114,24 +114,31 @@ fn tasks_serve_and_call_and_a_seed_replays_them_in_any_runtime() {
     });
 }
 
-#[test]
-fn report_shows_a_lost_answer_with_the_line_of_its_call() {
+/// The report of a client that repeats a request whose answer is lost.
+fn report_of_a_retry(seed: u64) -> String {
     let script = |sim: Sim| async move {
-        let service = sim.remote("the counter", Arc::default());
+        let count = Arc::new(AtomicU32::new(0));
+        let service = sim.remote("the counter", count.clone());
         sim.sleep(10 * MS).await;
-        let retried = sim.spawn_on(0, async move { add(&service).await.or(add(&service).await) });
-        assert_eq!(retried.await.unwrap(), Ok(1));
+        while sim.spawn_on(0, add(&service)).await.unwrap().is_err() {}
+        sim.sleep(2 * S).await;
+        assert_eq!(count.load(Relaxed), 1);
     };
     let plan = FaultPlan::scheduled([ScheduledFault::new(MS, S, Fault::LostAnswer)]);
-    let text = Sim::builder().agents(1).faults(plan).workload(script).run().unwrap_err().to_string();
+    Sim::builder().seed(seed).agents(1).faults(plan).workload(script).run().unwrap_err().to_string()
+}
 
-    for part in [
-        "left: Ok(2)",
-        "lost answer, `add 1` at tests/chaos/remotes.rs:",
-        "agent 0: `add 1` is sent to the counter  (tests/chaos/remotes.rs:",
-        "`add 1` has run, but its answer is lost",
-    ] {
-        assert!(text.contains(part), "{part}: {text}");
+#[test]
+fn request_without_an_answer_runs_before_or_after_its_error_and_the_report_has_its_line() {
+    for event in ["`add 1` has run, but its answer is lost", "`add 1` fails, but is still on its way"] {
+        let text = (0..20).map(report_of_a_retry).find(|text| text.contains(event)).expect(event);
+        for part in [
+            "left: 2",
+            "lost answer, `add 1` at tests/chaos/remotes.rs:",
+            "agent 0: `add 1` is sent to the counter  (tests/chaos/remotes.rs:",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 }
 

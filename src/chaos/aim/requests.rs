@@ -6,7 +6,7 @@ use std::{panic::Location, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::{LastCheck, LeaseKey, MISSES_MAX, SITE_WAIT};
+use super::{LastCheck, LeaseKey, MISSES_MAX, SITE_WAIT, WRITE_TIME};
 use crate::{
     chaos::{environment::Undelivered, executor::Rng, failure::one_line},
     runtime,
@@ -35,6 +35,8 @@ impl RequestKind {
 pub(in crate::chaos) struct Interception {
     pub(in crate::chaos) hold: Option<Hold>,
     pub(in crate::chaos) lost_answer: Option<Undelivered>,
+    /// The caller gets an error at once, and the request arrives this much later.
+    pub(in crate::chaos) after_reset: Option<Duration>,
 }
 
 /// The request's side of a [`HeldRequest`]. Drop it when the handler has ended.
@@ -148,7 +150,7 @@ pub(in crate::chaos) struct Requests {
     leases: Vec<HeldLease>,
     kinds: Vec<SeenKind>,
     to_hold: Option<(Goal, oneshot::Sender<HeldRequest>)>,
-    to_lose: Vec<(Choice, Undelivered, oneshot::Sender<Unanswered>)>,
+    to_lose: Vec<(Choice, Interception, oneshot::Sender<Unanswered>)>,
 }
 
 impl Requests {
@@ -177,7 +179,14 @@ impl Requests {
 
     pub(super) fn expect_answer(&mut self, rng: &mut Rng, now: Duration) -> oneshot::Receiver<Unanswered> {
         let kinds: Vec<_> = self.kinds.iter().map(|seen| &seen.kind).collect();
-        let loss = if rng.below(4) == 0 { Undelivered::Silent } else { Undelivered::Reset };
+        let mut loss = Interception::default();
+        match rng.below(6) {
+            0 => loss.lost_answer = Some(Undelivered::Silent),
+            // The request still arrives within the fault time.
+            1 | 2 => loss.after_reset = Some(WRITE_TIME / (1 << rng.below(4))),
+            _ => loss.lost_answer = Some(Undelivered::Reset),
+        }
+
         let (hit, receiver) = oneshot::channel();
         self.to_lose.push((Choice::among(&kinds, rng, now), loss, hit));
         receiver
@@ -222,14 +231,17 @@ impl Requests {
                 release: release_tx,
                 handled,
             });
-            return Interception { hold: Some(Hold { release, _handled: handled_tx }), lost_answer: None };
+            return Interception {
+                hold: Some(Hold { release, _handled: handled_tx }),
+                ..Interception::default()
+            };
         }
 
         self.to_lose.retain(|(_, _, hit)| !hit.is_closed());
         let chosen = self.to_lose.extract_if(.., |(choice, ..)| choice.takes(&kind, now)).next();
         let Some((_, loss, hit)) = chosen else { return Interception::default() };
         let _ = hit.send((agent, describe()));
-        Interception { hold: None, lost_answer: Some(loss) }
+        loss
     }
 
     fn count(&mut self, kind: &RequestKind, lease: Option<LeaseKey>) {

@@ -249,11 +249,11 @@ impl Executor {
             .any(|next| Duration::from_nanos(next.saturating_sub(START)) <= time)
     }
 
-    /// Whether a machine has a timer for this waker that was due more than this long ago.
-    pub(crate) fn has_overdue_timer(&self, machine: usize, waker: &Waker, overdue: Duration) -> bool {
-        let now = self.0.clocks.timers(machine);
-        let timers = &self.0.state.borrow().machines[machine].timers;
-        timers.iter().any(|((at, _), other)| now.since(*at) > overdue && other.data() == waker.data())
+    /// Whether a timer is still set, and was due more than this long ago.
+    pub(crate) fn is_overdue(&self, timer: simulation::TimerId, by: Duration) -> bool {
+        let is_set =
+            self.0.state.borrow().machines[timer.machine].timers.contains_key(&(timer.at, timer.number));
+        is_set && self.0.clocks.timers(timer.machine).since(timer.at) > by
     }
 
     /// Whether another thread has woken a task.

@@ -25,8 +25,8 @@ pub(super) const RUN: &str = "run";
 /// The maximum number of violations in the text.
 const VIOLATIONS_SHOWN: usize = 5;
 /// Nothing shows that a program has read the real clock, and its failure can look like any other.
-const REAL_CLOCK_HINT: &str = "If the program takes a deadline or a duration from `std::time::Instant` or `SystemTime`, that alone \
-                               can fail it: they aren't simulated. Use `tokio::time::Instant`.";
+const REAL_CLOCK_HINT: &str =
+    "`std::time::Instant` isn't simulated. If the program takes deadlines from it, use tokio's `Instant`.";
 
 /// A run that failed. `{}` and `{:?}` print the same report, so `unwrap()` in a test shows it: the violations, the faults, who held
 /// what, the [notes](super::Sim::note) around that moment, and the command that replays the run.
@@ -148,6 +148,9 @@ impl Failure {
         match shown.details.located_until {
             Some(_) if self.is_repeatable == Some(false) => "replays fail from here on; this run may differ",
             Some(until) if until > shown.moment() => "the workload is told to end; the cause may come later",
+            Some(_) if !shown.details.calm_time.is_zero() => {
+                "the check fails from here on, for damage or for unfinished work"
+            }
             None if shown.is_of_program() && shown.moment() == shown.details.ended => {
                 "the run ends; the cause may be any earlier step"
             }

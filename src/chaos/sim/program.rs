@@ -185,7 +185,7 @@ impl Sim {
         let of_process = guards.iter().filter(|(process, _)| *process == executor.process(machine));
         for work in of_process.filter_map(|(_, work)| work.upgrade()) {
             executor.with_tokio(machine, || {
-                work.handle_resume(|waker, overdue| executor.has_overdue_timer(machine, waker, overdue));
+                work.handle_resume(|timer, by| executor.is_overdue(timer, by));
             });
         }
     }

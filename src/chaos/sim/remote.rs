@@ -47,10 +47,10 @@ use crate::runtime::{lock, simulation};
 /// | a pause or a crash of the caller | the request still arrives |
 ///
 /// A service outside of the cluster is never paused or killed, and an agent that is cut off from its peers still reaches it. Only
-/// in every fourth seed (3, 7, …), an [isolated](crate::chaos::Fault::Isolate) agent doesn't. The script calls from outside, too.
+/// in some seeds, an [isolated](crate::chaos::Fault::Isolate) agent doesn't. The script calls from outside, too.
 ///
 /// A [watchdog](crate::LeaseRequest::watchdog) stops no request that is on its way. So for an embedded database, which ends with
-/// its process, use a plain value and a sleep.
+/// its process, use a plain value, and sleep before each write.
 pub struct Remote<S> {
     name: Arc<str>,
     /// `None` outside of the cluster.
@@ -74,8 +74,8 @@ pub enum RemoteError {
     /// The request has not run, and never will: no process [serves](Remote::serve) the `Remote`, or the call is outside of a run.
     #[error("the request was refused: the receiver doesn't run, or has not called `serve` since its start")]
     Refused,
-    /// The request or its answer was lost, or the receiver has crashed. The request may have run.
-    #[error("the request got no answer, and may have run; repeat it only if it is idempotent")]
+    /// The request or its answer was lost, or the receiver has crashed. The request may have run, or may still run.
+    #[error("the request got no answer, and may have run or still run; repeat it only if it is idempotent")]
     NoAnswer,
 }
 

@@ -58,7 +58,14 @@ impl Sim {
         let exchange = Exchange { sim: self.clone(), from, request };
         exchange.note(&format!("is sent to {}", exchange.request.receiver));
         self.spawn(async move {
-            let _ = outcome_tx.send(exchange.run(accept, interception).await);
+            if let Some(delay) = interception.after_reset {
+                let _ = outcome_tx
+                    .send(exchange.fail(Undelivered::Reset, "fails, but is still on its way").await);
+                exchange.sim.sleep(delay).await;
+                let _ = exchange.handle(accept, delay).await;
+            } else {
+                let _ = outcome_tx.send(exchange.run(accept, interception).await);
+            }
         });
         outcome
     }
@@ -90,7 +97,7 @@ struct Exchange {
 impl Exchange {
     async fn run(self, accept: Accept, interception: Interception) -> Result<(), RemoteError> {
         let Request { receiver, to, .. } = &self.request;
-        let Interception { mut hold, lost_answer } = interception;
+        let Interception { mut hold, lost_answer, .. } = interception;
         let network = self.sim.cluster().network();
 
         // A request that a fault holds back has left its sender, so a cut behind it doesn't matter.
@@ -119,10 +126,17 @@ impl Exchange {
         };
 
         self.note(&format!("arrives at {receiver} after {delay:.1?}"));
-        self.sim.spawn_at(*to, location, handler).await.map_err(|_| {
-            self.note(&format!("is unfinished: {receiver} has crashed"));
-            RemoteError::NoAnswer
-        })
+        let arrived_at = self.sim.now();
+        if self.sim.spawn_at(*to, location, handler).await.is_err() {
+            self.note(&format!("is unfinished: {receiver} has crashed, or the handler has panicked"));
+            return Err(RemoteError::NoAnswer);
+        }
+
+        // After a pause or a sleep, its effect comes among the steps of other requests.
+        if self.sim.now() > arrived_at {
+            self.note(&format!("is done at {receiver}"));
+        }
+        Ok(())
     }
 
     async fn fail(&self, loss: Undelivered, event: &str) -> Result<(), RemoteError> {

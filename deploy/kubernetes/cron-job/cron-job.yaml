@@ -3,6 +3,7 @@ kind: CronJob
 metadata:
   name: report
 spec:
+  # Change `--once-per` together with this.
   schedule: "0 2 * * *"
   timeZone: Etc/UTC
   jobTemplate:
@@ -29,7 +30,9 @@ spec:
               imagePullPolicy: IfNotPresent
               # Kubernetes may start a job twice, so `--once-per` has the period of the schedule.
               # Without `--retry-failed`, the retry of a failed job would do nothing, and count as a success.
-              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --]
+              # Without `--wait`, jobs would pile up while there is no cluster, and none would fail.
+              # With `--json`, the log of a skipped run has the event `already_ran`, with the last run.
+              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --wait, 5m, --json, --]
               # Your command.
               args: [report]
               env:

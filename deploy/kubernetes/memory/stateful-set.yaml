@@ -22,13 +22,24 @@ spec:
       automountServiceAccountToken: false
       # An agent hands its vote over before it exits.
       terminationGracePeriodSeconds: 30
+      # No zone and no node should have most of the agents.
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
+        - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: leasehold
+      # Not a second constraint: the scheduler would ignore both for nodes without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: leasehold
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -55,6 +66,11 @@ spec:
             # A running cluster without a name gets this name pod by pod. A cluster that has a name must keep it.
             - name: LEASEHOLD_CLUSTER_NAME
               value: leasehold.$(POD_NAMESPACE)
+            # The leader spreads the votes over these values. With three zones and Kubernetes 1.35 or later, use
+            # "metadata.labels['topology.kubernetes.io/zone']". Before 1.35 that is empty, which counts as unset.
+            - name: LEASEHOLD_ZONE
+              valueFrom:
+                fieldRef: { fieldPath: spec.nodeName }
             # Unlike a variable, a file follows changes of the secret. So you can replace the secret without a restart.
             - name: LEASEHOLD_SECRET_FILE
               value: /etc/leasehold/secret

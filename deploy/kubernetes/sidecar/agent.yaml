@@ -6,6 +6,7 @@ metadata:
 spec:
   template:
     spec:
+      # An init container that takes a lease must come after this one.
       initContainers:
         - name: leasehold
           # A native sidecar stops after your program. An ordinary container would stop while the program still holds leases.
@@ -20,6 +21,9 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
             - { name: LEASEHOLD_CLUSTER_NAME, value: app.$(POD_NAMESPACE) }
+            - name: LEASEHOLD_ZONE
+              valueFrom:
+                fieldRef: { fieldPath: spec.nodeName }
             - { name: LEASEHOLD_SECRET_FILE, value: /etc/leasehold/secret }
             - { name: LEASEHOLD_HTTP, value: "[::]:7180" }
           livenessProbe:
@@ -48,3 +52,4 @@ spec:
             - { name: LEASEHOLD_CONNECT, value: "127.0.0.1:7100" }
             - { name: LEASEHOLD_DISCOVER, $patch: delete }
             - { name: LEASEHOLD_EXPECT, $patch: delete }
+            - { name: LEASEHOLD_ZONE, $patch: delete }

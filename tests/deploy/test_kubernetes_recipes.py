@@ -7,7 +7,7 @@ import subprocess
 from urllib.request import urlopen
 
 import pytest
-from namespace import HEADINGS, MISSING_IMAGE, RECOVERY_S
+from namespace import HEADINGS, MISSING_IMAGE, RECOVERY_S, Namespace
 from support import documented, wait_for
 
 
@@ -33,14 +33,14 @@ def own_status(namespace, *options):
 
 
 @pytest.mark.parametrize("variant", ["memory", "volumes"])
-def test_stateful_set_of_0_1_5_is_upgraded_named_and_drained(stateful_set, variant, tmp_path):
+def test_stateful_set_of_0_1_6_is_upgraded_named_and_drained(stateful_set, variant, tmp_path):
     create_volumes(stateful_set, tmp_path)
     variable = "/spec/template/spec/containers/0/env/3"
     no_name = [
         {"op": "test", "path": f"{variable}/name", "value": "LEASEHOLD_CLUSTER_NAME"},
         {"op": "remove", "path": variable},
     ]
-    stateful_set.apply(variant, "leasehold:0.1.5", no_name, os.environ["RELEASE"])
+    stateful_set.apply(variant, "leasehold:0.1.6", no_name, os.environ["RELEASE"])
     token = stateful_set.settle("the first start")
 
     with stateful_set.keeping_leases():
@@ -119,3 +119,20 @@ def test_cron_job_blocks_no_bootstrap_repeats_a_failure_and_runs_once(app):
     for job, expected in [("good", 1), ("duplicate", 0)]:
         start(job, 0)
         assert runs(job, "Complete") == expected
+    assert any("already_ran" in app.log(pod) for pod in app.pods("report") if pod.startswith("duplicate"))
+
+
+def test_cron_job_fails_without_a_cluster(app: Namespace) -> None:
+    command = "/spec/jobTemplate/spec/template/spec/containers/0/command"
+    patch = [
+        {"op": "add", "path": "/spec/suspend", "value": True},
+        {"op": "add", "path": "/spec/jobTemplate/spec/backoffLimit", "value": 0},
+        {"op": "test", "path": f"{command}/6", "value": "--wait"},
+        {"op": "replace", "path": f"{command}/7", "value": "5s"},
+    ]
+    app.apply("cron-job", patch=patch)
+    app.kubectl("create", "job", "alone", "--from=cronjob/report")
+    app.kubectl("wait", "job/alone", "--for=condition=Failed", "--timeout=3m", timeout=RECOVERY_S)
+
+    [pod] = app.pods("report")
+    assert "app-agents:7100" in app.log(pod)

@@ -1,6 +1,5 @@
 """A good release replaces a bad one, with an operator's ordinary commands."""
 
-import os
 import time
 
 import pytest
@@ -23,16 +22,22 @@ def test_first_release_replaces_pods_without_agents(app, image):
     assert any("may have no agent" in app.log(pod) for pod in app.pods())
 
 
-def test_deployment_of_0_1_5_is_stuck_beside_pods_without_agents(app):
+def test_probe_that_needs_a_cluster_is_stuck_beside_pods_without_agents(app):
     """Shows that this cluster has the fault which the other tests rule out."""
     start_without_leasehold(app)
     old = app.ready_pods()
-    app.apply("embedded", "app:0.1.5", commit=os.environ["RELEASE"])
+    container = "/spec/template/spec/containers/0"
+    probe = {"httpGet": {"path": "/readyz", "port": 7180, "scheme": "HTTPS"}}
+    patch = [
+        {"op": "add", "path": f"{container}/args", "value": ["agent", "--http=[::]:7180"]},
+        {"op": "replace", "path": f"{container}/readinessProbe", "value": probe},
+    ]
+    app.apply("embedded", "leasehold:latest", patch)
     time.sleep(STALL_S)
 
     [new] = app.pods().keys() - old
     assert "waiting for the agents that discovery lists" in app.log(new)
-    assert app.ready_pods() == old and not app.holders.claims
+    assert app.ready_pods() == old
 
 
 @pytest.mark.parametrize(("fixture", "variant"), [("app", "embedded"), ("stateful_set", "memory")])

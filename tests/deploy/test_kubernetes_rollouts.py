@@ -6,7 +6,7 @@ import signal
 import time
 
 import pytest
-from namespace import STALL_S
+from namespace import RECOVERY_S, STALL_S, Namespace
 from support import wait_for
 
 both_languages = pytest.mark.parametrize("image", ["app:latest", "app:python"])
@@ -25,12 +25,38 @@ def test_rollout_and_drain_keep_the_leases(app, image):
         app.drain()
 
 
-def test_deployment_of_0_1_5_takes_the_new_manifests(app):
-    app.apply("embedded", "app:0.1.5", commit=os.environ["RELEASE"])
+def test_pods_are_ready_in_the_bootstrap_wait_and_a_rollout_waits_for_its_end(app: Namespace) -> None:
+    variable = {"name": "LEASEHOLD_TTL_MAX", "value": "120s"}
+    app.apply("embedded", patch=[{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": variable}])
+    wait_for("the first pods", app.is_rolled_out, RECOVERY_S)
+    first = app.ready_pods()
+
+    def have_logged(text: str) -> bool:
+        return any(text in app.log(pod) for pod in first)
+
+    def has_wait_ended() -> bool:
+        ready = app.ready_pods()
+        has_ended = have_logged("the agent is ready")
+        assert has_ended or ready == first
+        return has_ended
+
+    wait_for("the bootstrap", lambda: have_logged("forming the cluster"), RECOVERY_S)
+    assert not has_wait_ended()
+    app.kubectl("rollout", "restart", app.workload)
+    wait_for("the end of the wait", has_wait_ended, RECOVERY_S)
+
+    # The upper bits of a token are the time of its cluster's bootstrap.
+    token = app.present_token()
+    assert app.settle("the rollout") >> 20 == token >> 20
+    assert not first & app.ready_pods()
+
+
+def test_deployment_of_0_1_6_takes_the_new_manifests(app):
+    app.apply("embedded", "app:0.1.6", commit=os.environ["RELEASE"])
     token = app.settle("the first start")
     service = app.request("services/app-agents")
     with app.keeping_leases():
-        app.apply("embedded", "app:0.1.5")
+        app.apply("embedded", "app:0.1.6")
         app.settle("the new manifests with the old image")
         app.apply("embedded")
         assert app.settle("the upgrade") > token

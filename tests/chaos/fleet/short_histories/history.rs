@@ -17,11 +17,15 @@ pub(super) enum Source {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Layout {
     Disks,
+    /// Four disks, of which one is a learner.
+    DisksWithLearner,
     Memory,
     /// Three disks, and two agents in memory. All five vote.
     Mixed,
     /// The same with three voters. So the agents in memory begin as learners, and can take a vote at any time.
     MixedWithLearners,
+    /// Three disks, and three agents in memory, which are enough for a bootstrap. Five vote.
+    ThreeOfEach,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -109,18 +113,25 @@ pub(in crate::fleet) struct History {
     pub(super) layout: Layout,
     pub(super) steps: Vec<Step>,
     pub(super) ending: Ending,
+    pub(super) has_slow_links: bool,
 }
 
 impl History {
     pub(super) fn new(seed: u64, source: Source, layout: Layout, steps: &[Step], ending: Ending) -> Self {
-        Self { seed, source, layout, steps: steps.to_vec(), ending }
+        Self { seed, source, layout, steps: steps.to_vec(), ending, has_slow_links: false }
+    }
+
+    pub(super) fn with_slow_links(self) -> Self {
+        Self { has_slow_links: true, ..self }
     }
 
     pub(super) fn first_machines(&self) -> Vec<Machine> {
         let disks: &[bool] = match self.layout {
             Disks => &[true; 3],
+            DisksWithLearner => &[true; 4],
             Memory => &[false; 3],
             Mixed | MixedWithLearners => &[true, true, true, false, false],
+            ThreeOfEach => &[true, true, true, false, false, false],
         };
         disks
             .iter()
@@ -171,7 +182,8 @@ impl History {
 /// A line for a test in `mod.rs`.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, source, layout, steps, ending } = self;
-        write!(f, "check(&[History::new({seed}, {source:?}, {layout:?}, &{steps:?}, {ending:?})]);")
+        let Self { seed, source, layout, steps, ending, has_slow_links } = self;
+        let links = if *has_slow_links { ".with_slow_links()" } else { "" };
+        write!(f, "check(&[History::new({seed}, {source:?}, {layout:?}, &{steps:?}, {ending:?}){links}]);")
     }
 }

@@ -31,12 +31,17 @@ mod run;
 const QUICKLY: u64 = 150;
 /// Stops and elections have ended, learners have replaced silent voters, and DNS has forgotten those that have left.
 const SETTLED: u64 = 7_000;
+/// Agents that gave up their cluster would have formed another one, and its bootstrap wait would be over.
+const BEYOND_BOOTSTRAP: u64 = 15_000;
 /// Longer than `dead_after`.
 const LONG: u64 = 35_000;
-const SAMPLED_PAUSES: [u64; 8] = [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, LONG];
+const SAMPLED_PAUSES: [u64; 9] =
+    [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, BEYOND_BOOTSTRAP, LONG];
 
 const SOURCES: [Source; 3] = [Dns, Hints, Founders];
-const LAYOUTS: [Layout; 4] = [Disks, Memory, Mixed, MixedWithLearners];
+const LAYOUTS: [Layout; 5] = [Disks, Memory, Mixed, MixedWithLearners, ThreeOfEach];
+/// One sampled history of this many has slow links. It has no factor in common with the numbers of sources and layouts.
+const SLOW_LINKS_PERIOD: u64 = 4;
 
 fn check(histories: &[History]) {
     run_seeds(0..histories.len() as u64, |index| histories[index as usize].run(None));
@@ -59,11 +64,12 @@ fn up_to_two_events(seed: u64, source: Source, layout: Layout) -> Vec<History> {
     of_one.into_iter().chain(of_two).flat_map(with_both_endings).collect()
 }
 
-/// Three or four events. The seeds take the sources and layouts in turn.
+/// Three or four events. The seeds take the sources, layouts and links in turn.
 fn sampled(seed: u64) -> [History; 2] {
     let source = SOURCES[seed as usize % SOURCES.len()];
     let layout = LAYOUTS[seed as usize % LAYOUTS.len()];
     let mut history = History::new(seed, source, layout, &[], Heal);
+    history.has_slow_links = (seed + 1).is_multiple_of(SLOW_LINKS_PERIOD);
     let agents: Vec<usize> = (0..history.first_machines().len()).collect();
 
     let rng = &mut StdRng::seed_from_u64(seed);
@@ -113,17 +119,64 @@ fn every_history_of_two_events_with_hints() {
     check_every_history(Hints, &[Disks, Memory, Mixed]);
 }
 
-/// Also with learners, from which only a fixed list keeps the vote of a silent disk.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_history_of_two_events_with_founders() {
-    check_every_history(Founders, &LAYOUTS);
+    check_every_history(Founders, &[Disks, Memory, Mixed, MixedWithLearners]);
 }
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn sample_of_longer_histories() {
-    check(&Vec::from_iter(seeds(12, 900).flat_map(sampled)));
+    check(&Vec::from_iter(seeds(15, 540).flat_map(sampled)));
+}
+
+/// A random sample would rarely hit all disks twice.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn two_events_for_whole_kinds_with_time_for_a_bootstrap() {
+    let mut histories = Vec::new();
+    for start in seeds(1, 1).map(|seed| History::new(seed, Dns, ThreeOfEach, &[], Heal)) {
+        for first in start.next_steps(&[], SETTLED).into_iter().map(|step| start.then(step)) {
+            let steps = first.next_steps(&[], BEYOND_BOOTSTRAP);
+            histories.extend(steps.into_iter().flat_map(|step| with_both_endings(first.then(step))));
+        }
+    }
+
+    let stride = if effort() == Effort::Deep { 11 } else { 1 };
+    check(&Vec::from_iter(histories.into_iter().step_by(stride)));
+}
+
+/// Each agent stops first in one history, so the leader does, too.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn agents_stop_in_turn_over_slow_links() {
+    let mut histories = Vec::new();
+    for seed in seeds(1, 5) {
+        for first in 0..3 {
+            let steps = [(Stop, Agent(first), SETTLED), (Stop, Agent((first + 1) % 3), SETTLED)];
+            for (source, layout) in [(Dns, DisksWithLearner), (Hints, Memory)] {
+                histories.push(History::new(seed, source, layout, &steps, Heal).with_slow_links());
+            }
+        }
+    }
+    check(&histories);
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn absent_disk_keeps_the_majority_while_the_agents_in_memory_restart() {
+    check(&[Stop, Crash].map(|event| {
+        let steps =
+            [(event, Agent(1), SETTLED), (Stop, AllInMemory, QUICKLY), (Return, AllInMemory, SETTLED)];
+        History::new(0, Dns, ThreeOfEach, &steps, PowerCut)
+    }));
+}
+
+#[test]
+fn agents_in_memory_wait_for_disks_that_dns_has_dropped() {
+    let steps = [(Stop, AllOnDisks, SETTLED), (LeaveDns, AllOnDisks, BEYOND_BOOTSTRAP)];
+    check(&[History::new(0, Dns, ThreeOfEach, &steps, PowerCut)]);
 }
 
 #[test]

@@ -10,9 +10,7 @@ use super::history::{
     Layout::*,
     Source::*,
 };
-
-/// The default of `--dead-after`.
-const DEAD_AFTER: Duration = Duration::from_secs(30);
+use crate::fleet::harness::EXPECT;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Outcome {
@@ -56,32 +54,29 @@ pub(super) fn outcome(history: &History) -> Outcome {
         (Dns, _) if has_no_disk_left && has_settled_between(&effects) => Outcome::AnyCluster,
         // recovery.md, "Disaster recovery": a majority may have lost its data.
         _ if lost_disks > 1 => Outcome::MayNeedOperator,
-        (_, Disks) => Outcome::SameCluster,
+        (_, Disks | DisksWithLearner) => Outcome::SameCluster,
 
-        // cluster.md, "Mixing data directories and memory": agents in memory go on without the servers that DNS drops.
-        (Dns, _) if ended_in_memory == 0 && !has_power_cut && count(&effects, &[LeaveDns], true) > 1 => {
-            Outcome::AnyCluster
-        }
-        // The same section: votes in memory end with their processes.
+        // cluster.md, "Mixing data directories and memory": votes in memory end with their processes.
         _ if ended_in_memory == 0 && !has_power_cut => Outcome::SameCluster,
         _ if lost_disks > 0 || may_lose_disk_majority(history, &effects) => Outcome::MayNeedOperator,
         _ => Outcome::SameCluster,
     }
 }
 
-/// cluster.md, "Voters and learners". One absent disk never costs the majority, and neither do graceful stops alone.
+/// cluster.md, "Mixing data directories and memory". A disk counts whether it runs, has stopped or has crashed, until DNS drops it.
 fn may_lose_disk_majority(history: &History, effects: &[Effect]) -> bool {
-    let has_absent_disk =
-        |effect: &&Effect| effect.machines.iter().any(|it| it.has_disk && (!it.runs || it.is_cut_off));
-    let absence: Duration = effects.iter().filter(has_absent_disk).map(|effect| effect.pause).sum();
-    if history.source == Founders && absence < DEAD_AFTER {
-        return false;
-    }
-
-    // DNS also drops the old address of a server that moves.
+    // DNS also drops the old address of an agent that moves.
     let is_dropped = history.source == Dns && count(effects, &[LeaveDns, ReturnAtNewAddress], true) > 0;
-    let is_unprotected = is_dropped || count(effects, &[Crash, Partition], true) > 0;
-    is_unprotected && count(effects, &[Stop, Crash, Partition], true) > 1
+
+    // Only three agents in memory can outvote two disks.
+    let spare_disks = if history.layout == ThreeOfEach { 0 } else { 1 };
+    is_dropped && count(effects, &[Stop, Crash, Partition], true) > spare_disks
+}
+
+/// cluster.md, "Scaling": whether this is the graceful stop of one agent, whose vote a spare disk can take.
+pub(super) fn hands_vote_over(history: &History, effect: &Effect) -> bool {
+    let healthy = effect.machines.iter().filter(|machine| machine.runs && !machine.is_cut_off).count();
+    history.layout == DisksWithLearner && history.source != Founders && effect.event == Stop && healthy == 3
 }
 
 fn has_settled_between(effects: &[Effect]) -> bool {
@@ -99,10 +94,36 @@ fn only_scales(effects: &[Effect]) -> bool {
 pub(super) fn allows_two_clusters(history: &History) -> bool {
     let effects = history.effects();
     match history.source {
-        Dns => hides_running_agent(&effects),
+        Dns => hides_running_agent(&effects) || have_all_forgotten_unlisted_disks(history),
         Founders => history.layout != Disks && count(&effects, &[ReturnEmpty], true) >= 3,
         Hints => false,
     }
+}
+
+/// Whether DNS at some time lists no disk, and enough agents in memory for a bootstrap, which have all restarted meanwhile.
+fn have_all_forgotten_unlisted_disks(history: &History) -> bool {
+    let (on_disks, in_memory): (Vec<usize>, Vec<usize>) =
+        (0..history.first_machines().len()).partition(|agent| history.first_machines()[*agent].has_disk);
+    if on_disks.is_empty() || in_memory.len() < EXPECT {
+        return false;
+    }
+
+    let mut remembering = in_memory.clone();
+    for Effect { machines, pause, .. } in history.effects() {
+        remembering.retain(|agent| machines[*agent].runs);
+        let are_disks_unlisted = on_disks.iter().all(|agent| !machines[*agent].is_listed);
+        if are_disks_unlisted && remembering.is_empty() && in_memory.iter().all(|agent| machines[*agent].runs)
+        {
+            return true;
+        }
+
+        // A restarted agent knows the voters again when it has joined.
+        let is_healthy = machines.iter().all(|machine| machine.runs && !machine.is_cut_off);
+        if is_healthy && pause >= Duration::from_millis(super::SETTLED) {
+            remembering.clone_from(&in_memory);
+        }
+    }
+    false
 }
 
 fn hides_running_agent(effects: &[Effect]) -> bool {

@@ -5,7 +5,7 @@ use std::{pin::pin, time::Duration};
 use futures_util::future::select;
 use leasehold::{
     ClusterId,
-    chaos::{DnsConditions, InjectedBug, NemesisOp},
+    chaos::{DnsConditions, InjectedBug, LinkConditions, NemesisOp},
 };
 
 use super::{
@@ -26,6 +26,8 @@ const TTL_MAX: Duration = Duration::from_secs(2);
 const NOTICED_AFTER: Duration = Duration::from_secs(4);
 /// A second cluster would have granted after this time.
 const WATCHED_FOR: Duration = Duration::from_secs(8);
+/// Of slow links, as between continents.
+const ROUND_TRIP: Duration = Duration::from_millis(160);
 
 /// What `status` has said.
 #[derive(Debug, Clone, Copy)]
@@ -101,7 +103,8 @@ impl History {
     async fn form(&self, fleet: &Fleet) -> ClusterId {
         fleet.observer(|observer| observer.allows_two_clusters = oracle::allows_two_clusters(self));
         let machines = self.first_machines();
-        let voters_max = if self.layout == Layout::MixedWithLearners { 3 } else { 5 };
+        let voters_max =
+            if matches!(self.layout, Layout::MixedWithLearners | Layout::DisksWithLearner) { 3 } else { 5 };
         for (agent, machine) in machines.iter().enumerate() {
             fleet.configure(agent, move |builder| {
                 let builder = builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX).voters_max(voters_max);
@@ -125,6 +128,13 @@ impl History {
         await_voters(fleet, machines.len().min(voters_max)).await;
         let cluster = fleet.settled().await;
         fleet.sleep(200 * MS).await;
+
+        if self.has_slow_links {
+            let delay = (ROUND_TRIP / 2, ROUND_TRIP / 2);
+            fleet.apply(NemesisOp::LinkConditions(LinkConditions { delay, ..LinkConditions::default() }));
+            // The agents measure their links meanwhile.
+            fleet.sleep(2 * S).await;
+        }
         cluster
     }
 
@@ -135,6 +145,10 @@ impl History {
 
         for effect in self.effects() {
             apply(fleet, &effect).await;
+            if oracle::hands_vote_over(self, &effect) {
+                assert_stops_without_vote(fleet, effect.agents[0]).await;
+            }
+
             promise = promise.and_then(|promise| promise.after(&effect));
             fleet.sleep(effect.pause).await;
 
@@ -165,6 +179,13 @@ async fn await_voters(fleet: &Fleet, voters: usize) {
     let agents = fleet.running();
     let all_know = || agents.iter().all(|agent| fleet.voters(*agent).len() == voters);
     fleet.until(30 * S, "all votes are given out", all_know).await;
+}
+
+/// Soon after its exit, the leader would take the vote anyway.
+async fn assert_stops_without_vote(fleet: &Fleet, agent: usize) {
+    fleet.stopped().await;
+    let is_demoted = fleet.running().into_iter().any(|other| !fleet.voters(other).contains(&agent));
+    assert!(is_demoted, "agent {agent} has stopped with its vote");
 }
 
 async fn apply(fleet: &Fleet, Effect { event, agents, machines, .. }: &Effect) {

@@ -240,9 +240,12 @@ impl Agent {
     /// lists this agent, and for 10 s no listed agent has had a leader. Then the rollout can remove the replicas that keep a cluster from
     /// forming. It stays true until the agent [stops](Self::stopped), also without a quorum. So it doesn't mean that a lease can be acquired.
     ///
+    /// During the bootstrap wait, it is true for the agents that took part in that bootstrap, unless they have only hints. A later agent
+    /// must join first.
+    ///
     /// A listed agent that refuses this one, as for another secret or cluster name, counts as a working cluster, unless most listed agents
     /// accept this one. A blocked port can't be told from a replica without an agent. With only hints, founders or members to join, the
-    /// agent must become ready.
+    /// lack of a leader doesn't count.
     #[must_use]
     pub fn allows_rollout(&self) -> bool {
         let current = &self.shared.current;

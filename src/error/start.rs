@@ -89,7 +89,8 @@ pub enum StartError {
         detail: String,
     },
     /// The leader of the cluster refuses this agent as a member. Or the data directory is a disaster recovery that has never led,
-    /// and the cluster from before the recovery still has a leader.
+    /// and the cluster from before the recovery still has a leader. Or the agent is the only member of the cluster in its data
+    /// directory, and its founders or members to join have another working cluster.
     MembershipRefused {
         /// The cluster.
         cluster: ClusterId,

@@ -75,6 +75,13 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::SilentSuccessor => Advice::passing(
             "waiting for another answer of a cluster that may have replaced the one in this data directory",
         ),
+        WaitFor::ElectionOfListedCluster => Advice::passing("waiting whether another cluster at a listed address elects a leader"),
+
+        WaitFor::DurableVoters => Advice::new(
+            "waiting for voters with data directories, without which the cluster has no quorum",
+            "start them with their data directories; only if those are gone for good, restart all agents that have \
+             no data directory, so that a new cluster can form",
+        ),
 
         WaitFor::EndOfRivals => {
             Advice::new("waiting until only one of the rival generations of a disaster recovery is left", END_A_RIVAL)
@@ -104,8 +111,8 @@ fn advise(reason: &WaitFor) -> Advice {
         ),
         WaitFor::LeaderInMemory => Advice::new(
             FOR_A_LEADER,
-            "start a majority of its voters; in memory they forget it when discovery no longer lists that \
-             majority, or else at a restart",
+            "start a majority of its voters; only if they and any data directories of theirs are gone for good, \
+             restart the remaining members, so that they forget the cluster",
         ),
         WaitFor::LeaderWithData { may_be_lost } => start_voters_with_data(*may_be_lost),
 
@@ -291,6 +298,9 @@ impl Diagnose for Hindrance {
                 text![user(name), ", a member of cluster {cluster}, calls from there"]
             }
             Self::NoMember => text!["it is not a member of the cluster to join"],
+            Self::AbsentVoter { name } => {
+                text![user(name), " has left this address, and may return with its data"]
+            }
             Self::FormerSelf(node) => text!["it was node {node}"],
             Self::LaterGeneration => {
                 let remedy = text![
@@ -374,6 +384,18 @@ impl StartRefusal {
                     .detail(text!["that cluster answers at {hosts:?}"])
                     .help(remedy)
             }
+            Self::OnlyMember { own, hosts } => {
+                let remedy = text![
+                    "to join, stop the holders of this agent's leases, and start it with an empty data directory; to \
+                     keep its own cluster, replace the list by its own address in ",
+                    setting("AgentBuilder::founders")
+                ];
+                text!["its data directory belongs to another cluster ({own}), of which it is the only member"]
+                    .detail(text![
+                        "the cluster to join answers at {hosts:?}, and both would grant the same names"
+                    ])
+                    .help(remedy)
+            }
             Self::Superseded => text!["it knows a later start of this member"],
             Self::FixedMembership(loss) => {
                 text!["{loss}, and an agent with a fixed membership can't join that one"]
@@ -405,7 +427,8 @@ impl Notice {
             }
             Self::Conflict { .. } => text!["a second cluster shares an address with this one"].help(
                 "if the founders have formed it after a loss of their data, a name can have two holders: stop \
-                 the agents of the older cluster, and start them without their data",
+                 the agents of the older cluster, and start them without their data; do the same with an agent \
+                 that has run alone, and is meant to join the other cluster",
             ),
             Self::Twin { .. } => text![
                 "a second cluster has the secret and the name of this fleet, and neither lists an agent of the \

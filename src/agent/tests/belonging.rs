@@ -1,5 +1,6 @@
 //! Which cluster an agent belongs to: drawn situations, and rules for thousands of random ones.
 
+mod known_clusters;
 mod twins;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -404,7 +405,12 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
         let answering = voters.members.iter().filter(|(_, voter)| running.contains(&voter.addr));
         for has_living_member in [false, true] {
             let names = answering.clone().map(|(node, voter)| (voter.agent.clone(), *node)).collect();
-            let sightings = Sightings { running: names, taken: set(taken), unlisted: set(unlisted) };
+            let sightings = Sightings {
+                running: names,
+                taken: set(taken),
+                unlisted: set(unlisted),
+                ..Sightings::default()
+            };
             let node = RunningNode { has_commands: true, ..RunningNode::default() };
             let voters = voters.clone();
             let roll_call =

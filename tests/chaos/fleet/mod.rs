@@ -22,6 +22,8 @@
 //! | `all_modes/` | the randomized simulation of every source of peers, storage and history |
 //! | `short_histories/` | every short sequence of stops, crashes, returns and partitions |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
+//! | `absent_disks.rs` | agents in memory whose durable voters have left DNS |
+//! | `rollouts.rs` | the readiness of replicas during the bootstrap wait |
 //! | `quiet_logs.rs` | healthy starts and stops warn of nothing |
 //! | `hints.rs` | peers that have only hints |
 
@@ -29,6 +31,7 @@ use leasehold::chaos::InjectedBug;
 
 use self::harness::{Setup, Storage};
 
+mod absent_disks;
 mod all_modes;
 mod forming;
 mod harness;
@@ -40,6 +43,7 @@ mod observer;
 mod older_clusters;
 mod quiet_logs;
 mod returning;
+mod rollouts;
 mod scaling;
 mod short_histories;
 mod sleeping_peers;

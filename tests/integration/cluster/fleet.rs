@@ -206,3 +206,41 @@ async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents()
     }
     assert!(!refused.iter().any(Agent::allows_rollout));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() {
+    let addresses = free_addresses(2);
+    let (other_list, own_list) = addresses.split_at(1);
+    let folder = tempfile::tempdir().unwrap();
+    let own = Agent::builder("own").listen(&own_list[0]).data_dir(folder.path());
+    let start_alone = async |builder: AgentBuilder| {
+        let agent = builder.start_in_background().await.unwrap();
+        let cluster = agent.init().await.unwrap();
+        agent.ready().await.unwrap();
+        (agent, cluster)
+    };
+    let (trial, cluster) = start_alone(own.clone().discover(own_list)).await;
+    trial.shutdown().await;
+
+    // Silence is no reason to refuse.
+    let early = with_timeout("the start", own.clone().join(other_list).start()).await.unwrap();
+    assert_eq!(early.status().cluster, cluster);
+    early.shutdown().await;
+
+    let (other, _) = start_alone(replica(other_list)).await;
+    for builder in [own.clone().join(other_list), own.clone().founders(&addresses)] {
+        let refused = with_timeout("the refusal", builder.start()).await.unwrap_err();
+        assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
+        assert!(refused.to_string().contains("an empty data directory"), "{refused}");
+    }
+
+    // Both remedies work.
+    let kept = with_timeout("the start", own.clone().founders(own_list).start()).await.unwrap();
+    assert_eq!(kept.status().cluster, cluster);
+    kept.shutdown().await;
+
+    let empty = tempfile::tempdir().unwrap();
+    let joined = with_timeout("the join", own.data_dir(empty.path()).join(other_list).start()).await.unwrap();
+    assert_eq!(joined.status().cluster, other.status().cluster);
+    join_all([&joined, &other].map(Agent::shutdown)).await;
+}

@@ -301,9 +301,9 @@ class Agent(Cluster):
     def allows_rollout(self) -> bool:
         """Whether a rollout may count this replica as started, and stop an old one. For the readiness probe of a pod.
 
-        It becomes true when the agent is ready, or has found no working cluster among the listed replicas for 10
-        seconds. It stays false while a running cluster refuses the agent. Once true, it stays so until the agent stops,
-        also without a quorum. `serve_http` gives the same answer at `/readyz?rollout`.
+        It becomes true when the agent is ready, takes part in a bootstrap, or has found no working cluster among the
+        listed replicas for 10 seconds. It stays false while a running cluster refuses the agent. Once true, it stays so
+        until the agent stops, also without a quorum. `serve_http` gives the same answer at `/readyz?rollout`.
 
         The probe must be able to answer before there is a cluster, so don't wait with `with agent` or `ready` first.
         """

@@ -5,7 +5,7 @@
 //!
 //! **Lost.** A member that can forget its cluster, and hears no leader, asks whether a majority of the voters has ended (`voters.rs`). It
 //! then starts again as if it had crashed, so there is only one way to form a cluster. `forming/bootstrap.rs` explains why that is
-//! safe, even if the decision is wrong.
+//! safe, even if the decision is wrong. It waits for durable voters that may return.
 //!
 //! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it also
 //! starts again after mere silence, but only after a longer one than late answers explain.
@@ -20,13 +20,14 @@ use super::{
     protocol::{
         Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
     },
+    reasons::{Hindrance, Wait, WaitFor},
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
     whole_round::WholeRound,
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{ClusterId, Moment},
+    types::{ClusterId, Moment, map_of},
 };
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
@@ -43,6 +44,7 @@ const CONFLICT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Another working cluster, which only an operator can end.
 struct Conflict {
     cluster: ClusterId,
+    verdict: Verdict,
     unseen: Streak,
     unlogged: Streak,
 }
@@ -80,6 +82,10 @@ impl MemberState {
 
     pub(super) fn conflict(&self) -> Option<ClusterId> {
         self.conflict.as_ref().map(|conflict| conflict.cluster)
+    }
+
+    pub(super) fn has_conflict_with_strangers(&self) -> bool {
+        self.conflict.as_ref().is_some_and(|conflict| conflict.verdict == Verdict::Strangers)
     }
 
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
@@ -177,7 +183,13 @@ impl MemberState {
     fn note_conflict(&mut self, context: &mut Context, view: View<'_>, node: &RunningNode) {
         let now = context.now;
         let is_rival = |it: &&SeenCluster<'_>| it.known.id.has_same_origin(self.cluster);
-        let others = succession::other_clusters(view, self.cluster);
+        let mut others = succession::other_clusters(view, self.cluster);
+
+        // The start would have been refused if that cluster had answered then (`opening.rs`).
+        if !context.rules.has_discovery() && node.members.len() == 1 {
+            others.extend(succession::listed_unrelated_clusters(view, self.cluster));
+        }
+
         let working = others.iter().filter(|it| it.known.has_leader && node.has_leader);
         let Some(other) =
             working.filter(|it| is_rival(it) || !context.rules.has_discovery()).max_by_key(is_rival)
@@ -193,7 +205,12 @@ impl MemberState {
                 other: cluster,
                 hosts: other.addresses(),
             }));
-            Conflict { cluster, unseen: Streak::default(), unlogged: Streak::since(now) }
+            Conflict {
+                cluster,
+                verdict: other.verdict,
+                unseen: Streak::default(),
+                unlogged: Streak::since(now),
+            }
         });
         conflict.unseen = Streak::since(now);
     }
@@ -241,6 +258,12 @@ impl MemberState {
             return None;
         }
 
+        if let Some(wait) = wait_for_durable_voters(&roll_call) {
+            context.act(Action::Wait(wait));
+            context.ask(Pause::For(pause), Question::LeaderContact);
+            return None;
+        }
+
         let RollCall { is_voter, unasked, voters, node, .. } = roll_call;
         if voters.members.is_empty() {
             return context.start_over(Loss::NoMemberFound);
@@ -280,6 +303,23 @@ impl MemberState {
         let patience = context.rules.timing.election_timeout_max * JOINER_ELECTIONS;
         have_all_answered || self.without_members.length(context.now) >= patience
     }
+}
+
+/// While this agent keeps its cluster, the fleet can form no second one. `voters.rs` says why that matters.
+fn wait_for_durable_voters(roll_call: &RollCall) -> Option<Wait> {
+    // An agent that never votes counts for no bootstrap. And without commands, the cluster may never have got going.
+    if roll_call.is_learner_only || !roll_call.node.has_commands {
+        return None;
+    }
+
+    let awaited = roll_call.voters.awaited(&roll_call.sightings);
+    if awaited.is_empty() {
+        return None;
+    }
+    let hosts = awaited
+        .iter()
+        .map(|voter| (voter.addr.clone(), Hindrance::AbsentVoter { name: voter.agent.clone() }));
+    Some(WaitFor::DurableVoters.at(map_of(hosts)))
 }
 
 /// A cluster that is in use and has no token yet will start above the present time, so none is newer.

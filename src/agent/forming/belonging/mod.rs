@@ -191,6 +191,7 @@ impl Belonging {
     /// The one step of the machine. A state ignores the answers to the questions of an earlier one.
     pub(crate) fn handle(&mut self, now: Moment, mut event: Event) -> Vec<Action> {
         self.context.now = now;
+        self.rollout.note_bootstrap(self.context.rules.list, &event);
         if let Event::Met(meeting) = &mut event {
             self.rollout.handle_round(now, View { own: &meeting.own, round: &meeting.round });
             if self.note_doubt(meeting) {
@@ -278,7 +279,18 @@ impl Belonging {
         self.context.now = now;
         let asker = self.asker(situation.members.as_ref());
         let has_conflict = self.conflict().is_some();
-        round_calls::choose(&mut self.context, situation, asker, has_conflict)
+        let mut calls = round_calls::choose(&mut self.context, situation, asker, has_conflict);
+
+        // A fleet calls back whoever names another cluster, and would give up for the larger tokens of an agent that was tried alone.
+        let may_be_trial = match &self.state {
+            State::Opening(state) => state.is_alone_with_list,
+            State::Member(state) => state.has_conflict_with_strangers(),
+            _ => false,
+        };
+        if may_be_trial {
+            calls.unnamed.clone_from(&calls.hosts);
+        }
+        calls
     }
 
     /// `None` if the round must be whole. `sampling.rs` has the reasons.

@@ -29,7 +29,8 @@
 //! for that long. Its tokens start above the present time (`fleet/first_token.rs`).
 //!
 //! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
-//! (`opening.rs`). So it is assumed as well that a member of the newer cluster answers them then.
+//! (`opening.rs`). So it is assumed as well that a member of the newer cluster answers them then. Agents in memory may all be gone by
+//! then, so they keep the older cluster while its durable voters may return (`voters.rs`).
 //!
 //! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
 //! (`fleet/answers.rs`). Then the assumption is only probable.
@@ -268,7 +269,7 @@ impl Newcomer<'_> {
 
         if !round.listing.is_complete() {
             WaitFor::LeaderAmongHints.at(hosts)
-        } else if round.agents.values().all(|agent| agent.member.in_memory) {
+        } else if round.agents.values().all(|agent| agent.member.in_memory || agent.cluster.is_none()) {
             WaitFor::LeaderInMemory.at(hosts)
         } else {
             WaitFor::LeaderWithData { may_be_lost: WholeRound::of(self.view).is_some_and(may_have_lost_data) }

@@ -9,6 +9,12 @@
 //!
 //! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list needs no round
 //! unless the directory is such a recovery, or a later generation has refused the check.
+//!
+//! # The only member of a cluster
+//!
+//! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it asks its
+//! fixed list once, and refuses to start if another cluster works there. It gives nothing up, because the address may have passed to a
+//! stranger. Nor does it wait for a silent address, because its cluster may be a real one that has shrunk.
 
 use std::time::Duration;
 
@@ -68,8 +74,10 @@ pub(super) struct Opening {
     awaits_hints: bool,
     unsettled: Streak,
     recovery: RecoveryWatch,
-    /// Since an unused recovery has first met a running member of an earlier generation.
-    earlier_election: Streak,
+    /// Whether it is the only member of its cluster, and has a fixed list of others.
+    pub(super) is_alone_with_list: bool,
+    /// Since it has first met a running member of a cluster whose leader would refuse this start.
+    other_election: Streak,
     /// Since a cluster that may have replaced the stored one has answered.
     successor_silence: Option<Streak>,
 }
@@ -98,12 +106,18 @@ impl Opening {
                 return give_up_copy(context, COPIED.to_owned());
             }
         }
-        let mut state =
-            Self { has_address: !has_discovery, check: directory.map(CopyCheck::new), ..Self::default() };
+
+        let is_alone = directory.as_ref().is_some_and(|it| it.has_log && !it.has_others);
+        let mut state = Self {
+            has_address: !has_discovery,
+            is_alone_with_list: is_alone && !context.rules.fixed_addresses.is_empty(),
+            check: directory.map(CopyCheck::new),
+            ..Self::default()
+        };
         if let Some(stored) = stored {
             state.set_stored(context, stored);
         }
-        if has_discovery || state.is_unused_recovery() {
+        if has_discovery || state.is_unused_recovery() || state.is_alone_with_list {
             context.ask(Pause::None, Question::Meet);
             return Some(State::Opening(state));
         }
@@ -122,7 +136,7 @@ impl Opening {
     }
 
     pub(super) fn needs_whole_round(&self) -> bool {
-        self.stored.is_some() && !self.awaits_hints
+        self.is_alone_with_list || self.stored.is_some() && !self.awaits_hints
     }
 
     fn is_unused_recovery(&self) -> bool {
@@ -137,14 +151,18 @@ impl Opening {
     }
 
     fn handle_round(&mut self, context: &mut Context, view: View<'_>) -> Transition {
-        // A successor may have been silent only because its link is slow.
-        if self.stored.is_some() && view.round.was_too_short {
+        // Another cluster may have been silent only because its link is slow.
+        if (self.stored.is_some() || self.is_alone_with_list) && view.round.was_too_short {
             context.ask(Pause::None, Question::Meet);
             return None;
         }
 
+        let mut wait = match self.refuse_only_member(context, view) {
+            Ok(wait) => wait,
+            Err(error) => return context.fail(error),
+        };
+
         // A directory that can't go on needs no address.
-        let mut wait = None;
         if let Some(stored) = self.stored {
             let Some(whole) = WholeRound::of(view) else {
                 self.handle_partial_round(context, view, stored);
@@ -265,14 +283,37 @@ impl Opening {
             return Some(Obstacle::Refused(refusal.into_error(working.known.id)));
         }
 
-        // A service manager repeats a refused start, until one falls into an election.
-        let may_be_electing = earlier.iter().any(|seen| succession::has_running_member(view, seen.known.id));
-        let election_time = context.rules.timing.election_timeout_max * SILENT_ELECTIONS;
-        if may_be_electing && self.earlier_election.length(context.now) < election_time {
+        if self.awaits_election(context, view, &earlier) {
             let members = succession::members_of(&earlier);
             return Some(Obstacle::Wait(WaitFor::ElectionOfEarlierGeneration.at(members)));
         }
         None
+    }
+
+    /// `Ok(None)` if the fixed list shows no other cluster that works.
+    fn refuse_only_member(&mut self, context: &Context, view: View<'_>) -> Result<Option<Wait>, StartError> {
+        let own = match view.own.cluster {
+            Some(own) if self.is_alone_with_list => own.id,
+            _ => return Ok(None),
+        };
+        let listed = succession::listed_unrelated_clusters(view, own);
+
+        if let Some(working) = listed.iter().find(|seen| seen.known.has_leader) {
+            let refusal = StartRefusal::OnlyMember { own, hosts: working.addresses() };
+            return Err(refusal.into_error(working.known.id));
+        }
+
+        if self.awaits_election(context, view, &listed) {
+            return Ok(Some(WaitFor::ElectionOfListedCluster.at(succession::members_of(&listed))));
+        }
+        Ok(None)
+    }
+
+    /// A service manager repeats a refused start, until one falls into an election of these clusters.
+    fn awaits_election(&mut self, context: &Context, view: View<'_>, clusters: &[SeenCluster<'_>]) -> bool {
+        let may_be_electing = clusters.iter().any(|seen| succession::has_running_member(view, seen.known.id));
+        let election_time = context.rules.timing.election_timeout_max * SILENT_ELECTIONS;
+        may_be_electing && self.other_election.length(context.now) < election_time
     }
 
     fn wait_for_hints(&mut self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {

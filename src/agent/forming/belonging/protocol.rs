@@ -133,6 +133,8 @@ pub(crate) struct LeaderContact {
 pub(crate) struct RollCall {
     /// Whether this agent is one of the voters.
     pub(crate) is_voter: bool,
+    /// Whether its settings keep it from ever voting.
+    pub(crate) is_learner_only: bool,
     /// How many hosts a sample has left out. It never leaves out a voter.
     pub(crate) unasked: usize,
     /// How many of the asked hosts didn't answer in time.

@@ -35,6 +35,10 @@ pub(crate) enum WaitFor {
     LeaderOfNewerCluster(Vec<Stray>),
     VerdictOnTwin,
     SilentSuccessor,
+    ElectionOfListedCluster,
+
+    // A member without a leader.
+    DurableVoters,
 
     // A newcomer that has found a cluster.
     EndOfRivals,
@@ -114,6 +118,7 @@ pub(crate) enum Hindrance {
     MemberOf(ClusterId),
     CallingMember { name: String, cluster: ClusterId },
     NoMember,
+    AbsentVoter { name: String },
     FormerSelf(NodeId),
     LaterGeneration,
     OtherFleet,
@@ -152,6 +157,8 @@ pub(crate) fn failed(failures: &Failures) -> Hindrances {
 pub(crate) enum StartRefusal {
     /// Its directory is an unused recovery of that cluster, which has a leader at these hosts.
     Rehearsal { hosts: Vec<String> },
+    /// It is the only member of the cluster `own`, and its fixed list leads to that cluster, which has a leader at these hosts.
+    OnlyMember { own: ClusterId, hosts: Vec<String> },
     /// That cluster knows a later start of this member, and the membership is fixed.
     Superseded,
     /// It would have to join that cluster, and its membership is fixed.

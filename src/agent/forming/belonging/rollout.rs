@@ -4,6 +4,9 @@
 //! without an agent leaves the list only when the rollout goes on. Not waiting at all would stop all members before DNS lists a new one.
 //! So the gate opens when the agent is ready, or when it finds no working cluster that the rollout could harm.
 //!
+//! It also opens when the agent takes part in a bootstrap: that cluster has no lease to protect, and its wait may last for minutes. A later
+//! agent must join first, which it can't during the wait. Otherwise the rollout would stop voters that can't hand their votes over yet.
+//!
 //! The gate takes no part in any decision about a cluster. A wrong answer costs leases or stalls a rollout, and never gives a name
 //! two holders. So it may take silence for the lack of an agent, which a bootstrap must not.
 //!
@@ -11,7 +14,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Streak, kinship::View, round::Round};
+use super::{
+    Streak,
+    kinship::View,
+    protocol::{Event, Formation},
+    round::{ListKind, Round},
+};
 use crate::types::Moment;
 
 /// The gate opens when no round has shown a working cluster for this long. That outlasts an election, and several lost answers.
@@ -50,6 +58,19 @@ impl RolloutGate {
 
         let is_leaderless = !self.may_have_working_cluster(view);
         if self.leaderless.update(now, is_leaderless) >= LEADERLESS_TIME {
+            self.open();
+        }
+    }
+
+    /// Only a promise of this process counts. The cluster of a stored promise may have granted leases since.
+    pub(super) fn note_bootstrap(&mut self, list: ListKind, event: &Event) {
+        let takes_part = matches!(
+            event,
+            Event::Promised { .. } | Event::Agreed { .. } | Event::Formed(Formation::Promised(_))
+        );
+
+        // Hints may have missed a working cluster.
+        if takes_part && list != ListKind::Hints {
             self.open();
         }
     }

@@ -105,6 +105,14 @@ pub(super) fn earlier_generations(view: View<'_>, own: ClusterId) -> Vec<SeenClu
     clusters
 }
 
+/// The clusters at the addresses in the settings that are no generation of the own one. An empty agent with a fixed list would join them,
+/// whichever names their members have.
+pub(super) fn listed_unrelated_clusters(view: View<'_>, own: ClusterId) -> Vec<SeenCluster<'_>> {
+    let mut clusters = view.clusters();
+    clusters.retain(|seen| seen.is_in_source && !seen.known.id.has_same_origin(own));
+    clusters
+}
+
 /// The loss of the own cluster, if one of these newer ones replaces it.
 pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
     injected!(OlderClusterGoesOn => return None);

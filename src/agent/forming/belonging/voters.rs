@@ -5,10 +5,14 @@
 //! - **Replacement.** An agent with its name answers under another node id, or another node answers at its address.
 //! - **Absence.** It is silent, and many answers of a complete list lack it, which once had it.
 //!
-//! Both make an agent forget its cluster, which is the same as a crash, and safe at any time. Only replacements let it form the next one
+//! Both make an agent forget its cluster. For that cluster, this is the same as a crash. Only replacements let the agent form the next one
 //! with fewer agents than expected (`newcomer.rs`).
 //!
-//! Neither proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the cluster may have gone on
+//! **A durable voter outlives its process.** If agents in memory formed a cluster in its absence and then stopped, the data directories
+//! would return and never hear of that cluster: they would grant its names at once, with smaller tokens. So an agent that could help to
+//! form such a cluster counts a durable voter as ended only if a durable agent has replaced it. That agent stores the next cluster.
+//!
+//! No evidence proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the cluster may have gone on
 //! with others. To that agent, a voter that gave up its vote and then restarted looks the same as one that crashed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,11 +36,17 @@ pub(crate) struct Sightings {
     pub(crate) taken: BTreeSet<String>,
     /// The addresses that discovery has stopped listing.
     pub(crate) unlisted: BTreeSet<String>,
+    /// The name of each agent with a data directory that answered, by its address.
+    pub(crate) durable: BTreeMap<String, String>,
 }
 
 impl Sightings {
     fn is_replaced(&self, node: NodeId, voter: &Member) -> bool {
         self.running.get(&voter.agent).map_or(self.taken.contains(&voter.addr), |present| *present != node)
+    }
+
+    fn has_ended(&self, node: NodeId, voter: &Member) -> bool {
+        self.is_replaced(node, voter) || self.is_absent(voter)
     }
 
     fn is_absent(&self, voter: &Member) -> bool {
@@ -47,10 +57,28 @@ impl Sightings {
 impl Voters {
     /// Whether too few of them are left, by any evidence.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
-        self.lack_majority(|node, voter| sightings.is_replaced(node, voter) || sightings.is_absent(voter))
+        self.lack_majority(|node, voter| sightings.has_ended(node, voter))
     }
 
-    /// The same by replacements alone, if agents with these names, addresses and node ids run.
+    /// The durable voters that have ended, if their return would restore the majority.
+    pub(super) fn awaited(&self, sightings: &Sightings) -> Vec<&Member> {
+        let may_return = |voter: &Member| !voter.in_memory && !self.has_durable_successor(voter, sightings);
+        if self.lack_majority(|node, voter| sightings.has_ended(node, voter) && !may_return(voter)) {
+            return Vec::new();
+        }
+
+        let ended = self.members.iter().filter(|(node, voter)| sightings.has_ended(**node, voter));
+        ended.map(|(_, voter)| voter).filter(|voter| may_return(voter)).collect()
+    }
+
+    /// An agent succeeds only one voter: that with its name, or else that with its address. Containers often swap their addresses.
+    fn has_durable_successor(&self, voter: &Member, sightings: &Sightings) -> bool {
+        let is_new_name = |name: &String| self.members.values().all(|other| other.agent != *name);
+        sightings.durable.values().any(|name| *name == voter.agent)
+            || sightings.durable.get(&voter.addr).is_some_and(is_new_name)
+    }
+
+    /// Whether too few of them are left by replacements alone, if agents with these names, addresses and node ids run.
     pub(super) fn are_replaced_by<'a>(
         &self,
         agents: impl Iterator<Item = (&'a String, &'a String, NodeId)>,

@@ -28,8 +28,12 @@ enum Found {
     Agent {
         name: String,
         node: NodeId,
+        in_memory: bool,
     },
-    OtherCluster,
+    OtherCluster {
+        /// The name of the agent, if it can replace a durable voter.
+        durable_name: Option<String>,
+    },
     Nothing,
 }
 
@@ -89,17 +93,26 @@ impl Driver {
             match found {
                 Found::LivingMember => has_living_member = true,
                 _ if contacts.contains(address) => {}
-                Found::Agent { name, node } => {
+                Found::Agent { name, node, in_memory } => {
+                    if !in_memory {
+                        sightings.durable.insert(address.clone(), name.clone());
+                    }
                     sightings.running.insert(name, node);
                     // Founders keep their names, and may swap their addresses.
                     sightings.taken.extend(resolver.map(|_| address.clone()));
                 }
-                Found::OtherCluster => drop(sightings.taken.insert(address.clone())),
+                Found::OtherCluster { durable_name } => {
+                    sightings.taken.insert(address.clone());
+                    if let Some(name) = durable_name {
+                        sightings.durable.insert(address.clone(), name);
+                    }
+                }
                 Found::Nothing => {}
             }
         }
         Event::RollCall(Box::new(RollCall {
             is_voter: voters.members.contains_key(&self.node_id),
+            is_learner_only: self.settings.learner_only,
             unasked: due - others.len(),
             silent,
             voters,
@@ -117,11 +130,26 @@ impl Driver {
                 Ok(BootstrapResponse::Hello { cluster, may_forget: false, .. }) if cluster == Some(own) => {
                     Found::LivingMember
                 }
-                Ok(BootstrapResponse::Hello { node, agent, .. }) => Found::Agent { name: agent, node },
+                Ok(BootstrapResponse::Hello { node, agent, in_memory, .. }) => {
+                    Found::Agent { name: agent, node, in_memory }
+                }
                 _ => Found::Nothing,
             },
-            Err(CallError::NotSent { reason, .. }) if reason.is_other_cluster() => Found::OtherCluster,
+            Err(CallError::NotSent { reason, .. }) if reason.is_other_cluster() => {
+                Found::OtherCluster { durable_name: self.durable_name_at(address).await }
+            }
             Err(_) => Found::Nothing,
         }
+    }
+
+    /// Asks a member of another cluster for its storage, because founders with empty directories bootstrap without this agent.
+    async fn durable_name_at(&self, address: &str) -> Option<String> {
+        // With discovery, the rounds find a successor, and tell it from a stranger.
+        if self.settings.discovery().is_some() {
+            return None;
+        }
+
+        let member = self.meetings.meet(address).await.ok()?.member;
+        if member.in_memory { None } else { Some(member.agent) }
     }
 }

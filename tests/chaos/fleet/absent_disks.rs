@@ -83,16 +83,19 @@ fn agents_that_never_vote_hold_up_no_bootstrap() {
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn agents_in_memory_follow_founders_that_have_bootstrapped_with_empty_directories() {
-    tell(Storage::Disks, async |fleet| {
-        (0..6).for_each(|agent| fleet.set_founders(agent, DURABLE));
-        let cluster = start_both_kinds(fleet).await;
+    // The other agents have discovery.
+    for with_founders in [0..6, DURABLE] {
+        tell(Storage::Disks, async |fleet| {
+            with_founders.clone().for_each(|agent| fleet.set_founders(agent, DURABLE));
+            let cluster = start_both_kinds(fleet).await;
 
-        fleet.partition(&[0, 1, 2], &[3, 4, 5]);
-        fleet.wipe(DURABLE);
-        fleet.start(DURABLE);
-        let _ = fleet.ready(0).await;
+            fleet.partition(&[0, 1, 2], &[3, 4, 5]);
+            fleet.wipe(DURABLE);
+            fleet.start(DURABLE);
+            let _ = fleet.ready(0).await;
 
-        fleet.apply(NemesisOp::HealAll);
-        assert_ne!(fleet.settled().await, cluster);
-    });
+            fleet.apply(NemesisOp::HealAll);
+            assert_ne!(fleet.settled().await, cluster);
+        });
+    }
 }

@@ -63,7 +63,10 @@ impl Voters {
     /// The durable voters that have ended, if their return would restore the majority.
     pub(super) fn awaited(&self, sightings: &Sightings) -> Vec<&Member> {
         let may_return = |voter: &Member| !voter.in_memory && !self.has_durable_successor(voter, sightings);
-        if self.lack_majority(|node, voter| sightings.has_ended(node, voter) && !may_return(voter)) {
+        let is_gone = |node, voter: &Member| sightings.has_ended(node, voter) && !may_return(voter);
+
+        // During a change, the data directories may have only one of the two sets.
+        if self.sets.iter().all(|set| self.lack_majority_of(set, is_gone)) {
             return Vec::new();
         }
 
@@ -94,7 +97,11 @@ impl Voters {
     }
 
     fn lack_majority(&self, has_ended: impl Fn(NodeId, &Member) -> bool) -> bool {
+        self.sets.iter().any(|set| self.lack_majority_of(set, &has_ended))
+    }
+
+    fn lack_majority_of(&self, set: &BTreeSet<NodeId>, has_ended: impl Fn(NodeId, &Member) -> bool) -> bool {
         let is_left = |node: &&NodeId| self.members.get(node).is_none_or(|voter| !has_ended(**node, voter));
-        self.sets.iter().any(|set| set.iter().filter(is_left).count() <= set.len() / 2)
+        set.iter().filter(is_left).count() <= set.len() / 2
     }
 }

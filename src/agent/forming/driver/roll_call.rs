@@ -144,12 +144,10 @@ impl Driver {
 
     /// Asks a member of another cluster for its storage, because founders with empty directories bootstrap without this agent.
     async fn durable_name_at(&self, address: &str) -> Option<String> {
-        // With discovery, the rounds find a successor, and tell it from a stranger.
-        if self.settings.discovery().is_some() {
-            return None;
-        }
+        let agent = self.meetings.meet(address).await.ok()?;
 
-        let member = self.meetings.meet(address).await.ok()?.member;
-        if member.in_memory { None } else { Some(member.agent) }
+        // If both have names, the rounds find a successor, and tell it from a stranger.
+        let have_names = self.settings.discovery().is_some() && !agent.discover.is_empty();
+        if have_names || agent.member.in_memory { None } else { Some(agent.member.agent) }
     }
 }

@@ -55,6 +55,15 @@ fn nobody_waits_for_durable_voters_without_need() {
     assert_eq!(after(with_one_disk), "give up: MajorityEnded");
 }
 
+#[test]
+fn durable_voters_may_have_missed_a_change_to_voters_in_memory() {
+    let mut call = roll_call("xxm yym");
+    let next = voters("xy");
+    call.voters.members.extend(next.members);
+    call.voters.sets.extend(next.sets);
+    assert!(after(call).starts_with("waiting for voters"));
+}
+
 fn joining_b() -> Rules {
     Rules {
         list: ListKind::Fixed,

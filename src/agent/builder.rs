@@ -44,6 +44,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
 /// | [`join`](Self::join) | none | members of an existing cluster; without `peers` or `lan`, set one of `discover`, `founders` and this |
 /// | [`learner_only`](Self::learner_only) | `false` | whether the agent never votes |
+/// | [`zone`](Self::zone) | the host of its address | the agents that can fail together |
 /// | [`advertise`](Self::advertise) | the discovered or listening address | the address at which the others reach the agent |
 /// | [`data_dir`](Self::data_dir) | none: in memory | the directory for log, vote and identity |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the cluster's timing |
@@ -89,6 +90,7 @@ pub struct AgentBuilder {
     missing_founders: Vec<String>,
     join: Vec<String>,
     learner_only: bool,
+    zone: Option<String>,
     voters_max: usize,
     voters_min: Option<usize>,
     pub(super) dead_after: Option<Duration>,
@@ -125,6 +127,7 @@ impl Default for AgentBuilder {
             missing_founders: Vec::new(),
             join: Vec::new(),
             learner_only: false,
+            zone: None,
             voters_max: DEFAULT_VOTERS_MAX,
             voters_min: None,
             dead_after: None,
@@ -310,6 +313,16 @@ impl AgentBuilder {
         self
     }
 
+    /// A label for the agents that can fail together, such as their machine, rack or site: at most 255 bytes. Without a label, or with
+    /// an empty one, the zone is the host of the agent's address.
+    ///
+    /// The leader [spreads the votes](crate::operations::cluster#zones) so that the quorum outlasts any one zone, if the members allow it.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        let zone = zone.into().trim().to_owned();
+        self.zone = if zone.is_empty() { None } else { Some(zone) };
+        self
+    }
+
     /// The largest number of voters, 1 to 9. Every write waits for a majority of the voters. The other members are
     /// learners, and replace voters that fail. The leader's setting applies.
     ///
@@ -347,8 +360,8 @@ impl AgentBuilder {
     /// learners are left. With [`founders`](Self::founders) or [`join`](Self::join) and no discovery, the shorter time applies only if
     /// both the voter and the learner have data directories.
     ///
-    /// A learner with a data directory must answer throughout this time before it takes the vote of a healthy voter in memory. It does
-    /// so only if that leads to a majority of votes on disks, and never takes the vote of a founder. Each time that the same learner
+    /// A learner must answer throughout this time before it takes the vote of a healthy voter. It does so only if that leads to a majority
+    /// on disks, or to a quorum that outlasts each zone, and never takes the vote of a founder in memory. Each time that the same learner
     /// does so, its next wait doubles, until it has answered for 10 minutes.
     ///
     /// In a fleet, two cases don't wait for this time. A silent voter in memory is replaced as soon as discovery no longer lists it.
@@ -362,6 +375,7 @@ impl AgentBuilder {
     }
 
     /// How long a learner may be unreachable before the leader removes it. When it is back, it joins again.
+    /// Beside agents in memory, the last three members with data directories are never removed in this way.
     pub fn forget_after(mut self, span: Duration) -> Self {
         self.forget_after = span;
         self

@@ -6,7 +6,7 @@ use super::{
     context::NodeContext, lessor::Lessor, membership::manager::MembershipManager, requests::router::Router,
 };
 use crate::{
-    rpc::{Call, ClusterHealth, Query, QueryReply, RequestError},
+    rpc::{Call, ClusterHealth, RequestError},
     types::NodeId,
 };
 
@@ -55,6 +55,7 @@ impl HealthReporter<'_> {
         }
         health.is_changing |= self.manager.may_change_voters();
         health.grants_in = self.grants_in();
+        self.manager.add_risks(&mut health, &members);
         Ok(health)
     }
 
@@ -62,9 +63,8 @@ impl HealthReporter<'_> {
         let NodeContext { settings, consensus, transport, .. } = self.context;
         let within = settings.timing.election_timeout_max + ROUND_TRIPS * consensus.round_trip();
         let address = consensus.address_of(leader).ok_or_else(ClusterHealth::unknown)?;
-        let reply = Query::Health { is_forwarded: true }.ask(&**transport, &address, within).await;
-        if let Some(QueryReply::Health(health)) = reply.map_err(|error| RequestError::from(&error))? {
-            return health;
+        if let Some(health) = ClusterHealth::ask(&**transport, &address, true, within).await? {
+            return Ok(health);
         }
         // The leader has an older release. All members are told of the leases of an older cluster.
         let members = self.router.leader().call(&Call::members(), within).await?;

@@ -13,6 +13,7 @@ use crate::{
     codec,
     lease::Renewer,
     raft::Member,
+    rpc::MemberProfile,
     runtime::lock,
     transport::Lan,
     types::{floor_ms, limits::TTL_MAX},
@@ -57,6 +58,14 @@ impl LiveState {
             StartMode::Bootstrap(founders) => Some(founders),
             StartMode::Discover(it) if it.founders.contains(&self.address.get()) => Some(&it.founders),
             _ => None,
+        }
+    }
+
+    pub(super) fn profile(&self) -> MemberProfile {
+        MemberProfile {
+            zone: self.settings.zone.clone(),
+            is_founder: self.own_founders().is_some(),
+            expect: self.settings.discovery().and_then(|discovery| discovery.expect),
         }
     }
 

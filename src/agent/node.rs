@@ -129,9 +129,7 @@ impl Node {
     /// Starts the tasks of the parts. Raft must be running. Only a founder has a `first_grant`.
     pub(super) fn spawn_tasks(self: &Arc<Self>, first_grant: Option<FirstGrant>) {
         let NodeContext { settings, live, tasks, .. } = &self.context;
-        if !settings.fixed_membership {
-            tasks.spawn(self.manager.clone().run());
-        }
+        tasks.spawn(self.manager.clone().run());
         if let Some(history_file) = settings.backends.history_file() {
             tasks.spawn_with_cleanup(self.history.clone().run(tasks.clone(), history_file));
         }

@@ -29,6 +29,7 @@ pub(crate) struct AgentSettings {
     /// The founders that the cluster may be formed without.
     pub(super) missing_founders: Vec<String>,
     pub(super) learner_only: bool,
+    pub(super) zone: Option<String>,
     pub(super) membership_policy: MembershipPolicy,
     pub(super) fixed_membership: bool,
     pub(super) leaves_on_stop: bool,

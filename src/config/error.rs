@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{TlsFault, address::address_mistake};
 use crate::types::{
     Diagnose, Diagnostic, NameError,
-    limits::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX},
+    limits::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX, ZONE_BYTES_MAX},
     set_by, setting, text, user,
 };
 
@@ -225,6 +225,9 @@ pub enum ConfigFault {
         /// The largest number of voters.
         voters_max: usize,
     },
+    /// The label of the zone is too long, or has a control character.
+    #[non_exhaustive]
+    Zone,
 }
 
 impl Diagnose for ConfigFault {
@@ -451,6 +454,8 @@ impl Diagnose for ConfigFault {
                     " for a client"
                 ])
             }
+            Self::Zone => text!["the zone has more than {ZONE_BYTES_MAX} bytes, or a control character"]
+                .help(text!["give a short label", set_by("AgentBuilder::zone"), ", such as rack-1"]),
             Self::VotersMin { voters_min, voters_max } => {
                 text!["the smallest number of voters is {voters_min}"].help(text![
                     setting("AgentBuilder::voters_min"),

@@ -51,11 +51,12 @@ impl AgentBuilder {
             .learner_only(variables.is_on("LEARNER_ONLY"))
             .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
         builder.uses_lan = variables.is_on("LAN");
-        let texts: [(_, Setter<String>); 4] = [
+        let texts: [(_, Setter<String>); 5] = [
             ("AGENT_NAME", Self::name),
             ("CLUSTER_NAME", Self::cluster_name),
             ("LISTEN", Self::listen),
             ("ADVERTISE", Self::advertise),
+            ("ZONE", Self::zone),
         ];
         for (name, set) in texts {
             builder = variables.text(name).into_iter().fold(builder, set);

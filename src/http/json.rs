@@ -63,6 +63,9 @@ pub fn status_with_health(report: &StatusReport, health: Option<&ClusterHealth>)
     json["grants_in_ms"] = health.and_then(|it| it.grants_in).map(milliseconds).into();
     json["failure_tolerance"] = health.map(|it| it.failure_tolerance).into();
     json["expected_failure_tolerance"] = health.map(ClusterHealth::expected_failure_tolerance).into();
+    json["survives_zone_loss"] = health.and_then(|it| it.survives_zone_loss).into();
+    let warnings = health.into_iter().flat_map(|it| &it.warnings);
+    json["warnings"] = warnings.map(|warning| SettingNames::Flags.translate(warning)).collect();
     json
 }
 

@@ -32,6 +32,13 @@ pub struct ClusterHealth {
     /// With founders, or members to join: a working cluster that shares an address with this one. The founders may have formed it after a
     /// loss of their data, or it may be that of another deployment.
     pub second_cluster: Option<ClusterId>,
+    /// Whether the reachable voters keep a quorum without any one [zone](crate::AgentBuilder::zone). It is true only if they all have
+    /// labels. `None` if that is unknown, as during a change or with release 0.1.6, and if the members are in one zone. Not serialized.
+    #[serde(skip)]
+    pub survives_zone_loss: Option<bool>,
+    /// The leader's warnings about zones and mixed storage, with their remedies. They are for people, and may change. Not serialized.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 impl ClusterHealth {
@@ -61,6 +68,8 @@ impl ClusterHealth {
             grants_in: None,
             rival_generation: None,
             second_cluster: None,
+            survives_zone_loss: None,
+            warnings: Vec::new(),
         })
     }
 

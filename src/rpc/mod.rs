@@ -30,7 +30,7 @@ pub(crate) use self::{
         BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
         QueueStatus, REQUEST, RenewRejection, RenewResult, Request, Response, TimedRequest, code,
     },
-    query::{QUERY, Query, QueryReply},
+    query::{MemberProfile, QUERY, Query, QueryReply},
     watch_event::{Changes, Filter},
 };
 pub use self::{

@@ -49,6 +49,8 @@ pub(crate) const SNAPSHOT_SETS_MAX: usize = 16;
 
 /// The maximum number of members in a cluster, including learners.
 pub const MEMBERS_MAX: usize = 500;
+/// The longest label of a zone. Any host name fits.
+pub(crate) const ZONE_BYTES_MAX: usize = 255;
 /// The maximum number of voters. Each entry waits for a majority of them.
 pub const VOTERS_MAX: usize = 9;
 /// The maximum number of log entries that a member may lack and still counts as caught up. An entry with many commands counts as several.

@@ -194,6 +194,7 @@ pub(crate) struct AgentSettings {
     ttl_max: Option<f64>,
     memory_ttl_max: Option<f64>,
     learner_only: Option<bool>,
+    zone: Option<String>,
     leave_on_stop: Option<bool>,
     voters_max: Option<usize>,
     voters_min: Option<usize>,
@@ -238,6 +239,7 @@ impl AgentSettings {
             .with(self.ttl_max.map(duration).transpose()?, AgentBuilder::ttl_max)
             .with(self.memory_ttl_max.map(duration).transpose()?, AgentBuilder::memory_ttl_max)
             .with(self.learner_only, AgentBuilder::learner_only)
+            .with(self.zone, AgentBuilder::zone)
             .with(self.leave_on_stop, AgentBuilder::leave_on_stop)
             .with(self.voters_max, AgentBuilder::voters_max)
             .with(self.voters_min, AgentBuilder::voters_min)

@@ -13,6 +13,7 @@ from leasehold import Agent
     ("settings", "fault"),
     [
         ({"voters_min": 5, "voters_max": 3}, "smallest number of voters is 5"),
+        ({"zone": "z" * 256}, "more than 255 bytes"),
         ({"dead_after": 1}, "replaced after 1s"),
         ({"forget_after": timedelta(seconds=7)}, "at most 7s"),
         ({"danger_fixed_membership": True}, "fixed"),

@@ -107,7 +107,7 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         cluster = LoopbackCluster(stack, tmp_path, Path(command_line()), 4)
 
         def start(index: int) -> None:
-            flags = {0: ["--http", http], 3: ["--learner-only"]}.get(index, [])
+            flags = {0: ["--http", http], 3: ["--learner-only"]}.get(index, []) + ["--zone", f"rack-{index}"]
             cluster.spawn_agent(index, "--founder", ",".join(cluster.addresses[:3]), *NO_BOOTSTRAP_WAIT, *flags)
 
         for index in range(4):
@@ -115,9 +115,11 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         cluster.wait_for_agents()
         page.goto(f"http://{http}/")
         tolerance = page.locator("#tolerance")
-        expect(tolerance).to_have_text("The cluster grants, and survives 1 more failure.")
+        zones = "It survives the loss of any one zone."
+        expect(tolerance).to_have_text(f"The cluster grants, and survives 1 more failure. {zones}")
         cluster.agents[1].kill()
         expect(tolerance).to_have_text("The cluster grants, and survives 0 more failures instead of 1.")
+        expect(page.locator("#warnings")).to_contain_text("the loss of zone rack-0 would stop the cluster")
         cluster.agents[2].kill()
         cluster.agents[3].kill()
         expect(tolerance).to_have_text("This agent hears no majority, and grants nothing.")

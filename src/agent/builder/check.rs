@@ -25,7 +25,7 @@ use crate::{
     transport::{Lan, security::CurrentPermissions},
     types::{
         AgentName, ClusterName, LeasePermissions,
-        limits::{FOUNDERS_MAX, MEMBERS_MAX, TTL_MAX, VOTERS_MAX},
+        limits::{FOUNDERS_MAX, MEMBERS_MAX, TTL_MAX, VOTERS_MAX, ZONE_BYTES_MAX},
     },
 };
 
@@ -96,6 +96,7 @@ impl AgentBuilder {
             warnings,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
+            zone: self.zone,
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
                 voters_min: self.voters_min,
@@ -303,6 +304,13 @@ impl AgentBuilder {
         }
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
+        }
+        if self
+            .zone
+            .as_ref()
+            .is_some_and(|zone| zone.len() > ZONE_BYTES_MAX || zone.contains(char::is_control))
+        {
+            faults.push(ConfigFault::Zone);
         }
         match self.voters_min {
             Some(voters_min) if !(1..=self.voters_max).contains(&voters_min) => {

@@ -1,19 +1,18 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
 //! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
-//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote, and says goodbye only if an agent in
-//! memory could get that vote.
+//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote.
 
 use std::{sync::Arc, time::Duration};
 
-use super::manager::{Handover, MembershipManager, ONLY_GOODBYE};
+use super::manager::{Handover, MembershipManager};
 use crate::{
     agent::{
         context::NodeContext,
         forming::bootstrap::{REQUEST_TIMEOUT, RESPONSE_GRACE, RETRY_PAUSE, sleep_between},
         requests::router::Router,
     },
-    config::Timing,
+    config::{Timing, timers::MEASURED_DELAY_MAX},
     lease::Requester,
     raft::{Consensus, FLEET_VERSION, Seat},
     rpc::{Call, MemberReport, MemberRole, RequestError},
@@ -28,13 +27,29 @@ const LEAVE_ELECTIONS: u32 = 5;
 
 /// A transfer of the leadership and a change of the voters take this many round trips with a sync.
 const LEAVE_COMMITS: u32 = 8;
+/// A leader needs this many more: it may have to promote its successor, which must then be elected.
+const HANDOVER_COMMITS: u32 = 8;
+/// An election takes at most this many (rule L11).
+const ELECTION_COMMITS: u32 = 6;
 
 fn leave_timeout_min(timing: &Timing) -> Duration {
     LEAVE_TIMEOUT + timing.election_timeout_max * LEAVE_ELECTIONS
 }
 
 fn leave_timeout(timing: &Timing, consensus: &Consensus) -> Duration {
-    leave_timeout_min(timing) + consensus.commit_delay() * LEAVE_COMMITS
+    let commits =
+        if consensus.leadership().is_leader { LEAVE_COMMITS + HANDOVER_COMMITS } else { LEAVE_COMMITS };
+    leave_timeout_min(timing) + commit_delay_while_leaving(consensus) * commits
+}
+
+/// A leader's own commits may be quick, as when it is the only voter, although its successor is far away.
+fn commit_delay_while_leaving(consensus: &Consensus) -> Duration {
+    let members = consensus.membership().members;
+    let may_vote = |node| members.get(node).is_some_and(|seat| !seat.member.learner_only);
+
+    let peers = consensus.peer_delays();
+    let round_trips = peers.iter().filter(|(node, _)| may_vote(node)).map(|(_, delay)| delay.round_trip);
+    round_trips.fold(consensus.commit_delay(), Duration::max).min(MEASURED_DELAY_MAX)
 }
 
 /// Runs a step of a stop for up to `longest`, but not beyond `shortest` without a quorum. Measured delays stretch the time of a step,
@@ -98,11 +113,7 @@ pub(crate) async fn depart(
     start_number: u64,
 ) {
     let Some(departure) = context.settings.departure_on_stop() else {
-        // The leader can protect the disks' majority only if it can tell this stop from a crash.
-        if may_lose_vote_to_memory(context) {
-            say_goodbye(context, router, manager, ONLY_GOODBYE, start_number).await;
-            log_how_to_retire(context);
-        }
+        log_how_to_retire(context);
         return;
     };
     injected!(StopsWithoutLeaving => return);
@@ -155,6 +166,8 @@ pub(crate) async fn give_up_vote(
     }
     let (shortest, longest) =
         (leave_timeout_min(&settings.timing), leave_timeout(&settings.timing, consensus));
+    // Measured now, because a node forgets its measurements when it no longer leads.
+    let commit_delay = commit_delay_while_leaving(consensus);
     let mut failure = None;
     let mut fewest_led = usize::MAX;
     let stepping_down = async {
@@ -168,7 +181,7 @@ pub(crate) async fn give_up_vote(
                 fewest_led = fewest_led.min(voters);
             }
             let departure = departure.allowing_for_successor(fewest_led, voters);
-            match step_down(context, router, manager, departure, start_number).await {
+            match step_down(context, router, manager, departure, start_number, commit_delay).await {
                 Ok(true) => return true,
                 Ok(false) => {}
                 Err(RequestError::Stopped(_)) => return false,
@@ -230,8 +243,8 @@ fn may_lose_vote_to_memory(context: &NodeContext) -> bool {
 fn log_how_to_retire(context: &NodeContext) {
     if may_lose_vote_to_memory(context) {
         tracing::info!(
-            "a stopped agent keeps its vote if the data directories need it for their majority; retire such a server with \
-             `leasehold leave` while it runs, because `leasehold remove` needs a quorum; if DNS drops stopped servers, give the \
+            "a stopped agent keeps its vote if the data directories need it for their majority; retire such an agent with \
+             `leasehold leave` while it runs, because `leasehold remove` needs a quorum; if DNS drops stopped agents, give the \
              agents in memory --learner-only"
         );
     }
@@ -294,15 +307,20 @@ async fn step_down(
     manager: &Arc<MembershipManager>,
     departure: Departure,
     start_number: u64,
+    commit_delay: Duration,
 ) -> Result<bool, RequestError> {
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let members = consensus.membership().members;
     let votes = members.get(node_id).is_some_and(|seat| seat.is_voter);
     let is_known = replica.read().table().version() >= FLEET_VERSION;
-    let silence = consensus.replica_age();
+
+    // Without a quorum, nobody can take the vote. But a node that has just handed over has never heard a leader, and one is being elected.
+    let silence = consensus.replica_age().min(manager.time_since_leading());
+    let is_cluster_gone = silence >= settings.timing.reachable_within() * 2 + commit_delay * ELECTION_COMMITS;
+
     let voters_min = match departure {
         // The last leader may have ended before its answer came.
-        _ if !votes && silence >= settings.timing.reachable_within() * 2 => return Ok(true),
+        _ if !votes && is_cluster_gone => return Ok(true),
         Departure::ForGood if waits_for_stopped_disks(consensus) => return Ok(true),
         Departure::Leave | Departure::ForGood => 0,
         Departure::Standby => 1,
@@ -310,7 +328,7 @@ async fn step_down(
             let has_learner = members.values().any(|seat| !seat.is_voter && !seat.member.learner_only);
             let is_at_floor =
                 !has_learner && members.values().filter(|seat| seat.is_voter).count() <= voters_min;
-            if !is_known || is_at_floor || silence >= settings.timing.reachable_within() * 2 {
+            if !is_known || is_at_floor || is_cluster_gone {
                 return Ok(true);
             }
             voters_min
@@ -331,7 +349,7 @@ async fn step_down(
         _ => Call::remove_self(*node_id),
     };
     // Short, because this node may become the leader meanwhile.
-    call.send(router, settings.timing.election_timeout_max + 2 * consensus.commit_delay())
+    call.send(router, settings.timing.election_timeout_max + 2 * consensus.commit_delay().max(commit_delay))
         .await
         .result
         .map(|()| true)

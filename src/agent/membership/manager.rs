@@ -15,29 +15,31 @@
 //! moment, nor while the leader has no contact to a quorum. The silence of a member counts from the start of the
 //! observation, or from the moment when the leader first saw this member.
 
-mod founders;
 mod joins;
 mod outages;
+mod profiles;
+mod risks;
 mod stops;
 mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::stops::{Handover, ONLY_GOODBYE};
+pub(crate) use self::stops::Handover;
 use self::{
     joins::WaitingJoin,
     outages::Outages,
+    profiles::AskedProfile,
     stops::Stopping,
     view::{MembershipView, Observation},
 };
-use super::planner::{ChangeReason, MemberKind, MembershipChange, MembershipPolicy};
+use super::planner::{ChangeReason, MembershipChange, MembershipPolicy};
 use crate::{
     agent::{
         context::NodeContext, fleet::discovery::Certainty, lessor::Lessor, live_state::LiveState,
@@ -51,7 +53,7 @@ use crate::{
     },
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
-    types::{NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
+    types::{Moment, NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
 };
 
 /// How often in a heartbeat the leader looks for the answers that a change needs.
@@ -74,8 +76,10 @@ pub(crate) struct MembershipManager {
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
     outages: Mutex<BTreeMap<NodeId, Outages>>,
-    /// The members in memory that have said whether they are founders, or are being asked.
-    asked_kinds: Mutex<BTreeMap<NodeId, MemberKind>>,
+    /// When this node last saw that it led a quorum.
+    last_led: Mutex<Option<Moment>>,
+    profiles: Mutex<BTreeMap<NodeId, AskedProfile>>,
+    has_warned_of_bootstrap: AtomicBool,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// The members whose silence deserves a warning.
@@ -113,7 +117,9 @@ impl MembershipManager {
             change_lock: Arc::default(),
             observation: Mutex::default(),
             outages: Mutex::default(),
-            asked_kinds: Mutex::default(),
+            last_led: Mutex::default(),
+            profiles: Mutex::default(),
+            has_warned_of_bootstrap: AtomicBool::new(false),
             unreachable: Mutex::default(),
             expected_voters: Mutex::default(),
             unlisted: Mutex::default(),
@@ -187,7 +193,12 @@ impl MembershipManager {
                 continue;
             }
 
-            self.ask_for_founders();
+            self.ask_for_profiles();
+            if self.is_fixed {
+                continue;
+            }
+
+            self.warn_of_bootstrap_in_memory();
             self.find_unlisted().await;
             let result =
                 self.run_change(|manager, view| async move { manager.execute_next(&view).await }).await;
@@ -226,7 +237,7 @@ impl MembershipManager {
 
     async fn execute_next(&self, view: &MembershipView) -> Result<(), RequestError> {
         if !view.membership.members.get(&self.node).is_some_and(|seat| seat.is_voter) {
-            // This node's vote went to a data directory, or an earlier leader began a change that removed it. This node could
+            // This node's vote went to a better place, or an earlier leader began a change that removed it. This node could
             // still lead, but it could not change the membership.
             tracing::info!("this leader is not a voter any more, and transfers its leadership");
             self.consensus.transfer_leadership(self.timing.election_timeout_max).await;
@@ -291,7 +302,7 @@ impl MembershipManager {
         if !promote.is_empty() || !demote.is_empty() {
             self.confirm_new_voters(view, &promote, &demote).await?;
         }
-        if reason == ChangeReason::RestoreDiskMajority {
+        if matches!(reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
             for node in &promote {
                 lock(&self.outages).entry(*node).or_default().note_vote_taken_back();
             }
@@ -360,7 +371,6 @@ impl MembershipManager {
             return Ok(());
         }
 
-        let view = view.expecting_back(node, false);
         match view.cluster_view(self).removal_of(node, self.settings.voters_min()) {
             Some(change) => self.execute(&view, change).await,
             None => refused(format!(
@@ -420,8 +430,7 @@ impl MembershipManager {
                 return Ok(());
             }
 
-            let view = view.expecting_back(manager.node, false);
-            match view.cluster_view(&manager).add_successor() {
+            match view.cluster_view(&manager).add_successor(true) {
                 Some(change) => manager.execute(&view, change).await,
                 None => refused(
                     "it is the only voter, and no other member can take over; to end the cluster, stop the agent",

@@ -15,19 +15,20 @@
 //!   enough voters remain.
 //! - **Replacing is quick, shrinking is slow.** A learner takes the vote of a silent voter within seconds, while a majority is left to
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
-//! - **A restart must not move a vote into memory for good,** where a power cut ends it. With a fixed list, a silent voter is more likely
-//!   restarting than asleep, so only a change from one data directory to another is quick. Among equal members, data directories get
-//!   votes first, and lose them last. They also keep their majority at graceful stops, and take votes back (`planner/disk_majority.rs`).
+//! - **With a fixed list, a silent voter is more likely restarting than asleep.** So only a change from one data directory to another is
+//!   quick.
+//! - **Data directories keep their majority** (`planner/disk_majority.rs`), and then **votes spread over zones** (`planner/placement.rs`).
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
 //!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
 //!   Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
-//! dead); preferring older members (only health and storage count, and the smaller id breaks ties).
+//! dead); preferring older members (only health, storage and zones count, and the smaller id breaks ties).
 
 mod departures;
 mod disk_majority;
+mod placement;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,8 +73,8 @@ impl MembershipPolicy {
     }
 }
 
-/// What a restart does to a member. In the order in which healthy voters give up their votes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What a restart does to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberKind {
     /// Its agent joins again, as a new member.
     InMemory,
@@ -89,10 +90,12 @@ pub(crate) enum MemberKind {
 pub(crate) struct MemberView {
     pub(crate) is_voter: bool,
     pub(crate) kind: MemberKind,
+    /// Its label, or else the host of its address.
+    pub(crate) zone: String,
     /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
-    /// Whether it has announced a graceful stop, and neither asks to leave nor has been dropped by a complete list.
-    pub(crate) is_expected_back: bool,
+    /// Whether it is unreachable, and a complete list has dropped it.
+    pub(crate) is_unlisted: bool,
     /// Whether its log is nearly as long as the leader's.
     pub(crate) caught_up: bool,
     /// The last answer to the leader; the start of the leadership if that is later.
@@ -115,9 +118,9 @@ pub(crate) struct MemberView {
 }
 
 impl MemberView {
-    /// The successor. After a graceful stop, a namesake is one too, because the process has ended.
+    /// The member that should get its vote.
     fn newer_self(&self) -> Option<NodeId> {
-        self.successor.or(self.namesake.filter(|_| self.is_expected_back))
+        self.successor.or(self.namesake)
     }
 }
 
@@ -144,8 +147,10 @@ pub(crate) enum ChangeReason {
     RemoveDeadVoters,
     /// The cluster has more voters than the policy allows.
     RemoveExtraVoters,
-    /// A learner with a data directory replaces a voter in memory.
+    /// A learner replaces a healthy voter, on the way to a majority with data directories.
     RestoreDiskMajority,
+    /// The same on the way to a quorum that outlasts each zone.
+    SpreadOverZones,
     /// A learner has been silent for too long.
     RemoveLostLearner,
     /// The member's agent came back under another id.
@@ -168,6 +173,7 @@ impl fmt::Display for ChangeReason {
             Self::RestoreDiskMajority => {
                 "most voters need data directories, so that the cluster survives a power cut"
             }
+            Self::SpreadOverZones => "one zone has so many votes that its loss would stop the cluster",
             Self::RemoveLostLearner => "a learner was silent for too long",
             Self::RemoveReplaced => "its agent came back as a new member",
             Self::Requested => "requested",
@@ -186,11 +192,17 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) now: Moment,
     pub(crate) leader: NodeId,
     pub(crate) members: &'a BTreeMap<NodeId, MemberView>,
+    /// Whether a member is in memory, or was within `forget_after`. A deployment can stop all of them for a moment.
+    pub(crate) has_memory: bool,
 }
 
 impl ClusterView<'_> {
     /// The next change, if one is needed. Deterministic.
     pub(crate) fn next_change(&self) -> Option<MembershipChange> {
+        if !self.has_quorum(&self.voters()) {
+            return None;
+        }
+
         // Replacements come first: they restore the tolerated failures, and keep the number of voters.
         self.replace_dead_voter()
             .or_else(|| self.replace_silent_voter())
@@ -198,8 +210,8 @@ impl ClusterView<'_> {
             .or_else(|| self.remove_dead_voters())
             .or_else(|| self.add_voters())
             .or_else(|| self.remove_extra_voters())
-            // A healthy voter is replaced last, because the steps above may already give the disks a majority.
-            .or_else(|| self.restore_disk_majority())
+            // A healthy voter is replaced last, because the steps above may already put the votes where they survive.
+            .or_else(|| self.replace_healthy_voter())
             // No quorum depends on a learner.
             .or_else(|| self.remove_lost_learner())
     }
@@ -210,7 +222,7 @@ impl ClusterView<'_> {
         if member.is_voter || !member.caught_up || !self.is_reachable(&node) {
             return None;
         }
-        self.change_voters([node].into(), BTreeSet::new(), ChangeReason::Requested)
+        self.change_with_both_quorums([node].into(), BTreeSet::new(), ChangeReason::Requested)
     }
 
     /// Whether the member answered the leader a moment ago.
@@ -245,15 +257,21 @@ impl ClusterView<'_> {
         dead
     }
 
-    /// Learners that can become voters: the steady ones first, then those with data directories, then by id.
+    /// The learners that can become voters, by id.
     fn candidates(&self) -> impl Iterator<Item = NodeId> + '_ {
         let fits = |(node, member): &(&NodeId, &MemberView)| {
             let can_vote = member.may_vote && member.caught_up && !member.is_replaced;
             !member.is_voter && can_vote && self.is_reachable(node)
         };
-        let mut learners: Vec<NodeId> = self.members.iter().filter(fits).map(|(node, _)| *node).collect();
-        sort_by_key(&mut learners, |node| (self.is_flapping(node), !self.has_disk(node), *node));
-        learners.into_iter()
+        self.members.iter().filter(fits).map(|(node, _)| *node)
+    }
+
+    /// The voters other than the leader, the longest silent first, and then the larger id.
+    fn followers(&self) -> Vec<NodeId> {
+        let mut followers = Vec::from_iter(self.voters());
+        followers.retain(|voter| *voter != self.leader);
+        sort_by_key(&mut followers, |voter| std::cmp::Reverse((self.silence(voter), *voter)));
+        followers
     }
 
     fn kind(&self, node: &NodeId) -> Option<MemberKind> {
@@ -264,9 +282,8 @@ impl ClusterView<'_> {
         self.kind(node) == Some(MemberKind::OnDisk)
     }
 
-    /// When the voters shrink, the smallest claim goes first. An unreachable voter has none.
-    fn claim_to_vote(&self, voter: &NodeId) -> Option<MemberKind> {
-        if self.is_reachable(voter) { self.kind(voter) } else { None }
+    fn is_living_founder(&self, node: &NodeId) -> bool {
+        self.kind(node) == Some(MemberKind::FounderInMemory) && self.is_reachable(node) && self.may_vote(node)
     }
 
     fn may_vote(&self, node: &NodeId) -> bool {
@@ -291,24 +308,20 @@ impl ClusterView<'_> {
         self.count_reachable(voters).saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// The change of voters, if the leader votes after it, it can't cost the quorum, and no stopped disk must keep its vote.
+    /// The change of voters, if it costs neither the quorum nor the disks' majority. Every automatic change comes from here.
     fn change_voters(
         &self,
         promote: BTreeSet<NodeId>,
         demote: BTreeSet<NodeId>,
         reason: ChangeReason,
     ) -> Option<MembershipChange> {
-        let keeps_vote = self.voters().contains(&self.leader) && !demote.contains(&self.leader);
-        if !keeps_vote && !promote.contains(&self.leader) {
-            return None;
-        }
-        if self.takes_needed_vote(&promote, &demote) {
+        if self.breaks_disk_rule(&promote, &demote, reason) {
             return None;
         }
         self.change_with_both_quorums(promote, demote, reason)
     }
 
-    /// The change of voters, if both the old and the new majority are reachable.
+    /// The change of voters, if both the old and the new majority are reachable. That is enough for an operator's request.
     fn change_with_both_quorums(
         &self,
         promote: BTreeSet<NodeId>,
@@ -334,37 +347,32 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        // A voter that has said goodbye needs no time to count as dead. With a fixed list, a disk says that at each restart.
+        // A voter that has said goodbye needs no time to count as dead.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
-            let may_be_restarting = self.policy.has_fixed_list && self.is_stopped_disk(node);
-            member.is_voter && !member.may_vote && !self.is_reachable(node) && !may_be_restarting
+            member.is_voter && !member.may_vote && !self.is_reachable(node)
         };
         let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
         let dead = self.dead_voters().into_iter().filter(|voter| !self.awaits_successor(voter));
 
-        dead.chain(stopped).find_map(|voter| {
-            let learner = self.learner_for(voter, self.members.get(&voter)?.newer_self())?;
+        dead.chain(stopped).find_map(|voter| self.replacement_of(voter))
+    }
+
+    /// Gives this vote to the best learner that may take it. An agent that has come back as a new member gets its own vote back.
+    fn replacement_of(&self, voter: NodeId) -> Option<MembershipChange> {
+        let learners = self.best_learners(&self.voters_after(&BTreeSet::new(), &[voter].into()));
+        let own = self.members.get(&voter)?.newer_self().filter(|newer| learners.contains(newer));
+
+        own.into_iter().chain(learners).find_map(|learner| {
             self.change_voters([learner].into(), [voter].into(), ChangeReason::ReplaceDeadVoter)
         })
     }
 
-    /// The best learner that may take this vote. An agent that has come back as a new member gets its own vote back.
-    fn learner_for(&self, voter: NodeId, newer_self: Option<NodeId>) -> Option<NodeId> {
-        let may_take = |node: &NodeId| !self.takes_needed_vote(&[*node].into(), &[voter].into());
-        let own = newer_self.filter(|newer| self.candidates().any(|node| node == *newer));
-        own.into_iter().chain(self.candidates()).find(may_take)
-    }
-
     /// Replaces a voter that is not dead yet.
     fn replace_silent_voter(&self) -> Option<MembershipChange> {
-        let silent = self.members.iter().filter(|(node, member)| member.is_voter && !self.is_reachable(node));
-        let due = silent.filter_map(|(voter, member)| {
-            let learner = self.learner_for(*voter, member.namesake)?;
-            self.must_yield(voter, member, &learner).then_some((*voter, learner))
-        });
-
-        let (voter, learner) = due.max_by_key(|(voter, _)| self.silence(voter))?;
-        self.change_voters([learner].into(), [voter].into(), ChangeReason::ReplaceDeadVoter)
+        self.followers().into_iter().filter(|voter| !self.is_reachable(voter)).find_map(|voter| {
+            let change = self.replacement_of(voter)?;
+            self.must_yield(&voter, self.members.get(&voter)?, change.promote.first()?).then_some(change)
+        })
     }
 
     /// Whether a voter that is not dead yet must give its vote to this learner.
@@ -402,33 +410,35 @@ impl ClusterView<'_> {
     fn remove_dead_voters(&self) -> Option<MembershipChange> {
         let voters = self.voters();
         let count = step_to_odd(voters.len());
-        let demote: BTreeSet<NodeId> = self.dead_voters().into_iter().take(count).collect();
-        let others: BTreeSet<NodeId> = voters.difference(&demote).copied().collect();
-
-        if self.policy.voters_min.is_some_and(|min| others.len() < min) {
+        if self.policy.voters_min.is_some_and(|min| voters.len() < min + count) {
             return None;
         }
 
         // Shrinking must end at an odd number, and must let the cluster tolerate more failures.
-        if demote.len() < count || self.tolerated_failures(&others) <= self.tolerated_failures(&voters) {
-            return None;
-        }
-        self.change_voters(BTreeSet::new(), demote, ChangeReason::RemoveDeadVoters)
+        self.best_demotions(&voters, &self.dead_voters(), count)
+            .into_iter()
+            .filter(|demote| self.tolerated_failures(&(&voters - demote)) > self.tolerated_failures(&voters))
+            .find_map(|demote| self.change_voters(BTreeSet::new(), demote, ChangeReason::RemoveDeadVoters))
     }
 
     fn add_voters(&self) -> Option<MembershipChange> {
-        let voters = self.voters().len();
-        let room = self.policy.voters_max.saturating_sub(voters);
-        let count = step_to_odd(voters);
-        // A learner and its former self are one agent. With a vote for each, a dead voter would remain for good.
-        let is_another_agent = |node: &NodeId| {
-            !self.members.values().any(|member| member.is_voter && member.namesake == Some(*node))
-        };
-        let promote: BTreeSet<NodeId> = self.candidates().filter(is_another_agent).take(count).collect();
-        if room < count || promote.len() < count {
+        let voters = self.voters();
+        let count = step_to_odd(voters.len());
+        if voters.len() + count > self.policy.voters_max {
             return None;
         }
-        self.change_voters(promote, BTreeSet::new(), ChangeReason::AddVoters)
+
+        // A learner and its former self are one agent. With a vote for each, a dead voter would remain for good.
+        let namesakes = Vec::from_iter(voters.iter().filter_map(|voter| self.members.get(voter)?.namesake));
+        let learners_for = |voters: &BTreeSet<NodeId>| {
+            self.best_learners(voters).into_iter().filter(|learner| !namesakes.contains(learner))
+        };
+
+        // The disks need at most one of two new votes, so the first choice is free.
+        let first: BTreeSet<NodeId> = learners_for(&voters).take(count - 1).collect();
+        learners_for(&(&voters | &first)).find_map(|last| {
+            self.change_voters(&first | &[last].into(), BTreeSet::new(), ChangeReason::AddVoters)
+        })
     }
 
     fn remove_extra_voters(&self) -> Option<MembershipChange> {
@@ -437,25 +447,20 @@ impl ClusterView<'_> {
         if extra == 0 {
             return None;
         }
-        // Among equal claims the longest silent first, then the larger id; never the leader.
-        let mut order: Vec<NodeId> = voters.into_iter().filter(|node| *node != self.leader).collect();
-        sort_by_key(&mut order, |node| {
-            (self.claim_to_vote(node), std::cmp::Reverse((self.silence(node), *node)))
-        });
-        self.change_voters(
-            BTreeSet::new(),
-            order.into_iter().take(extra).collect(),
-            ChangeReason::RemoveExtraVoters,
-        )
+
+        self.best_demotions(&voters, &self.followers(), extra)
+            .into_iter()
+            .find_map(|demote| self.change_voters(BTreeSet::new(), demote, ChangeReason::RemoveExtraVoters))
     }
 
     fn remove_lost_learner(&self) -> Option<MembershipChange> {
-        if !self.has_quorum(&self.voters()) {
-            return None;
-        }
         let learners = || self.members.iter().filter(|(_, member)| !member.is_voter);
         let replaced = learners().find(|(node, member)| member.is_replaced && !self.is_reachable(node));
-        let lost = || learners().find(|(node, _)| self.silence(node) >= self.policy.forget_after);
+        let lost = || {
+            learners().find(|(node, _)| {
+                self.silence(node) >= self.policy.forget_after && !self.is_among_last_disks(node)
+            })
+        };
         replaced
             .map(|(node, _)| remove_learner(*node, ChangeReason::RemoveReplaced))
             .or_else(|| lost().map(|(node, _)| remove_learner(*node, ChangeReason::RemoveLostLearner)))

@@ -276,6 +276,13 @@ impl AgentServer {
             // Every caller may ask for the status.
             Query::Slowdowns => QueryReply::Slowdowns(node.slowdowns()),
             Query::Health { is_forwarded } => QueryReply::Health(node.health().report(is_forwarded).await),
+            Query::HealthWithRisks { is_forwarded } => {
+                QueryReply::with_risks(node.health().report(is_forwarded).await)
+            }
+            Query::Profile => {
+                require_member(caller)?;
+                QueryReply::Profile(self.start.live.profile())
+            }
             Query::Lease(id) => {
                 require_member(caller)?;
                 QueryReply::Lease(node.router().find(id, REQUEST_TIMEOUT_MAX).await)

@@ -8,7 +8,10 @@ use crate::{
         relay::{self, Relayed, RelayedCall},
     },
     raft::{self, Member},
-    rpc::{BOOTSTRAP, ClusterHealth, LEADER_REQUEST, QUERY, Query, QueryReply, REQUEST, Slowdown, code},
+    rpc::{
+        BOOTSTRAP, ClusterHealth, LEADER_REQUEST, MemberProfile, QUERY, Query, QueryReply, REQUEST, Slowdown,
+        code,
+    },
     testing::golden,
     types::{ClusterId, NodeId},
 };
@@ -159,6 +162,8 @@ fn queries_have_their_golden_encodings() {
         ("slowdowns", Query::Slowdowns),
         ("lease", Query::Lease(crate::LeaseId::from_bits(7))),
         ("health", Query::Health { is_forwarded: true }),
+        ("health_with_risks", Query::HealthWithRisks { is_forwarded: true }),
+        ("profile", Query::Profile),
     ];
     golden::check_all_variants::<Query>(
         &queries.map(|(name, query)| golden::check(&format!("query/{name}"), &query)),
@@ -180,11 +185,18 @@ fn queries_have_their_golden_encodings() {
         rival_generation: Some(cluster()),
         second_cluster: None,
         grants_in: Some(delay),
+        survives_zone_loss: None,
+        warnings: Vec::new(),
     };
+    let at_risk =
+        ClusterHealth { survives_zone_loss: Some(false), warnings: vec![text("w")], ..health.clone() };
+    let profile = MemberProfile { zone: Some(text("z")), is_founder: true, expect: Some(3) };
     let replies = [
         ("slowdowns", QueryReply::Slowdowns(slowdowns)),
         ("lease", QueryReply::Lease(Ok(None))),
         ("health", QueryReply::Health(Ok(health))),
+        ("health_with_risks", QueryReply::with_risks(Ok(at_risk))),
+        ("profile", QueryReply::Profile(profile)),
     ];
     let goldens = replies.map(|(name, reply)| golden::check(&format!("query/{name}_reply"), &reply));
     golden::check_all_variants::<QueryReply>(&goldens);

@@ -43,7 +43,8 @@ fn silent(is_voter: bool, seconds: u64) -> MemberView {
         is_voter,
         kind: MemberKind::OnDisk,
         may_vote: true,
-        is_expected_back: false,
+        zone: String::new(),
+        is_unlisted: false,
         caught_up: true,
         last_heard: NOW - Duration::from_secs(seconds),
         answers: seconds == 0,
@@ -70,11 +71,16 @@ fn members(drawn: &str) -> BTreeMap<NodeId, MemberView> {
     drawn.chars().zip(1..).map(|(letter, n)| (node(n), member(letter))).collect()
 }
 
+fn view<'a>(members: &'a BTreeMap<NodeId, MemberView>, policy: &'a MembershipPolicy) -> ClusterView<'a> {
+    let has_memory = members.values().any(|member| member.kind != MemberKind::OnDisk);
+    ClusterView { policy, now: NOW, leader: node(1), members, has_memory }
+}
+
 fn next_change_of(
     members: &BTreeMap<NodeId, MemberView>,
     policy: &MembershipPolicy,
 ) -> Option<MembershipChange> {
-    ClusterView { policy, now: NOW, leader: node(1), members }.next_change()
+    view(members, policy).next_change()
 }
 
 fn next_change(drawn: &str) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>, ChangeReason)> {
@@ -256,7 +262,7 @@ fn member_that_goes_takes_dead_voters_with_it_for_the_quorum_or_an_odd_number() 
     ];
     for (drawn, promoted, at_leave, at_stop) in cases {
         let members = members(drawn);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        let cluster = view(&members, &POLICY);
         assert_eq!(
             votes(cluster.removal_of(node(2), 3)),
             Some((nodes(promoted), nodes(at_leave))),
@@ -281,7 +287,7 @@ fn voters_with_data_do_not_shrink_below_the_floor() {
         ("vvvqq", Some((nodes(&[]), nodes(&[2, 4])))),
     ] {
         let members = members(drawn);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        let cluster = view(&members, &POLICY);
         assert_eq!(votes(cluster.stop_with_data(node(2), 3)), expected, "{drawn}");
     }
 }
@@ -292,7 +298,7 @@ fn voter_with_data_that_goes_leaves_an_odd_number_unless_that_is_below_the_floor
         [("vvvvv", 3, 3), ("vvvvv", 4, 4), ("vvvvvo", 3, 5), ("vvvvvvv", 5, 5), ("vvv", 2, 2), ("vvv", 1, 1)]
     {
         let before = members(drawn);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &before };
+        let cluster = view(&before, &POLICY);
         for change in [cluster.stop_with_data(node(2), voters_min), cluster.removal_of(node(2), voters_min)] {
             let mut after = before.clone();
             apply(&mut after, &change.unwrap());

@@ -78,9 +78,8 @@ impl FailoverClient {
     ) -> Result<ClusterHealth, RequestError> {
         let transport = self.connection().transport.clone();
         let within = timeout + slow_link_allowance(&*transport);
-        let reply = Query::Health { is_forwarded: false }.ask(&*transport, address, within).await;
-        if let Some(QueryReply::Health(health)) = reply.map_err(|error| RequestError::from(&error))? {
-            return health;
+        if let Some(health) = ClusterHealth::ask(&*transport, address, false, within).await? {
+            return Ok(health);
         }
         // The agent has an older release.
         let members = self.call_at(address, &Call::members(), timeout).await?;

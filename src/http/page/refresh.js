@@ -146,7 +146,7 @@ function missingVotersText(members) {
   return silent.length && needed > 0 ? `Unless this agent is only cut off, ${needed} of these voters must return: ${silent.join(", ")}.` : "";
 }
 
-function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, has_quorum }) {
+function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, survives_zone_loss, has_quorum }) {
   const isLow = failure_tolerance < expected_failure_tolerance;
   $("tolerance").className = grants === null ? "bad" : grants && !isLow ? "good" : "warn";
   if (grants === null) {
@@ -155,7 +155,8 @@ function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failu
   }
   const answer = grants ? "grants" : `grants in ${span(grants_in_ms)}, when the leases of an older one have ended`;
   update($("tolerance"), `The cluster ${answer}, and survives ${counted(failure_tolerance, "more failure")}`
-    + (isLow ? ` instead of ${expected_failure_tolerance}.` : "."));
+    + (isLow ? ` instead of ${expected_failure_tolerance}.` : ".")
+    + (survives_zone_loss ? " It survives the loss of any one zone." : ""));
 }
 
 function showNoMajority(past, members) {
@@ -171,9 +172,9 @@ function showFault(text) {
   update($("fault"), text);
 }
 
-function showSlowdowns(slowdowns) {
-  $("slowdowns").hidden = !slowdowns.length;
-  update($("slowdowns"), ...slowdowns.map(({ detail }) => Object.assign(document.createElement("li"), { textContent: shown(detail) })));
+function showList(id, texts) {
+  $(id).hidden = !texts.length;
+  update($(id), ...texts.map(text => Object.assign(document.createElement("li"), { textContent: shown(text) })));
 }
 
 function showStatus(ready, status) {
@@ -182,7 +183,8 @@ function showStatus(ready, status) {
   update($("summary"), `${shown(status.agent)} (${status.role}), leases: ${status.leases}, waiting: ${status.waiters}, `
     + `term ${status.term}`);
   showTolerance(status);
-  showSlowdowns(status.slowdowns ?? []);
+  showList("warnings", status.warnings ?? []);
+  showList("slowdowns", (status.slowdowns ?? []).map(({ detail }) => detail));
 }
 
 async function requestStatus() {

@@ -4,7 +4,7 @@
 //! package choose their own names where a message leaves them.
 
 /// The methods whose flag, variable and Python argument have the same name.
-const REGULAR: [&str; 19] = [
+const REGULAR: [&str; 20] = [
     "advertise",
     "cluster_name",
     "danger_fixed_membership",
@@ -24,6 +24,7 @@ const REGULAR: [&str; 19] = [
     "ttl_max",
     "voters_max",
     "voters_min",
+    "zone",
 ];
 
 /// The others: method, flag, variable, Python argument. Where one of them doesn't exist, it is the nearest thing.

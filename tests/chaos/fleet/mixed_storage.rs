@@ -52,7 +52,7 @@ async fn assert_voters_stay(fleet: &Fleet, witness: usize, span: Duration) {
     let voters = fleet.voters(witness);
     for _ in 0..span.as_secs() {
         fleet.sleep(S).await;
-        assert_eq!(fleet.voters(witness), voters);
+        assert_eq!(fleet.voters(witness), voters, "the voters have changed");
     }
 }
 
@@ -67,22 +67,38 @@ async fn assert_survives_power_cut(fleet: &Fleet, cluster: ClusterId) {
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
-fn founder_keeps_its_vote_in_a_short_restart_and_takes_it_back_after_a_long_one() {
+fn founder_keeps_its_vote_in_a_short_restart_and_for_longer_only_if_the_disks_need_it() {
     tell_with_lists(async |fleet| {
-        configure(fleet, "dddmmm", 5);
-        let cluster = start_with_founders(fleet, 0..6, 0..3).await;
-        let founder = fleet.pick(&[0, 1, 2]);
+        configure(fleet, "dddmm", 3);
+        let cluster = start_with_founders(fleet, 0..5, 0..3).await;
+        let first = fleet.pick(&[0, 1, 2]);
+        let second = (first + 1) % 3;
 
-        fleet.apply(NemesisOp::Crash(founder));
-        assert_voters_stay(fleet, 5, DEAD_AFTER - 2 * S).await;
-        fleet.until(10 * S, "the dead founder loses its vote", || !fleet.voters(5).contains(&founder)).await;
+        fleet.apply(NemesisOp::Crash(first));
+        assert_voters_stay(fleet, 4, DEAD_AFTER - 2 * S).await;
+        fleet.until(10 * S, "the dead founder loses its vote", || !fleet.voters(4).contains(&first)).await;
+        fleet.sleep(S).await;
 
-        fleet.start([founder]);
-        assert_voters_stay(fleet, 5, DEAD_AFTER - S).await;
-        fleet.until(10 * S, "the vote returns", || fleet.voters(5).contains(&founder)).await;
+        fleet.apply(NemesisOp::Crash(second));
+        assert_voters_stay(fleet, 4, DEAD_AFTER + 5 * S).await;
+        fleet.start([first]);
+        fleet.until(10 * S, "a disk takes the vote", || fleet.voters(4).contains(&first)).await;
         fleet.assert_nothing_lost().await;
         assert_survives_power_cut(fleet, cluster).await;
     });
+}
+
+pub(super) async fn cut_off_a_founder_in_memory(fleet: &Fleet) {
+    configure(fleet, "mmmm", 3);
+    start_with_founders(fleet, 0..4, 0..3).await;
+    fleet.apply(NemesisOp::Isolate(1));
+    assert_voters_stay(fleet, 3, 10 * S).await;
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn founder_in_memory_keeps_its_vote_in_a_short_outage() {
+    tell_with_lists(cut_off_a_founder_in_memory);
 }
 
 #[test]
@@ -129,27 +145,6 @@ fn founders_in_memory_keep_their_votes_also_as_new_members() {
         }
         assert!(fleet.voters(5).starts_with(&[0, 1, 2]));
         assert_voters_stay(fleet, 5, DEAD_AFTER + 10 * S).await;
-    });
-}
-
-#[test]
-#[ignore = "takes long without optimisation; .ci/full runs it"]
-fn voters_stop_changing_although_a_disk_fails_once_a_minute() {
-    tell_with_hints(async |fleet| {
-        configure(fleet, "ddmm", 3);
-        create(fleet, 3).await;
-        add(fleet, 3..4).await;
-
-        let mut has_vote_back = Vec::new();
-        for _ in 0..3 {
-            fleet.apply(NemesisOp::PowerLoss(1));
-            fleet.until(8 * S, "a learner has the vote", || fleet.voters(0) == [0, 2, 3]).await;
-            fleet.sleep(15 * S).await;
-            fleet.start([1]);
-            fleet.sleep(DEAD_AFTER + 15 * S).await;
-            has_vote_back.push(fleet.voters(0).contains(&1));
-        }
-        assert_eq!(has_vote_back, [true, false, false]);
     });
 }
 
@@ -227,32 +222,83 @@ fn kept_vote_outlasts_its_leader_and_moves_when_dns_drops_the_server() {
     });
 }
 
+/// Starts an agent in memory for each of three disks, which then stops. `listed_after` has the disks that DNS lists after each stop.
+async fn replace_disks_in_turn(fleet: &Fleet, listed_after: impl Fn(usize) -> Vec<usize>) {
+    add(fleet, 0..3).await;
+    fleet.keep_listed(vec![0, 1, 2]);
+    for disk in 0..3 {
+        fleet.start([disk + 3]);
+        let _ = fleet.ready(disk + 3).await;
+        stop_promptly(fleet, disk..disk + 1).await;
+
+        fleet.keep_listed(listed_after(disk));
+        fleet.until(10 * S, "the vote moves", || !fleet.voters(3).contains(&disk)).await;
+    }
+    fleet.until(5 * S, "only the new agents vote", || fleet.voters(5) == [3, 4, 5]).await;
+    fleet.assert_nothing_lost().await;
+}
+
 #[test]
-fn agents_in_memory_replace_all_disks_in_turn_while_dns_still_lists_them() {
+fn agents_in_memory_replace_all_disks_if_dns_drops_each_before_the_next_stops() {
     tell_with_lists(async |fleet| {
         configure(fleet, "dddmmm", 5);
-        add(fleet, 0..3).await;
-        fleet.keep_listed(vec![0, 1, 2]);
-        for server in 0..3 {
-            fleet.start([server + 3]);
-            let _ = fleet.ready(server + 3).await;
-            stop_promptly(fleet, server..server + 1).await;
-        }
-        fleet.until(DEAD_AFTER + 10 * S, "only the new agents vote", || fleet.voters(5) == [3, 4, 5]).await;
-        fleet.assert_nothing_lost().await;
+        replace_disks_in_turn(fleet, |disk| (disk + 1..3).collect()).await;
     });
 }
 
-/// Until DNS drops the servers, this is an orderly shutdown. By then no leader is left to move their votes.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
-fn agents_in_memory_bootstrap_again_if_all_servers_stop_before_dns_drops_one() {
+fn agents_in_memory_replace_all_disks_that_leave() {
     tell_with_lists(async |fleet| {
-        let cluster = start_servers_and_programs(fleet).await;
-        stop_promptly(fleet, 0..3).await;
-        fleet.sleep(30 * S).await;
-        fleet.keep_listed(Vec::new());
-        assert_ne!(fleet.settled().await, cluster);
+        configure(fleet, "dddmmm", 5);
+        (0..3).for_each(|disk| fleet.configure(disk, |builder| builder.ttl_max(TTL_MAX).leave_on_stop(true)));
+        replace_disks_in_turn(fleet, |_| vec![0, 1, 2]).await;
+    });
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn agents_in_memory_replace_all_disks_under_the_same_names() {
+    tell_with_hints(async |fleet| {
+        configure(fleet, "ddd", 5);
+        let cluster = create(fleet, 3).await;
+        for agent in 0..3 {
+            stop_promptly(fleet, agent..agent + 1).await;
+            fleet.wipe([agent]);
+            fleet.keep_in_memory(agent);
+            if agent == 1 {
+                fleet.give_new_address(agent);
+            }
+            assert_eq!(add(fleet, agent..agent + 1).await, cluster);
+        }
+
+        let health = fleet.ready(0).await.cluster_health().await.unwrap();
+        assert_eq!((health.voters, health.reachable_voters), (3, 3));
+    });
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn deployments_during_a_long_absence_of_a_disk_cost_the_disks_no_majority() {
+    tell_with_lists(async |fleet| {
+        configure(fleet, "dddmmm", 5);
+        for agent in 0..6 {
+            fleet.configure(agent, |builder| {
+                builder.ttl_max(TTL_MAX).voters_max(5).dead_after(6 * S).forget_after(12 * S)
+            });
+        }
+        let cluster = add(fleet, 0..3).await;
+        fleet.keep_listed((0..6).collect());
+        add(fleet, 3..6).await;
+
+        fleet.apply(fleet.pick(&[NemesisOp::Stop as fn(usize) -> NemesisOp, NemesisOp::Crash])(2));
+        for _ in 0..2 {
+            fleet.sleep(14 * S).await;
+            stop_promptly(fleet, 3..6).await;
+            fleet.sleep(2 * S).await;
+            add(fleet, 3..6).await;
+        }
+        assert_survives_power_cut(fleet, cluster).await;
     });
 }
 

@@ -1,13 +1,18 @@
 //! The votes of peers with data directories that stop in order.
 
-use leasehold::chaos::NemesisOp;
+use std::time::Duration;
+
+use leasehold::{
+    MemberRole,
+    chaos::{LinkConditions, NemesisOp},
+};
 
 use super::{
     harness::{Fleet, Setup, Storage},
     hints::create,
 };
 use crate::{
-    S,
+    MS, S,
     seeds::{run_seeds, seeds},
 };
 
@@ -78,5 +83,43 @@ fn only_voter_of_two_peers_hands_its_vote_over_and_returns() {
             fleet.start([voter]);
             assert_eq!(fleet.settled().await, cluster);
         }
+    });
+}
+
+async fn stop_leader_over_slow_links(fleet: &Fleet, peers: usize, round_trip: Duration) {
+    for peer in 0..peers {
+        fleet.configure(peer, |builder| builder.default_dead_after().forget_after(300 * S).voters_max(5));
+    }
+    create(fleet, peers).await;
+    fleet.sleep(2 * S).await;
+    let delay = (round_trip / 2, round_trip / 2 + MS);
+    fleet.apply(NemesisOp::LinkConditions(LinkConditions { delay, ..LinkConditions::default() }));
+    fleet.sleep(20 * round_trip).await;
+
+    let leads = |peer: &usize| fleet.agent(*peer).unwrap().status().role == MemberRole::Leader;
+    let leader = (0..peers).find(leads).unwrap();
+    fleet.stop([leader]);
+    fleet.until(5 * S + 20 * round_trip, "the leader stops", || !fleet.has_process(leader)).await;
+
+    for peer in fleet.running() {
+        assert!(!fleet.voters(peer).contains(&leader), "one of {peers} has kept its vote at {round_trip:?}");
+    }
+}
+
+#[test]
+fn stopping_leader_waits_for_the_election_of_its_successor() {
+    tell(async |fleet| stop_leader_over_slow_links(fleet, 2, 160 * MS).await);
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn stopping_leader_hands_its_vote_over_with_each_storage_size_and_round_trip() {
+    run_seeds(seeds(18, 360), |seed| {
+        let variant = seed as usize;
+        let storage = [Storage::Disks, Storage::Memory][variant % 2];
+        let peers = [2, 4, 5][variant / 2 % 3];
+        let round_trip = [1_500, 600, 80][variant / 6 % 3] * MS;
+        Setup { seed, storage, bug: None }
+            .run_with_hints(async |fleet| stop_leader_over_slow_links(fleet, peers, round_trip).await)
     });
 }

@@ -286,6 +286,12 @@ pub(crate) struct AgentArgs {
     /// Never vote
     #[arg(long, help_heading = MEMBERSHIP)]
     pub(crate) learner_only: bool,
+    /// The machine, rack or site of this agent
+    ///
+    /// The leader spreads the votes so that the cluster survives the loss of any one zone. That takes three zones or more
+    /// [default: the host of the agent's address]
+    #[arg(long, value_name = "LABEL", help_heading = MEMBERSHIP)]
+    pub(crate) zone: Option<String>,
     /// Leave the cluster for good at SIGTERM or SIGINT
     ///
     /// The effect is that of `leasehold leave`, however few voters remain. Don't give it to founders: if they leave while other members
@@ -319,7 +325,7 @@ pub(crate) struct AgentArgs {
     pub(crate) dead_after: Option<Duration>,
     /// Remove a learner that is silent for this long
     ///
-    /// The leader's setting applies [default: 5m]
+    /// The leader's setting applies. Beside agents in memory, the last three members with data directories stay [default: 5m]
     #[arg(
         long,
         value_parser = parse_duration,

@@ -201,6 +201,9 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     if args.tls.danger_plaintext {
         builder = builder.danger_plaintext();
     }
+    if let Some(zone) = &args.zone {
+        builder = builder.zone(zone);
+    }
     if let Some(voters) = args.voters_max {
         builder = builder.voters_max(voters);
     }

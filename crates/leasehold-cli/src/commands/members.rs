@@ -66,7 +66,8 @@ Example:
 
 pub(crate) const REMOVE_HELP: &str = "\
 The leader removes dead members by itself (see --dead-after and --forget-after
-of `agent`). This command removes one at once. Exit code 1 if the member can be
+of `agent`), except for durable agents that a cluster with agents in memory
+needs. This command removes one at once. Exit code 1 if the member can be
 reached (use `leave`), or if the others would lose their majority. A member
 that comes back joins again.
 

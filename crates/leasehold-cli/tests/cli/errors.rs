@@ -49,6 +49,7 @@ fn agent_explains_why_it_does_not_start() {
     agent(&["--quota", "leases=5,connections=0"], 2, &["connections", "0", "--quota"]);
     agent(&["--founder", &address], 2, &[&address, "twice"]);
     agent(&["--voters-max", "0"], 2, &["voters is 0", "--voters-max"]);
+    agent(&["--zone", &"z".repeat(256)], 2, &["more than 255 bytes", "--zone"]);
     agent(&["--voters-min", "0"], 2, &["voters is 0", "--voters-min"]);
     agent(&["--voters-min", "5", "--voters-max", "3"], 2, &["voters is 5", "which is 3", "--voters-min"]);
     agent(&["--dead-after", "1s"], 2, &["1s", "5.5s", "--dead-after"]);

@@ -81,3 +81,4 @@ mod user_texts;
 mod variables;
 mod visible_failures;
 mod watch;
+mod zones;

@@ -204,13 +204,38 @@ fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
     assert_prints(&replicas.output(&WAIT), 0, "3 of 3 voters");
 
     server.signal(Signal::TERM);
-    server.wait().assert(0, &["retire such a server with `leasehold leave`"]);
+    server.wait().assert(0, &["retire such an agent with `leasehold leave`"]);
     let says = |text: &str| replicas.output(&["status"]).stdout.contains(text).then_some(());
     wait_for("the kept vote", || says("\n! a has stopped, and keeps its vote"));
 
     // The leader counts a member as reachable for a moment after its end.
     wait_for("the removal", || (replicas.output(&["remove", "a"]).code == 0).then_some(()));
     wait_for("the vote to move", || says("2 of 3 votes in memory"));
+}
+
+#[test]
+fn agents_in_memory_that_could_bootstrap_alone_get_a_warning() {
+    let addresses = free_addresses::<2>();
+    let replicas = Replicas::at(&addresses);
+    let dir = tempfile::tempdir().unwrap();
+    let start = |n: usize, flags: &[&str]| {
+        let args = ["agent", "--expect", "1", "--ttl-max", "2s", "--listen", &addresses[n]];
+        Process::spawn(replicas.command(&args).args(flags).env("LEASEHOLD_ZONE", "").current_dir(&dir))
+    };
+    let warns = |text: &str| {
+        text.lines().any(|line| line.contains("a second cluster alone") && line.contains("--learner-only"))
+    };
+
+    let durable = start(0, &["--data-dir", "a"]);
+    let learner = start(1, &["--learner-only"]);
+    let status = replicas.output(&WAIT);
+    assert!(status.code == 0 && !warns(&status.stdout) && !status.stdout.contains("zone"), "{status:?}");
+
+    stop([learner]);
+    let _in_memory = start(1, &[]);
+    wait_for("the warning in the log", || warns(&durable.stderr()).then_some(()));
+    let status = replicas.output(&WAIT);
+    assert!(status.code == 0 && warns(&status.stdout), "{status:?}");
 }
 
 #[test]

@@ -177,9 +177,6 @@ impl MembershipManager {
             if listed.is_some_and(|seat| seat.member.learner_only && !member.learner_only) {
                 // It is back from a stop or from standby, and may take the vote of the next one that stops.
                 lock(&self.stopping).remove(node);
-                if let Some(observation) = self.observation().as_mut() {
-                    observation.returned.insert(*node, view.now);
-                }
             }
             let is_new = listed.is_none();
             tracing::info!(agent = member.agent, %node, address = member.addr, is_new, "registering a member");

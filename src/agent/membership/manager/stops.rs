@@ -14,7 +14,7 @@
 //! notes that it wants none, so every later leader gives the vote to the next learner that may take it. When the member starts again,
 //! it registers as before.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -24,11 +24,11 @@ use crate::{
     raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
     runtime::{self, lock},
-    types::{Moment, NodeId, limits::MEMBERS_MAX, map_of},
+    types::{Moment, NodeId, map_of},
 };
 
-/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters.
-pub(crate) const ONLY_GOODBYE: usize = MEMBERS_MAX + 1;
+/// A member that stops asks again within this many commits.
+const RETRY_COMMITS: u32 = 4;
 
 /// A member that has asked to go. It gets neither a vote nor leadership.
 pub(super) struct Stopping {
@@ -67,20 +67,18 @@ impl MembershipManager {
     /// The members that have asked to go a moment ago. They ask again and again, until they have their answer. One that has
     /// started again since then is not among them, so it can take the vote of the next one that stops.
     pub(super) fn stopping_members(&self, membership: &Membership) -> BTreeSet<NodeId> {
+        let recent = self.policy.reachable_within * 2 + self.consensus.commit_delay() * RETRY_COMMITS;
         let (mut stopping, now) = (lock(&self.stopping), self.clock.now());
         stopping.retain(|node, it| {
-            let is_recent = it.asked_at <= now && now.since(it.asked_at) < self.policy.reachable_within * 2;
+            let is_recent = it.asked_at <= now && now.since(it.asked_at) < recent;
             is_recent && !membership.has_start_after(*node, it.start_number)
         });
         stopping.keys().copied().collect()
     }
 
-    /// Whether this member stops or has stopped in order, without asking to leave.
-    pub(super) fn has_announced_return(&self, node: NodeId, member: &Member) -> bool {
-        match lock(&self.stopping).get(&node) {
-            Some(stop) => stop.voters_min.is_some(),
-            None => member.learner_only,
-        }
+    /// The time since this node last led a quorum. [`Duration::MAX`] if it never has.
+    pub(crate) fn time_since_leading(&self) -> Duration {
+        lock(&self.last_led).map_or(Duration::MAX, |at| self.clock.now().since(at))
     }
 
     pub(crate) fn has_stopping_members(&self) -> bool {
@@ -111,8 +109,6 @@ impl MembershipManager {
                 return Ok(());
             }
 
-            // The note of this request may have expired while it waited for other changes.
-            let view = view.expecting_back(node, true);
             let listed = view.membership.members.get(&node);
             let must_go =
                 listed.is_some_and(|seat| seat.member.in_memory && (seat.is_voter || voters_min == 0));
@@ -159,7 +155,6 @@ impl MembershipManager {
                 Some(change)
             }
             (true, _) => cluster.standby_in_memory(node),
-            (false, ONLY_GOODBYE) => None,
             (false, _) => cluster.stop_with_data(node, voters_min),
         }
     }
@@ -178,7 +173,6 @@ impl MembershipManager {
     pub(crate) async fn hand_over(self: &Arc<Self>, voters_min: usize) -> Result<Handover, RequestError> {
         let (sender, result) = oneshot::channel();
         self.run_change(move |manager, view| async move {
-            let view = view.expecting_back(manager.node, voters_min > 0);
             let _ = sender.send(manager.hand_over_step(&view, voters_min).await?);
             Ok(())
         })
@@ -194,10 +188,12 @@ impl MembershipManager {
         let cluster = view.cluster_view(self);
         let asked: Vec<(NodeId, usize)> =
             lock(&self.stopping).iter().filter_map(|(node, it)| Some((*node, it.voters_min?))).collect();
+        let is_leaving = voters_min == 0 && self.settings.backends.is_durable();
         let has_voter = cluster.has_staying(true);
-        let has_learner = if has_voter { cluster.has_staying(false) } else { cluster.may_get_successor() };
+        let has_learner =
+            if has_voter { cluster.has_staying(false) } else { cluster.may_get_successor(is_leaving) };
         let for_others = asked.into_iter().find_map(|(node, min)| self.change_for_stop(view, node, min));
-        let successor = || cluster.add_successor().filter(|_| !has_voter);
+        let successor = || cluster.add_successor(is_leaving).filter(|_| !has_voter);
         if let Some(change) = for_others.or_else(successor) {
             self.execute(view, change).await?;
         } else if !has_learner && (!has_voter || view.count_voters() <= voters_min) {

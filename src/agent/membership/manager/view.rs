@@ -37,8 +37,8 @@ pub(super) struct Observation {
     first_seen: BTreeMap<NodeId, Moment>,
     /// When each member last changed its entry, as it does at a start.
     pub(super) registered: BTreeMap<NodeId, Moment>,
-    /// When each member last took its goodbye back.
-    pub(super) returned: BTreeMap<NodeId, Moment>,
+    /// When the cluster last had a member in memory.
+    last_with_memory: Option<Moment>,
     pub(super) progress: BTreeMap<NodeId, LogProgress>,
 }
 
@@ -69,17 +69,18 @@ pub(super) struct MembershipView {
     pub(super) membership: Membership,
     pub(super) members: BTreeMap<NodeId, MemberView>,
     pub(super) now: Moment,
+    has_memory: bool,
 }
 
 impl MembershipView {
     pub(super) fn cluster_view<'a>(&'a self, manager: &'a MembershipManager) -> ClusterView<'a> {
-        ClusterView { policy: &manager.policy, now: self.now, leader: manager.node, members: &self.members }
-    }
-
-    /// For a member whose own request, or that of an operator, is being planned.
-    pub(super) fn expecting_back(mut self, node: NodeId, is_expected: bool) -> Self {
-        self.members.entry(node).and_modify(|member| member.is_expected_back = is_expected);
-        self
+        ClusterView {
+            policy: &manager.policy,
+            now: self.now,
+            leader: manager.node,
+            members: &self.members,
+            has_memory: self.has_memory,
+        }
     }
 
     pub(super) fn count_voters(&self) -> usize {
@@ -131,6 +132,7 @@ impl MembershipManager {
         let membership = self.consensus.membership();
         let (replication, last_index) = self.consensus.replication();
         let now = self.clock.now();
+        *lock(&self.last_led) = Some(now);
         let mut observation = self.observation();
         // After a gap, the leader can't know whether a member was silent or the leader itself was stalled. So it starts
         // again.
@@ -144,14 +146,20 @@ impl MembershipManager {
             last_update: now,
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
-            returned: BTreeMap::new(),
+            last_with_memory: None,
             progress: BTreeMap::new(),
         }));
         observation.last_update = now;
         observation.first_seen.retain(|node, _| membership.members.contains_key(node));
         observation.registered.retain(|node, _| membership.members.contains_key(node));
-        observation.returned.retain(|_, at| now.since(*at) < self.policy.replace_after);
         observation.progress.retain(|node, _| membership.members.contains_key(node));
+
+        if membership.members.values().any(|seat| seat.member.in_memory) {
+            observation.last_with_memory = Some(now);
+        }
+        let has_memory =
+            observation.last_with_memory.is_some_and(|at| now.since(at) < self.policy.forget_after);
+
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
         let by_name = group_by(&membership, |member| &member.agent);
@@ -211,10 +219,6 @@ impl MembershipManager {
                 last_heard = last_heard.max(*registered - self.policy.reachable_within);
             }
 
-            // Nor must a voter lose the vote that it has kept, between its registration and that answer.
-            let is_returning = observation.returned.get(node).is_some_and(|at| last_heard <= *at);
-            let is_expected_back = is_returning || self.has_announced_return(*node, member) && !is_unlisted;
-
             let is_proven = lock(&self.outages)
                 .get(node)
                 .is_some_and(|outages| outages.is_proven(&self.policy, now, first_seen));
@@ -223,8 +227,9 @@ impl MembershipManager {
                 MemberView {
                     is_voter: *is_voter,
                     kind: self.kind_of(*node, member),
+                    zone: self.zone_of(*node, member),
                     may_vote: !member.learner_only && !stopping.contains(node),
-                    is_expected_back,
+                    is_unlisted,
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
                         && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,
@@ -244,7 +249,7 @@ impl MembershipManager {
                 "the leader doesn't know yet which members are reachable".into(),
             ));
         }
-        let view = MembershipView { term, membership, members, now };
+        let view = MembershipView { term, membership, members, now, has_memory };
         self.log_reachability(&view);
         self.note_outages(&view);
         Ok(view)
@@ -338,7 +343,7 @@ mod tests {
             last_update: at(0),
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
-            returned: BTreeMap::new(),
+            last_with_memory: None,
             progress: BTreeMap::new(),
         };
         // (time, index of the member, index of the leader, stalled since)

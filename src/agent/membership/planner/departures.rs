@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{ChangeReason, ClusterView, MemberView, MembershipChange, remove_learner};
-use crate::types::{NodeId, sort_by_key};
+use crate::types::NodeId;
 
 impl ClusterView<'_> {
     /// The change that removes a member on request. A learner takes its vote if one is available. `None` if the removal
@@ -14,7 +14,10 @@ impl ClusterView<'_> {
         if !self.members.get(&node)?.is_voter {
             return Some(remove_learner(node, ChangeReason::Requested));
         }
-        let change = self.without_voter(node, self.votes_to_odd(voters_min))?;
+
+        // A disk that leaves no longer counts, so it may take the disks' majority along if there is no other way.
+        let change =
+            self.without_voter(node, voters_min).or_else(|| self.ways_without(node, voters_min).next())?;
         Some(MembershipChange { remove: [node].into(), ..change })
     }
 
@@ -26,71 +29,56 @@ impl ClusterView<'_> {
 
     /// The same for a voter in memory that goes on as a learner.
     pub(crate) fn standby_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
-        self.without_voter(*self.voters().get(&node)?, self.votes_to_odd(0))
-    }
-
-    /// How many more voters must go with one, so that an odd number remains. Zero if that number is below `voters_min`.
-    fn votes_to_odd(&self, voters_min: usize) -> usize {
-        let voters = self.voters().len();
-        let becomes_even = self.candidates().next().is_none() && !voters.is_multiple_of(2);
-        usize::from(becomes_even && voters.saturating_sub(2) >= voters_min)
+        self.without_voter(node, 0)
     }
 
     /// The change for a voter with a data directory that stops, and may return: it becomes a learner, and another voter may as
     /// well, as in a [removal](Self::removal_of). `None` if it keeps its vote, because no learner can take it, and fewer
     /// than `voters_min` would remain; or because the disks need it for their majority.
     pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
-        let voters = self.voters();
-        let Some(change) = self.without_voter(*voters.get(&node)?, self.votes_to_odd(voters_min)) else {
-            // Votes that are due anyway are given out while this voter still makes a quorum. It asks again afterwards.
-            return self.add_voters().filter(|_| self.is_stopped_disk(&node));
-        };
-        if self.is_stopped_disk(&node) && self.shrinks_to_fragile_majority(&change) {
+        let change = self.without_voter(node, voters_min)?;
+        if change.demote.iter().any(|voter| self.is_living_founder(voter)) {
             return None;
         }
 
-        let remaining = voters.len() + change.promote.len() - change.demote.len();
-        (remaining >= voters_min.min(voters.len())).then_some(change)
+        let voters = self.voters().len();
+        let remaining = voters + change.promote.len() - change.demote.len();
+        (remaining >= voters_min.min(voters)).then_some(change)
     }
 
-    /// The change that takes the votes of this member and of `more` others. Unreachable voters lose theirs in the same change, as
-    /// far as the remaining ones would have no quorum with them.
-    fn without_voter(&self, node: NodeId, more: usize) -> Option<MembershipChange> {
-        let mut others = self.demotion_order_after(node);
-        self.demote_in_order(node, &others, more).or_else(|| {
-            // The disks may need these votes.
-            others.retain(|voter| !self.is_stopped_disk(voter));
-            self.demote_in_order(node, &others, more).filter(|_| others.len() >= more)
+    fn without_voter(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
+        self.ways_without(node, voters_min)
+            .find_map(|way| self.change_voters(way.promote, way.demote, way.reason))
+    }
+
+    /// The changes that take the vote of this follower and keep the quorum, the best first.
+    fn ways_without(&self, node: NodeId, voters_min: usize) -> impl Iterator<Item = MembershipChange> + '_ {
+        let others = self.voters_after(&BTreeSet::new(), &[node].into());
+        let learners = self.best_learners(&others);
+        let mut ways = Vec::from_iter(learners.iter().map(|learner| ([*learner].into(), [node].into())));
+
+        // An even number of voters remains only for the sake of the minimum.
+        let becomes_even = others.len().is_multiple_of(2);
+        let takes_second_vote = becomes_even && others.len() > voters_min;
+        if !becomes_even || learners.is_empty() && !takes_second_vote {
+            ways.push((BTreeSet::new(), [node].into()));
+        }
+
+        // Even then, an unreachable voter goes too if the others would have no quorum with it.
+        if learners.is_empty() && (takes_second_vote || !self.has_quorum(&others)) {
+            let mut followers = self.followers();
+            followers.retain(|voter| *voter != node);
+            for second in self.best_demotions(&others, &followers, 1) {
+                ways.push((BTreeSet::new(), &second | &[node].into()));
+            }
+        }
+
+        if !others.contains(&self.leader) || !self.voters().contains(&node) {
+            ways.clear();
+        }
+        ways.into_iter().filter_map(|(promote, demote)| {
+            self.change_with_both_quorums(promote, demote, ChangeReason::Requested)
         })
-    }
-
-    fn demote_in_order(&self, node: NodeId, others: &[NodeId], more: usize) -> Option<MembershipChange> {
-        let promote: BTreeSet<NodeId> = self.candidates().take(1).collect();
-        let unreachable = others.iter().filter(|voter| !self.is_reachable(voter)).count();
-
-        // The smallest change that keeps the quorum.
-        (more..=more.max(unreachable)).find_map(|count| {
-            let demote = others.iter().copied().take(count).chain([node]).collect();
-            self.change_voters(promote.clone(), demote, ChangeReason::Requested)
-        })
-    }
-
-    /// The order in which other voters lose their votes together with this one. The leader keeps its vote.
-    fn demotion_order_after(&self, node: NodeId) -> Vec<NodeId> {
-        let mut others = Vec::from_iter(self.voters());
-        others.retain(|voter| *voter != node && *voter != self.leader);
-
-        sort_by_key(&mut others, |voter| {
-            (
-                // An unreachable voter adds nothing to a quorum.
-                self.is_reachable(voter),
-                // A voter that is about to stop would need the next change.
-                self.may_vote(voter),
-                self.claim_to_vote(voter),
-                std::cmp::Reverse(self.silence(voter)),
-            )
-        });
-        others
     }
 
     /// The members other than the leader that are reachable and may vote: the voters, or else the learners.
@@ -106,12 +94,24 @@ impl ClusterView<'_> {
     }
 
     /// Whether [`add_successor`](Self::add_successor) has a change, at the latest when all learners have caught up.
-    pub(crate) fn may_get_successor(&self) -> bool {
-        self.staying(false).any(|learner| !self.outvotes_stopped_disks(learner))
+    pub(crate) fn may_get_successor(&self, is_leaving: bool) -> bool {
+        let is_allowed = |learner: NodeId| {
+            !self.breaks_disk_rule(&[learner].into(), &BTreeSet::new(), ChangeReason::Requested)
+        };
+        self.staying(false).any(|learner| is_leaving || is_allowed(learner))
     }
 
-    /// The change that adds a voter, so that a leader that no other voter can follow may leave.
-    pub(crate) fn add_successor(&self) -> Option<MembershipChange> {
-        self.promotion_of(self.candidates().find(|learner| !self.outvotes_stopped_disks(*learner))?)
+    /// The change that adds a voter, so that a leader that no other voter can follow may stop. `is_leaving`: whether the leader takes
+    /// a data directory out of the cluster for good.
+    pub(crate) fn add_successor(&self, is_leaving: bool) -> Option<MembershipChange> {
+        let learners = self.best_learners(&self.voters_after(&BTreeSet::new(), &[self.leader].into()));
+        let change = learners.iter().find_map(|learner| {
+            self.change_voters([*learner].into(), BTreeSet::new(), ChangeReason::Requested)
+        });
+
+        if change.is_none() && is_leaving {
+            return self.promotion_of(*learners.first()?);
+        }
+        change
     }
 }

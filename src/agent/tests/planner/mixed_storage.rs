@@ -6,11 +6,11 @@ const THREE_VOTERS: MembershipPolicy = MembershipPolicy { voters_max: 3, ..POLIC
 const FIXED_LIST: MembershipPolicy = MembershipPolicy { has_fixed_list: true, ..THREE_VOTERS };
 
 /// Gives each member a kind. `m`: in memory, `f`: a founder in memory, `d`: on a disk, `D`: on a disk, and proven, `s`: on a disk, and
-/// stopped in order.
+/// stopped in order, `x`: on a disk that a complete list has dropped.
 fn with_kinds(mut members: BTreeMap<NodeId, MemberView>, kinds: &str) -> BTreeMap<NodeId, MemberView> {
     for (member, letter) in members.values_mut().zip(kinds.chars()) {
         member.is_proven = letter != 'd';
-        member.is_expected_back = letter == 's';
+        member.is_unlisted = letter == 'x';
         member.may_vote &= letter != 's';
         member.kind = match letter {
             'm' => MemberKind::InMemory,
@@ -76,7 +76,7 @@ fn shrinking_takes_votes_from_memory_first_and_from_founders_in_memory_last() {
     for (kinds, demoted) in [("dddmd", 4), ("dffdf", 4), ("ddmfd", 3)] {
         let members = with_kinds(members("vvvvv"), kinds);
         let policy = MembershipPolicy { voters_max: 4, ..POLICY };
-        let cluster = ClusterView { policy: &policy, now: NOW, leader: node(1), members: &members };
+        let cluster = view(&members, &policy);
         assert_eq!(cluster.next_change().unwrap().demote, nodes(&[demoted]), "{kinds}");
         assert_eq!(cluster.stop_with_data(node(2), 3).unwrap().demote, nodes(&[2, demoted]), "{kinds}");
     }
@@ -115,7 +115,7 @@ fn proven_disk_takes_a_vote_back_only_on_the_way_to_a_majority() {
 }
 
 #[test]
-fn stopped_disk_keeps_only_a_vote_that_the_disks_need() {
+fn absent_disk_keeps_only_a_vote_that_the_disks_need() {
     for (drawn, kinds, expected) in [
         ("vvqo", "dmsm", None),
         ("vvVo", "dmsm", None),
@@ -124,8 +124,10 @@ fn stopped_disk_keeps_only_a_vote_that_the_disks_need() {
         ("vvqo", "ddsm", Some((4, 3))),
         ("vvqoo", "dmsmd", Some((5, 3))),
         ("vvqo", "mmsm", Some((4, 3))),
-        // Voters that have crashed are still replaced.
-        ("vvVo", "dmdm", Some((4, 3))),
+        // A crash is like a stop, until a list drops the disk.
+        ("vvVo", "dmdm", None),
+        ("vvVo", "dmxm", Some((4, 3))),
+        // Other voters are still replaced.
         ("vvvVVo", "ddmsmm", Some((6, 5))),
         ("vvvVso", "ddmsmm", Some((6, 5))),
     ] {
@@ -134,9 +136,39 @@ fn stopped_disk_keeps_only_a_vote_that_the_disks_need() {
 }
 
 #[test]
-fn goodbye_shortens_no_wait_with_a_fixed_list() {
-    assert_swap(&with_kinds(members("vvso"), "ddsm"), &FIXED_LIST, None);
-    assert_swap(&with_kinds(members("vvVo"), "ddsm"), &FIXED_LIST, Some((4, 3)));
+fn voters_outgrow_only_fewer_than_three_disks() {
+    for (kinds, grows) in [("ddmmmd", false), ("ddmmmx", true), ("ddmmmm", true)] {
+        let members = with_kinds(members("vvvooO"), kinds);
+        assert_eq!(next_change_of(&members, &POLICY).is_some(), grows, "{kinds}");
+        assert_eq!(view(&members, &POLICY).is_awaited_disk(&node(6)), !grows, "{kinds}");
+    }
+}
+
+#[test]
+fn founder_in_memory_gives_no_vote_for_the_disks_majority() {
+    let members = with_kinds(members("vvvvv"), "dsdff");
+    assert_eq!(view(&members, &POLICY).stop_with_data(node(2), 3), None);
+    assert_eq!(next_change_of(&members, &THREE_VOTERS), None);
+}
+
+fn with_zones(mut members: BTreeMap<NodeId, MemberView>, zones: &str) -> BTreeMap<NodeId, MemberView> {
+    for (member, zone) in members.values_mut().zip(zones.chars()) {
+        member.zone = zone.to_string();
+    }
+    members
+}
+
+#[test]
+fn zones_choose_each_learner_but_move_a_healthy_vote_only_to_a_proven_one() {
+    for (drawn, kinds, zones, expected) in [
+        ("vvVoo", "ddddd", "abcac", Some((5, 3))),
+        ("vvvo", "dddD", "aabc", Some((4, 2))),
+        ("vvvo", "dddd", "aabc", None),
+        ("vvvo", "ffmm", "aabc", None),
+        ("vvvo", "mfmm", "aabc", Some((4, 1))),
+    ] {
+        assert_swap(&with_zones(with_kinds(members(drawn), kinds), zones), &THREE_VOTERS, expected);
+    }
 }
 
 #[test]
@@ -153,14 +185,14 @@ fn kept_vote_goes_to_a_namesake_once_that_has_caught_up() {
 fn stop_of_a_disk_leaves_the_disks_their_majority() {
     for (drawn, kinds, expected) in [
         ("vvvvvo", "dsdmmm", None),
-        ("vvvvv", "dsdmm", None),
-        ("vvvvv", "dssmm", None),
+        ("vvvvv", "dsdmm", Some(nodes(&[2, 5]))),
+        ("vvvvv", "dssmm", Some(nodes(&[2, 5]))),
         ("vvvqv", "dsdmm", Some(nodes(&[2, 4]))),
         ("vvvvv", "dsddm", Some(nodes(&[2, 5]))),
-        ("vvqvv", "dsdmm", None),
+        ("vvqvv", "dsdmm", Some(nodes(&[2, 5]))),
     ] {
         let members = with_kinds(members(drawn), kinds);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        let cluster = view(&members, &POLICY);
         assert_eq!(
             cluster.stop_with_data(node(2), 3).map(|change| change.demote),
             expected,
@@ -168,19 +200,19 @@ fn stop_of_a_disk_leaves_the_disks_their_majority() {
         );
     }
 
-    for (kinds, hands_over) in [("sm", false), ("sd", true), ("dm", true)] {
+    for (kinds, is_leaving, hands_over) in [("dm", false, false), ("dd", false, true), ("dm", true, true)] {
         let members = with_kinds(members("vo"), kinds);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
-        assert_eq!(cluster.add_successor().is_some(), hands_over, "{kinds}");
-        assert_eq!(cluster.may_get_successor(), hands_over, "{kinds}");
+        let cluster = view(&members, &POLICY);
+        assert_eq!(cluster.add_successor(is_leaving).is_some(), hands_over, "{kinds}");
+        assert_eq!(cluster.may_get_successor(is_leaving), hands_over, "{kinds}");
     }
 }
 
 #[test]
 fn leaving_disk_takes_a_vote_in_memory_along_if_the_disks_need_the_stopped_one() {
-    for (kinds, demoted) in [("ddsmm", [2, 4]), ("ddsdm", [2, 3])] {
+    for (kinds, demoted) in [("ddsmm", [2, 5]), ("ddsdm", [2, 3])] {
         let members = with_kinds(members("vvqvv"), kinds);
-        let cluster = ClusterView { policy: &POLICY, now: NOW, leader: node(1), members: &members };
+        let cluster = view(&members, &POLICY);
         assert_eq!(cluster.removal_of(node(2), 3).unwrap().demote, nodes(&demoted), "{kinds}");
     }
 }
@@ -189,21 +221,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: crate::testing::effort::count(3_000, 50_000), ..ProptestConfig::default() })]
 
     #[test]
-    fn voters_stop_changing_and_a_healthy_voter_is_replaced_only_for_a_majority_on_disks(
+    fn voters_stop_changing_and_no_founder_in_memory_is_replaced_while_it_is_healthy(
         members in clusters(),
         kinds in "(m|m|f|d|D|D|s){10}",
+        zones in "[a-d]{10}",
         voters_max in 1..8usize,
         has_fixed_list: bool,
     ) {
         let policy = MembershipPolicy { voters_max, has_fixed_list, ..POLICY };
-        let mut members = with_kinds(members, &kinds);
+        let mut members = with_zones(with_kinds(members, &kinds), &zones);
         let mut leader = node(1);
         members.get_mut(&leader).unwrap().last_heard = NOW;
         let mut reasons = Vec::new();
 
-        while let Some(change) = (ClusterView { policy: &policy, now: NOW, leader, members: &members }).next_change() {
-            if change.reason == ChangeReason::RestoreDiskMajority {
-                prop_assert!(change.demote.iter().all(|voter| members[voter].kind == MemberKind::InMemory));
+        while let Some(change) = (ClusterView { leader, ..view(&members, &policy) }).next_change() {
+            if matches!(change.reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
+                prop_assert!(change.demote.iter().all(|voter| members[voter].kind != MemberKind::FounderInMemory));
             }
             if change.demote.contains(&leader) {
                 leader = *change.promote.first().unwrap();

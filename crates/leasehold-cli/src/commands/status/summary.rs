@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{MemberStatus, look_alike::escape, members::ClusterHealth};
+use leasehold::{MemberStatus, diagnostics::SettingNames, look_alike::escape, members::ClusterHealth};
 
 use super::survey::{Survey, has_quorum, statuses};
 use crate::output::{self, counted};
@@ -71,16 +71,9 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
         )
     });
     let power_cut = describe_votes_in_memory(survey);
-    let kept_votes = survey.kept_votes.iter().map(|agent| describe_kept_vote(agent));
+    let of_leader = health.warnings.iter().map(|warning| SettingNames::Flags.translate(warning));
     let wait = health.grants_in.map(describe_wait);
-    wait.into_iter().chain(too_few).chain(power_cut).chain(kept_votes).chain(second).collect()
-}
-
-fn describe_kept_vote(agent: &str) -> String {
-    format!(
-        "{} has stopped, and keeps its vote because the cluster needs its data directory; start it again, or if it is retired, run `leasehold remove` before you stop another server",
-        escape(agent)
-    )
+    wait.into_iter().chain(too_few).chain(power_cut).chain(of_leader).chain(second).collect()
 }
 
 /// Warns if a power cut would leave data directories without a majority of the votes. Only an agent that answers tells its storage.

@@ -54,8 +54,6 @@ pub(super) struct Survey {
     pub(super) latest: Option<StatusReport>,
     /// `None` if no leader with a majority has answered.
     pub(super) health: Option<ClusterHealth>,
-    /// The names of the voters that have stopped in order, and keep their votes from the agents in memory.
-    pub(super) kept_votes: Vec<String>,
     /// Why no agent has told its status.
     pub(super) failure: Option<NotConnected>,
 }
@@ -121,27 +119,7 @@ impl Survey {
         let mut survey =
             Self { results, asked, latest: Some(latest), health: health.flatten(), ..Self::default() };
         survey.discount_missing_voters();
-        let kept_votes = timeout_on_links(client, remaining(), survey.ask_for_kept_votes(client)).await;
-        survey.kept_votes = kept_votes.unwrap_or_default();
         Ok(survey)
-    }
-
-    /// Only the leader's list tells a stop from a crash.
-    async fn ask_for_kept_votes(&self, client: &Client) -> Vec<String> {
-        let missing: Vec<&MemberStatus> =
-            self.members().filter(|member| member.voter && self.is_missing(member)).collect();
-        let has_agent_in_memory = statuses(&self.results).any(|(_, status)| !status.durable);
-        if missing.is_empty() || !has_agent_in_memory || self.health.is_none() {
-            return Vec::new();
-        }
-
-        let mut members = client.members().await.unwrap_or_default();
-        members.retain(|member| {
-            member.role != MemberRole::Learner
-                && !member.may_vote
-                && missing.iter().any(|voter| voter.node == member.node)
-        });
-        members.into_iter().map(|member| member.agent).collect()
     }
 
     /// The agents that have no cluster yet. `None` if there is no such agent.
@@ -165,6 +143,7 @@ impl Survey {
         let present = self.members().filter(|member| member.voter && !self.is_missing(member)).count();
         self.health.take_if(|health| present <= health.voters / 2);
         if let Some(health) = &mut self.health {
+            health.survives_zone_loss.take_if(|survives| *survives && present < health.reachable_voters);
             health.reachable_voters = health.reachable_voters.min(present);
             health.caught_up_voters = health.caught_up_voters.min(present);
             health.failure_tolerance =

@@ -1,0 +1,124 @@
+//! What the leader tells operators about zones and mixed storage, beyond the number of failures that the cluster survives.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+};
+
+use super::MembershipManager;
+use crate::{
+    raft::{Membership, Seat},
+    rpc::{ClusterHealth, MemberReport},
+    types::{NodeId, user},
+};
+
+const BOOTSTRAP_IN_MEMORY: &str = "the agents in memory could bootstrap a second cluster alone, if they all restart while discovery \
+    lists no agent with a data directory; give them AgentBuilder::learner_only";
+
+/// The reachable members of one zone.
+#[derive(Default)]
+struct Zone {
+    votes: usize,
+    /// Different addresses, such as those of pods, prove no separate machines.
+    has_unlabelled_voter: bool,
+}
+
+impl MembershipManager {
+    /// Adds the warnings, and whether the cluster survives the loss of a zone.
+    pub(crate) fn add_risks(&self, health: &mut ClusterHealth, members: &[MemberReport]) {
+        let membership = self.consensus.membership();
+        let reachable = members.iter().filter(|member| member.is_reachable(&self.timing));
+        self.add_zone_risks(health, &membership, &reachable.map(|member| member.node).collect());
+
+        if self.could_bootstrap_in_memory(&membership) {
+            health.warnings.push(BOOTSTRAP_IN_MEMORY.to_owned());
+        }
+
+        if !self.is_fixed
+            && let Ok(view) = self.view()
+        {
+            let cluster = view.cluster_view(self);
+            let awaited = view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_disk(node));
+            health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_disk(seat)));
+        }
+    }
+
+    fn add_zone_risks(
+        &self,
+        health: &mut ClusterHealth,
+        membership: &Membership,
+        reachable: &BTreeSet<NodeId>,
+    ) {
+        let mut zones: BTreeMap<String, Zone> = BTreeMap::new();
+        for (node, seat) in membership.members.iter().filter(|(node, _)| reachable.contains(node)) {
+            let Some(profile) = self.profile_of(*node) else { return };
+            let zone = zones.entry(self.zone_of(*node, &seat.member)).or_default();
+            zone.votes += usize::from(seat.is_voter);
+            zone.has_unlabelled_voter |= seat.is_voter && profile.zone.is_none();
+        }
+        if zones.len() < 2 || membership.is_joint || !membership.is_committed {
+            return;
+        }
+
+        let critical = Vec::from_iter(zones.iter().filter(|(_, zone)| zone.votes > health.failure_tolerance));
+        if !critical.is_empty() {
+            health.survives_zone_loss = Some(false);
+        } else if zones.values().all(|zone| !zone.has_unlabelled_voter) {
+            health.survives_zone_loss = Some(true);
+        }
+
+        // For a host with one vote, the failure tolerance says the same.
+        for (name, zone) in
+            critical.into_iter().filter(|(_, zone)| zone.votes > 1 || !zone.has_unlabelled_voter)
+        {
+            health.warnings.push(format!(
+                "the loss of zone {} would stop the cluster, because it has {} of the {} reachable votes; if this lasts, spread the \
+                 agents and their data directories evenly over three zones or more (AgentBuilder::zone)",
+                user(name),
+                zone.votes,
+                health.reachable_voters
+            ));
+        }
+    }
+
+    /// Agents in memory remember no data directory over a restart.
+    fn could_bootstrap_in_memory(&self, membership: &Membership) -> bool {
+        if membership.members.values().all(|seat| seat.member.in_memory) {
+            return false;
+        }
+
+        // By name, because a restarted agent is listed twice for a while.
+        let mut expected = BTreeMap::new();
+        for (node, Seat { member, .. }) in &membership.members {
+            if member.in_memory
+                && !member.learner_only
+                && let Some(expect) = self.profile_of(*node).and_then(|profile| profile.expect)
+            {
+                expected.insert(&member.agent, expect);
+            }
+        }
+        expected.values().max().is_some_and(|expect| expected.len() >= *expect)
+    }
+
+    /// Warns once.
+    pub(super) fn warn_of_bootstrap_in_memory(&self) {
+        if self.could_bootstrap_in_memory(&self.consensus.membership())
+            && !self.has_warned_of_bootstrap.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!("{BOOTSTRAP_IN_MEMORY}");
+        }
+    }
+}
+
+fn describe_awaited_disk(Seat { member, is_voter }: &Seat) -> String {
+    let state = match (is_voter, member.learner_only) {
+        (true, true) => "has stopped, and keeps its vote",
+        (true, false) => "is unreachable, and keeps its vote",
+        (false, _) => "is unreachable, and stays a member",
+    };
+    format!(
+        "{} {state} because the cluster needs its data directory; start it again, or if it is gone for good, run `leasehold remove` \
+         before you stop another durable agent",
+        user(&member.agent)
+    )
+}

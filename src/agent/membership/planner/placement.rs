@@ -1,0 +1,192 @@
+//! Puts the votes where they survive. There are two goals, and the first goes before the second:
+//!
+//! 1. Most voters have data directories.
+//! 2. No zone has so many votes that its loss ends the quorum.
+//!
+//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. It never decides the number of voters.
+//!
+//! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches a goal which the present ones miss.
+//! So with one or two zones, no vote moves for their sake. No other target with as many disks keeps more of the present voters, and each
+//! step adds one of its members, so the steps end. A learner must have answered throughout `dead_after`, and for longer each time that
+//! it fails again (`manager/outages.rs`, rule L11).
+//!
+//! Rejected: only steps that improve the rank. If a crowded zone has all disks that vote, a disk in a second zone may have to replace
+//! its neighbour in memory, before a third zone can get a vote.
+
+use std::collections::BTreeSet;
+
+use super::{ChangeReason, ClusterView, MemberKind, MembershipChange};
+use crate::types::{NodeId, sort_by_key};
+
+/// How badly a set of voters is placed. The fields count in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    missing_disks: usize,
+    /// The votes that would have to move to other zones for the second goal.
+    excess_votes: usize,
+    in_memory: usize,
+    /// The pairs of voters that share a zone.
+    neighbours: usize,
+}
+
+/// The most votes that a zone may have, so that the others are a quorum.
+fn zone_votes_max(voters: usize) -> usize {
+    voters.saturating_sub(1) / 2
+}
+
+/// All sets of `count` of these members, those with the earlier members first.
+fn subsets(members: &[NodeId], count: usize) -> Vec<BTreeSet<NodeId>> {
+    if count == 0 {
+        return vec![BTreeSet::new()];
+    }
+
+    let mut sets = Vec::new();
+    for (position, first) in members.iter().enumerate() {
+        for mut set in subsets(&members[position + 1..], count - 1) {
+            set.insert(*first);
+            sets.push(set);
+        }
+    }
+    sets
+}
+
+impl ClusterView<'_> {
+    fn rank(&self, voters: &BTreeSet<NodeId>) -> Rank {
+        let mut rank =
+            Rank { missing_disks: self.missing_disks(voters), excess_votes: 0, in_memory: 0, neighbours: 0 };
+        for voter in voters {
+            let earlier_neighbours = self.count_in_zone_of(voter, voters.range(..voter));
+            rank.excess_votes += usize::from(earlier_neighbours >= zone_votes_max(voters.len()));
+            rank.in_memory += usize::from(!self.has_disk(voter));
+            rank.neighbours += earlier_neighbours;
+        }
+        rank
+    }
+
+    fn count_in_zone_of<'a>(&self, node: &NodeId, others: impl Iterator<Item = &'a NodeId>) -> usize {
+        let zone_of = |node: &NodeId| self.members.get(node).map(|member| &member.zone);
+        let zone = zone_of(node);
+        others.filter(|other| zone_of(other) == zone).count()
+    }
+
+    /// The learners that can join these voters: the steady ones first, then by rank, then by id.
+    pub(super) fn best_learners(&self, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let mut ranked = BTreeSet::new();
+        for learner in self.candidates().filter(|learner| !voters.contains(learner)) {
+            ranked.insert((self.is_flapping(&learner), self.rank(&(voters | &[learner].into())), learner));
+        }
+        ranked.into_iter().map(|(_, _, learner)| learner).collect()
+    }
+
+    /// The ways to take `count` of the `eligible` members out of these voters, the best first.
+    pub(super) fn best_demotions(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        eligible: &[NodeId],
+        count: usize,
+    ) -> Vec<BTreeSet<NodeId>> {
+        let mut ways = subsets(eligible, count);
+
+        // Neither goal is worth the vote of a founder in memory.
+        let founders =
+            |demote: &BTreeSet<NodeId>| demote.iter().filter(|it| self.is_living_founder(it)).count();
+        let fewest = ways.iter().map(founders).min();
+        ways.retain(|demote| Some(founders(demote)) == fewest);
+
+        sort_by_key(&mut ways, |demote| {
+            (
+                // An unreachable voter adds nothing to a quorum.
+                self.count_reachable(demote),
+                // A voter that is about to stop would need the next change.
+                demote.iter().filter(|voter| self.may_vote(voter)).count(),
+                self.rank(&(voters - demote)),
+            )
+        });
+        ways
+    }
+
+    /// Makes one step towards the target. Unlike other changes, it may take the leader's vote, which can be the only one. The manager
+    /// then transfers the leadership.
+    pub(super) fn replace_healthy_voter(&self) -> Option<MembershipChange> {
+        let voters = self.voters();
+        let (target, reason) = self.target(&voters)?;
+
+        let mut steps = Vec::new();
+        for learner in target.difference(&voters) {
+            for voter in voters.difference(&target) {
+                steps.extend(self.change_voters([*learner].into(), [*voter].into(), reason));
+            }
+        }
+
+        steps.into_iter().min_by_key(|step| {
+            let rank = self.rank(&self.voters_after(&step.promote, &step.demote));
+            // A larger minority on disks would survive no power cut either.
+            let missing_disks =
+                if reason == ChangeReason::RestoreDiskMajority { rank.missing_disks } else { 0 };
+            (
+                missing_disks,
+                rank.excess_votes,
+                self.count_reachable(&step.demote),
+                step.demote.contains(&self.leader),
+            )
+        })
+    }
+
+    fn target(&self, voters: &BTreeSet<NodeId>) -> Option<(BTreeSet<NodeId>, ChangeReason)> {
+        let rank = self.rank(voters);
+        let lacks_disks = rank.missing_disks > 0 && self.candidates().any(|learner| self.has_disk(&learner));
+        if !lacks_disks && rank.excess_votes == 0 {
+            return None;
+        }
+
+        let has_disk_majority = |target: &BTreeSet<NodeId>| self.missing_disks(target) == 0;
+        let spread = self.voters_with_most_disks(voters, zone_votes_max(voters.len()));
+        if lacks_disks {
+            let anywhere = self.voters_with_most_disks(voters, voters.len());
+            if let Some(target) = spread.clone().into_iter().chain(anywhere).find(has_disk_majority) {
+                return Some((target, ChangeReason::RestoreDiskMajority));
+            }
+        }
+
+        let spread = spread?;
+        if rank.excess_votes == 0 || has_disk_majority(voters) && !has_disk_majority(&spread) {
+            return None;
+        }
+        Some((spread, ChangeReason::SpreadOverZones))
+    }
+
+    /// Chooses as many members from these voters and the proven learners, with at most `per_zone` in each zone. `None` if that is
+    /// impossible. With only such limits, the greedy choice is the best one.
+    fn voters_with_most_disks(&self, voters: &BTreeSet<NodeId>, per_zone: usize) -> Option<BTreeSet<NodeId>> {
+        let is_proven = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_proven);
+        let must_stay =
+            |node: &NodeId| voters.contains(node) && self.kind(node) == Some(MemberKind::FounderInMemory);
+
+        let mut choices =
+            Vec::from_iter(voters.iter().rev().copied().chain(self.candidates().filter(is_proven)));
+        sort_by_key(&mut choices, |node| {
+            let is_fit = self.is_reachable(node) && self.may_vote(node) && !self.is_flapping(node);
+            (
+                !must_stay(node),
+                !self.counts_as_disk(node),
+                !voters.contains(node),
+                !is_fit,
+                *node != self.leader,
+            )
+        });
+
+        let mut chosen = BTreeSet::new();
+        for node in choices {
+            if self.count_in_zone_of(&node, chosen.iter()) < per_zone {
+                chosen.insert(node);
+            } else if must_stay(&node) {
+                return None;
+            }
+
+            if chosen.len() == voters.len() {
+                return Some(chosen);
+            }
+        }
+        None
+    }
+}

@@ -361,8 +361,8 @@ impl AgentBuilder {
     /// both the voter and the learner have data directories.
     ///
     /// A learner must answer throughout this time before it takes the vote of a healthy voter. It does so only if that leads to a majority
-    /// on disks, or to a quorum that outlasts each zone, and never takes the vote of a founder in memory. Each time that the same learner
-    /// does so, its next wait doubles, until it has answered for 10 minutes.
+    /// on disks, or to a quorum that outlasts each zone, and never takes the vote of a founder in memory. Each time that a zone returns
+    /// and does so, its next wait doubles, up to 10 minutes.
     ///
     /// In a fleet, two cases don't wait for this time. A silent voter in memory is replaced as soon as discovery no longer lists it.
     /// And an agent that returns without its data directory, under its old name and at another address, replaces its old node within

@@ -100,6 +100,7 @@ impl AgentBuilder {
             membership_policy: MembershipPolicy {
                 voters_max: self.voters_max,
                 voters_min: self.voters_min,
+                voters_wanted: self.expect.max(self.voters_min).unwrap_or(0),
                 reachable_within: timing.reachable_within(),
                 replace_after: self
                     .dead_after

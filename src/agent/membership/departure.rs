@@ -1,11 +1,12 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
 //! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
-//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote.
+//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote, and says goodbye only if an agent in
+//! memory could get that vote.
 
 use std::{sync::Arc, time::Duration};
 
-use super::manager::{Handover, MembershipManager};
+use super::manager::{Handover, MembershipManager, ONLY_GOODBYE};
 use crate::{
     agent::{
         context::NodeContext,
@@ -113,7 +114,11 @@ pub(crate) async fn depart(
     start_number: u64,
 ) {
     let Some(departure) = context.settings.departure_on_stop() else {
-        log_how_to_retire(context);
+        // A leader of release 0.1.6 protects the disks' majority only if it can tell this stop from a crash.
+        if may_lose_vote_to_memory(context) {
+            say_goodbye(context, router, manager, ONLY_GOODBYE, start_number).await;
+            log_how_to_retire(context);
+        }
         return;
     };
     injected!(StopsWithoutLeaving => return);

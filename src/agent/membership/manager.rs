@@ -31,10 +31,10 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::stops::Handover;
+pub(crate) use self::stops::{Handover, ONLY_GOODBYE};
 use self::{
     joins::WaitingJoin,
-    outages::Outages,
+    outages::{Outages, TakenVotes},
     profiles::AskedProfile,
     stops::Stopping,
     view::{MembershipView, Observation},
@@ -76,6 +76,7 @@ pub(crate) struct MembershipManager {
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
     outages: Mutex<BTreeMap<NodeId, Outages>>,
+    taken_votes: Mutex<TakenVotes>,
     /// When this node last saw that it led a quorum.
     last_led: Mutex<Option<Moment>>,
     profiles: Mutex<BTreeMap<NodeId, AskedProfile>>,
@@ -117,6 +118,7 @@ impl MembershipManager {
             change_lock: Arc::default(),
             observation: Mutex::default(),
             outages: Mutex::default(),
+            taken_votes: Mutex::default(),
             last_led: Mutex::default(),
             profiles: Mutex::default(),
             has_warned_of_bootstrap: AtomicBool::new(false),
@@ -303,8 +305,9 @@ impl MembershipManager {
             self.confirm_new_voters(view, &promote, &demote).await?;
         }
         if matches!(reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
-            for node in &promote {
-                lock(&self.outages).entry(*node).or_default().note_vote_taken_back();
+            let mut outages = lock(&self.outages);
+            for (node, member) in view.members.iter().filter(|(node, _)| promote.contains(node)) {
+                lock(&self.taken_votes).add(&member.zone, outages.entry(*node).or_default(), view.now);
             }
         }
         tracing::info!(

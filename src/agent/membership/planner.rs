@@ -48,6 +48,8 @@ pub(crate) struct MembershipPolicy {
     pub(crate) voters_max: usize,
     /// Dead voters keep their votes if fewer than these would remain. `None` unless the operator has set it.
     pub(crate) voters_min: Option<usize>,
+    /// The larger of `expect` and `voters_min`. Up to this number, the voters grow even if that crowds a zone.
+    pub(crate) voters_wanted: usize,
     /// A member that answered within this time is reachable.
     pub(crate) reachable_within: Duration,
     /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
@@ -347,9 +349,10 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        // A voter that has said goodbye needs no time to count as dead.
+        // A voter that has said goodbye needs no time to count as dead. With a fixed list, a disk says that at each restart.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
-            member.is_voter && !member.may_vote && !self.is_reachable(node)
+            let may_be_restarting = self.policy.has_fixed_list && self.has_disk(node);
+            member.is_voter && !member.may_vote && !self.is_reachable(node) && !may_be_restarting
         };
         let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
         let dead = self.dead_voters().into_iter().filter(|voter| !self.awaits_successor(voter));
@@ -436,9 +439,10 @@ impl ClusterView<'_> {
 
         // The disks need at most one of two new votes, so the first choice is free.
         let first: BTreeSet<NodeId> = learners_for(&voters).take(count - 1).collect();
-        learners_for(&(&voters | &first)).find_map(|last| {
-            self.change_voters(&first | &[last].into(), BTreeSet::new(), ChangeReason::AddVoters)
-        })
+        learners_for(&(&voters | &first))
+            .map(|last| &first | &[last].into())
+            .filter(|promote| !self.crowds_zone_needlessly(&voters, promote))
+            .find_map(|promote| self.change_voters(promote, BTreeSet::new(), ChangeReason::AddVoters))
     }
 
     fn remove_extra_voters(&self) -> Option<MembershipChange> {

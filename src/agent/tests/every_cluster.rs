@@ -92,6 +92,7 @@ impl Cluster {
         let policy = MembershipPolicy {
             voters_max: self.voters_max,
             voters_min: None,
+            voters_wanted: 0,
             reachable_within: Duration::from_secs(1),
             replace_after: Duration::from_secs(3),
             has_fixed_list: false,
@@ -115,6 +116,10 @@ impl Cluster {
         (is_majority(self.disks, voters), self.zones.iter().all(|zone| is_majority(!zone, voters)))
     }
 
+    fn loses_spread(&self, voters: Set) -> bool {
+        self.goals(self.voters).1 && !self.goals(voters).1
+    }
+
     /// The best that as many voters can reach, if only living learners get votes.
     fn best_goals(&self) -> Option<(bool, bool)> {
         let eligible = self.voters | self.up & self.members;
@@ -136,6 +141,10 @@ impl Cluster {
         require(promote & (self.voters | !self.up) == 0, "only living learners get votes");
         require(remove & voters == 0, "a removed member has no vote");
         require(is_majority(self.up, self.voters) && is_majority(self.up, voters), "both quorums are up");
+
+        if may_grow && demote == 0 && self.loses_spread(voters) {
+            require(self.goals(voters) > self.goals(self.voters), "growth crowds a zone only for the disks");
+        }
 
         let is_exempt = may_grow && demote == 0 && self.disks.count_ones() < 3;
         if is_majority(self.disks, self.voters) && !is_exempt {
@@ -176,7 +185,7 @@ impl Cluster {
         }
         assert_eq!(Some(self.goals(self.voters)), self.best_goals(), "the votes could sit better: {self:?}");
 
-        // Only the rule for disks leaves a living learner without the vote of a dead member, or without a free one.
+        // Only the rule for disks leaves a living learner without the vote of a dead member, or without a free one that crowds no zone.
         let is_forbidden =
             |voters: Set| is_majority(self.disks, self.voters) && !is_majority(self.disks, voters);
         let learners = self.members & self.up & !self.voters;
@@ -185,7 +194,10 @@ impl Cluster {
             for dead in indexes(self.voters & !self.up) {
                 assert!(is_forbidden(with_learner & !(1 << dead)), "a dead voter stays: {self:?}");
             }
-            for grown in indexes(learners).map(|second| with_learner | 1 << second) {
+            for grown in indexes(learners)
+                .map(|second| with_learner | 1 << second)
+                .filter(|it| !self.loses_spread(*it))
+            {
                 if grown.count_ones() % 2 == 1 && grown.count_ones() as usize <= self.voters_max {
                     assert!(is_forbidden(grown) && self.disks.count_ones() >= 3, "too few voters: {self:?}");
                 }

@@ -19,6 +19,7 @@ use crate::{
 pub(in crate::agent) const POLICY: MembershipPolicy = MembershipPolicy {
     voters_max: 5,
     voters_min: None,
+    voters_wanted: 0,
     reachable_within: Duration::from_secs(1),
     replace_after: Duration::from_secs(3),
     has_fixed_list: false,

@@ -101,9 +101,9 @@ async fn stop_leader_over_slow_links(fleet: &Fleet, peers: usize, round_trip: Du
     fleet.stop([leader]);
     fleet.until(5 * S + 20 * round_trip, "the leader stops", || !fleet.has_process(leader)).await;
 
-    for peer in fleet.running() {
-        assert!(!fleet.voters(peer).contains(&leader), "one of {peers} has kept its vote at {round_trip:?}");
-    }
+    let voters = fleet.voters(fleet.running().into_iter().find(leads).unwrap());
+    assert!(!voters.contains(&leader), "one of {peers} has kept its vote at {round_trip:?}");
+    assert_eq!(voters.len(), (peers - 1).min(3));
 }
 
 #[test]

@@ -102,20 +102,22 @@ fn votes_spread_again_after_each_zone_has_failed_and_after_a_rollout() {
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn voters_stop_changing_although_a_zone_fails_again_and_again() {
-    tell(Storage::Disks, async |fleet| {
-        start(fleet, "abca", 3).await;
-        fleet.keep_listed((0..4).collect());
+    for storage in [Storage::Disks, Storage::Memory] {
+        tell(storage, async |fleet| {
+            start(fleet, "abca", 3).await;
+            fleet.keep_listed((0..4).collect());
 
-        let mut has_vote_back = Vec::new();
-        for _ in 0..3 {
-            fleet.apply(NemesisOp::PowerLoss(2));
-            fleet.sleep(2 * DEAD_AFTER).await;
-            assert_eq!(fleet.voters(1), [0, 1, 3]);
+            let mut has_vote_back = Vec::new();
+            for _ in 0..3 {
+                fleet.apply(NemesisOp::PowerLoss(2));
+                fleet.sleep(2 * DEAD_AFTER).await;
+                assert_eq!(fleet.voters(1), [0, 1, 3]);
 
-            fleet.start([2]);
-            fleet.sleep(2 * DEAD_AFTER - S).await;
-            has_vote_back.push(fleet.voters(1).contains(&2));
-        }
-        assert_eq!(has_vote_back, [true, false, false]);
-    });
+                fleet.start([2]);
+                fleet.sleep(2 * DEAD_AFTER - S).await;
+                has_vote_back.push(fleet.voters(1).contains(&2));
+            }
+            assert_eq!(has_vote_back, [true, false, false]);
+        });
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! The record outlasts terms and gaps in the leader's observation, because the faults that make members flap cause those, too.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{agent::membership::planner::MembershipPolicy, types::Moment};
 
@@ -23,8 +23,52 @@ pub(super) struct Outages {
     last_end: Option<Moment>,
     /// Since when the member was reachable at every look.
     reachable_since: Option<Moment>,
-    /// How often it has replaced a healthy voter, since it last was reachable throughout [`STEADY_AFTER`].
-    votes_taken_back: u32,
+}
+
+/// How often the learners of each zone have replaced healthy voters. A member in memory returns under a new id, so this is not counted
+/// by member.
+#[derive(Default)]
+pub(super) struct TakenVotes(BTreeMap<String, ZoneRecord>);
+
+struct ZoneRecord {
+    /// The votes that learners take without an outage in between are one round.
+    rounds: u32,
+    last_round: Moment,
+    /// When a member of the zone last became reachable.
+    last_return: Moment,
+}
+
+impl TakenVotes {
+    /// Notes that a learner replaces a healthy voter.
+    pub(super) fn add(&mut self, zone: &str, learner: &Outages, now: Moment) {
+        let since = learner.reachable_since.unwrap_or(now);
+        let rounds = self.rounds_before(zone, since).saturating_add(1);
+        self.0.insert(zone.to_owned(), ZoneRecord { rounds, last_round: now, last_return: now });
+    }
+
+    pub(super) fn note_member(&mut self, zone: &str, member: &Outages) {
+        if let (Some(record), Some(since)) = (self.0.get_mut(zone), member.reachable_since) {
+            record.last_return = record.last_return.max(since);
+        }
+    }
+
+    pub(super) fn forget_steady_zones(&mut self, now: Moment) {
+        self.0.retain(|_, record| now.since(record.last_return) < STEADY_AFTER);
+    }
+
+    fn rounds_before(&self, zone: &str, moment: Moment) -> u32 {
+        self.0.get(zone).map_or(0, |record| record.rounds - u32::from(moment < record.last_round))
+    }
+
+    /// For how long this learner must have answered to replace a healthy voter.
+    pub(super) fn wait_of(&self, policy: &MembershipPolicy, zone: &str, learner: &Outages) -> Duration {
+        // A zone that fails once a minute would lose a vote and take it back for ever (rule L11). So the time doubles with each round.
+        let rounds = learner.reachable_since.map_or(0, |since| self.rounds_before(zone, since));
+        policy
+            .dead_after
+            .saturating_mul(2_u32.saturating_pow(rounds))
+            .min(STEADY_AFTER.max(policy.dead_after))
+    }
 }
 
 impl Outages {
@@ -35,12 +79,8 @@ impl Outages {
         // A member is proven only by a time in which it was reachable at every look.
         if now.since(last_heard) >= policy.reachable_within {
             self.reachable_since = None;
-            return;
-        }
-
-        let reachable_since = *self.reachable_since.get_or_insert(now);
-        if now.since(reachable_since) >= STEADY_AFTER {
-            self.votes_taken_back = 0;
+        } else {
+            self.reachable_since.get_or_insert(now);
         }
     }
 
@@ -61,15 +101,8 @@ impl Outages {
         }
     }
 
-    pub(super) fn note_vote_taken_back(&mut self) {
-        self.votes_taken_back = self.votes_taken_back.saturating_add(1);
-    }
-
-    /// Whether the member has answered for long enough to replace a healthy voter. The leader knows nothing of the time before
-    /// `observed_since`.
-    pub(super) fn is_proven(&self, policy: &MembershipPolicy, now: Moment, observed_since: Moment) -> bool {
-        // A member that fails once a minute would lose a vote and take it back for ever (rule L11). So the time doubles with each vote.
-        let needed = policy.dead_after.saturating_mul(2_u32.saturating_pow(self.votes_taken_back));
+    /// Whether the member has answered throughout the `needed` time. The leader knows nothing of the time before `observed_since`.
+    pub(super) fn is_proven(&self, needed: Duration, now: Moment, observed_since: Moment) -> bool {
         self.reachable_since.is_some_and(|since| now.since(since.max(observed_since)) >= needed)
     }
 
@@ -83,27 +116,24 @@ mod tests {
     use super::*;
     use crate::agent::tests::planner::POLICY;
 
-    /// Lets the member miss its answers for a moment, and returns after how many seconds of answers it is proven.
-    fn seconds_until_proven(outages: &mut Outages, now: &mut Moment) -> u64 {
-        outages.note(&POLICY, *now, *now - POLICY.reachable_within);
-        let back = *now;
-        loop {
-            outages.note(&POLICY, *now, *now);
-            if outages.is_proven(&POLICY, *now, Moment::ZERO) {
-                return now.since(back).as_secs();
-            }
-            *now = *now + Duration::from_secs(1);
-        }
-    }
-
     #[test]
-    fn each_vote_that_a_member_takes_back_doubles_its_next_wait_until_it_is_steady() {
-        let mut outages = Outages::default();
-        let mut now = Moment::ZERO + STEADY_AFTER;
+    fn each_return_that_takes_a_vote_doubles_the_wait_of_its_zone_until_that_is_steady() {
+        let mut taken = TakenVotes::default();
+        let mut now = Moment::ZERO;
         for seconds in [30, 60, 120, 240, 480, 600, 60] {
-            assert_eq!(seconds_until_proven(&mut outages, &mut now), seconds);
-            assert!(!outages.is_proven(&POLICY, now, now - POLICY.dead_after / 2), "the leader had a gap");
-            outages.note_vote_taken_back();
+            let mut member = Outages::default();
+            member.note(&POLICY, now, now);
+            taken.note_member("a", &member);
+            let wait = taken.wait_of(&POLICY, "a", &member);
+            assert_eq!(wait.as_secs(), seconds);
+            assert_eq!(taken.wait_of(&POLICY, "b", &member), POLICY.dead_after);
+
+            now = now + wait;
+            assert!(member.is_proven(wait, now, Moment::ZERO));
+            assert!(!member.is_proven(wait, now, now - wait / 2), "the leader had a gap");
+            taken.forget_steady_zones(now);
+            taken.add("a", &member, now);
+            assert!(taken.wait_of(&POLICY, "a", &member) <= wait, "its neighbours need not wait again");
         }
     }
 

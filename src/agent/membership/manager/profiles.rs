@@ -70,7 +70,10 @@ impl MembershipManager {
         lock(&self.profiles).retain(|node, _| members.contains_key(node));
 
         for (node, Seat { member, .. }) in members {
-            if node == self.node || lock(&self.unreachable).contains(&node) {
+            // The leader of a fixed membership doesn't observe its members.
+            let is_silent = lock(&self.unreachable).contains(&node)
+                || self.is_fixed && self.consensus.peer_delay(node).is_none();
+            if node == self.node || is_silent {
                 continue;
             }
             let start_number = Some(member.start_number);

@@ -24,9 +24,14 @@ use crate::{
     raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
     runtime::{self, lock},
-    types::{Moment, NodeId, map_of},
+    types::{Moment, NodeId, limits::MEMBERS_MAX, map_of},
 };
 
+/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters.
+pub(crate) const ONLY_GOODBYE: usize = MEMBERS_MAX + 1;
+
+/// A new leader has connected to a learner, and has compared their logs, within this many commits.
+const CONTACT_COMMITS: u32 = 8;
 /// A member that stops asks again within this many commits.
 const RETRY_COMMITS: u32 = 4;
 
@@ -109,6 +114,10 @@ impl MembershipManager {
                 return Ok(());
             }
 
+            if is_voter && voters_min != ONLY_GOODBYE && manager.may_find_learner(&view) {
+                return Err(RequestError::Unavailable("the leader has not reached its learners yet".into()));
+            }
+
             let listed = view.membership.members.get(&node);
             let must_go =
                 listed.is_some_and(|seat| seat.member.in_memory && (seat.is_voter || voters_min == 0));
@@ -121,6 +130,14 @@ impl MembershipManager {
             }
         })
         .await
+    }
+
+    /// Over slow links, a new leader hears its voters long before the learners that could take a vote.
+    fn may_find_learner(&self, view: &MembershipView) -> bool {
+        let learners = || view.members.values().filter(|member| !member.is_voter && member.may_vote);
+        view.observed_for < self.consensus.commit_delay() * CONTACT_COMMITS
+            && learners().next().is_some()
+            && !learners().any(|learner| learner.caught_up)
     }
 
     /// Notes in the membership that this leader stops, although it keeps its vote.
@@ -155,6 +172,7 @@ impl MembershipManager {
                 Some(change)
             }
             (true, _) => cluster.standby_in_memory(node),
+            (false, ONLY_GOODBYE) => None,
             (false, _) => cluster.stop_with_data(node, voters_min),
         }
     }

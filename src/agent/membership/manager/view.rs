@@ -70,6 +70,7 @@ pub(super) struct MembershipView {
     pub(super) members: BTreeMap<NodeId, MemberView>,
     pub(super) now: Moment,
     has_memory: bool,
+    pub(super) observed_for: Duration,
 }
 
 impl MembershipView {
@@ -219,15 +220,20 @@ impl MembershipManager {
                 last_heard = last_heard.max(*registered - self.policy.reachable_within);
             }
 
-            let is_proven = lock(&self.outages)
-                .get(node)
-                .is_some_and(|outages| outages.is_proven(&self.policy, now, first_seen));
+            let zone = self.zone_of(*node, member);
+            let is_proven = lock(&self.outages).get(node).is_some_and(|outages| {
+                outages.is_proven(
+                    lock(&self.taken_votes).wait_of(&self.policy, &zone, outages),
+                    now,
+                    first_seen,
+                )
+            });
             members.insert(
                 *node,
                 MemberView {
                     is_voter: *is_voter,
                     kind: self.kind_of(*node, member),
-                    zone: self.zone_of(*node, member),
+                    zone,
                     may_vote: !member.learner_only && !stopping.contains(node),
                     is_unlisted,
                     caught_up: last_ack_age.is_some()
@@ -244,12 +250,13 @@ impl MembershipManager {
                 },
             );
         }
-        if now.since(observation.start) < self.policy.reachable_within {
+        let observed_for = now.since(observation.start);
+        if observed_for < self.policy.reachable_within {
             return Err(RequestError::Unavailable(
                 "the leader doesn't know yet which members are reachable".into(),
             ));
         }
-        let view = MembershipView { term, membership, members, now, has_memory };
+        let view = MembershipView { term, membership, members, now, has_memory, observed_for };
         self.log_reachability(&view);
         self.note_outages(&view);
         Ok(view)
@@ -259,8 +266,11 @@ impl MembershipManager {
         let mut outages = lock(&self.outages);
         outages.retain(|node, _| view.members.contains_key(node));
         for (node, member) in view.members.iter().filter(|(node, _)| **node != self.node) {
-            outages.entry(*node).or_default().note(&self.policy, view.now, member.last_heard);
+            let outages = outages.entry(*node).or_default();
+            outages.note(&self.policy, view.now, member.last_heard);
+            lock(&self.taken_votes).note_member(&member.zone, outages);
         }
+        lock(&self.taken_votes).forget_steady_zones(view.now);
     }
 
     /// Logs one line when a member becomes unreachable, and one when it returns.

@@ -3,12 +3,13 @@
 //! 1. Most voters have data directories.
 //! 2. No zone has so many votes that its loss ends the quorum.
 //!
-//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. It never decides the number of voters.
+//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of the second goal, but
+//! they never shrink for it.
 //!
 //! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches a goal which the present ones miss.
 //! So with one or two zones, no vote moves for their sake. No other target with as many disks keeps more of the present voters, and each
 //! step adds one of its members, so the steps end. A learner must have answered throughout `dead_after`, and for longer each time that
-//! it fails again (`manager/outages.rs`, rule L11).
+//! its zone fails again (`manager/outages.rs`, rule L11).
 //!
 //! Rejected: only steps that improve the rank. If a crowded zone has all disks that vote, a disk in a second zone may have to replace
 //! its neighbour in memory, before a third zone can get a vote.
@@ -67,6 +68,21 @@ impl ClusterView<'_> {
         let zone_of = |node: &NodeId| self.members.get(node).map(|member| &member.zone);
         let zone = zone_of(node);
         others.filter(|other| zone_of(other) == zone).count()
+    }
+
+    /// Whether these new votes would cost the second goal, although no setting, no founder and not the first goal needs them.
+    pub(super) fn crowds_zone_needlessly(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        promote: &BTreeSet<NodeId>,
+    ) -> bool {
+        let before = self.rank(voters);
+        let after = self.rank(&(voters | promote));
+        let is_needed = voters.len() + promote.len() <= self.policy.voters_wanted
+            || promote.iter().any(|learner| self.is_living_founder(learner))
+            || before.missing_disks > 0 && after.missing_disks == 0;
+
+        before.excess_votes == 0 && after.excess_votes > 0 && !is_needed
     }
 
     /// The learners that can join these voters: the steady ones first, then by rank, then by id.

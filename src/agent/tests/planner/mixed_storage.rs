@@ -172,6 +172,20 @@ fn zones_choose_each_learner_but_move_a_healthy_vote_only_to_a_proven_one() {
 }
 
 #[test]
+fn voters_grow_into_one_zone_only_for_a_setting_or_a_founder() {
+    for (kinds, voters_wanted, grows) in [("mmmmm", 3, false), ("mmmmm", 5, true), ("mmmmf", 3, true)] {
+        let members = with_zones(with_kinds(members("vvvoo"), kinds), "abcaa");
+        assert_eq!(next_change_of(&members, &MembershipPolicy { voters_wanted, ..POLICY }).is_some(), grows);
+    }
+}
+
+#[test]
+fn goodbye_shortens_no_wait_with_a_fixed_list() {
+    assert_swap(&with_kinds(members("vvso"), "ddsm"), &FIXED_LIST, None);
+    assert_swap(&with_kinds(members("vvVo"), "ddsm"), &FIXED_LIST, Some((4, 3)));
+}
+
+#[test]
 fn kept_vote_goes_to_a_namesake_once_that_has_caught_up() {
     let mut members = with_kinds(members("vvqoo"), "dmsmm");
     members.get_mut(&node(3)).unwrap().namesake = Some(node(5));

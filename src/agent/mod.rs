@@ -58,7 +58,7 @@ use std::{fmt, net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
 
 pub use self::builder::AgentBuilder;
 #[cfg(feature = "test-support")]
-pub(crate) use self::tests::fuzz;
+pub(crate) use self::tests::{every_cluster, fuzz};
 use self::{
     current_node::{
         CurrentNode, STARTING,

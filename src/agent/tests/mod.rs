@@ -12,6 +12,8 @@ mod belonging_scripts;
 #[cfg(test)]
 mod disaster_recovery;
 #[cfg(feature = "test-support")]
+pub(crate) mod every_cluster;
+#[cfg(feature = "test-support")]
 pub(crate) mod fuzz;
 #[cfg(test)]
 mod goldens;

@@ -3,6 +3,7 @@
 //! - the storage, for `tests/integration/power_loss`, which kills a writing process and removes everything that was not
 //!   synced;
 //! - the lease table, for `benches/table.rs`;
+//! - the check of the planner, for `tests/chaos`;
 //! - the artificial format version, for tests with agents of two releases;
 //! - tokio's paused clock, for integration tests in simulated time;
 //! - the fuzz targets, for the fuzzer and `tests/fuzz_corpora.rs`.
@@ -11,7 +12,6 @@ use std::{io, path::Path};
 
 use bytes::Bytes;
 
-pub use crate::state_machine::bench::TableBench;
 use crate::{
     Agent, agent, codec, raft, state_machine,
     storage::{
@@ -20,6 +20,7 @@ use crate::{
     },
     transport,
 };
+pub use crate::{agent::every_cluster::check_planner_on_every_cluster, state_machine::bench::TableBench};
 
 /// A format version that only exists in tests. `src/codec/tests/artificial_version.rs` says what it changes.
 pub const ARTIFICIAL_VERSION: u8 = codec::artificial_version::ARTIFICIAL_VERSION;

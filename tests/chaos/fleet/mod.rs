@@ -15,6 +15,7 @@
 //! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
 //! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
 //! | `mixed_storage.rs` | the votes of data directories beside agents in memory |
+//! | `zones.rs` | the votes spread over zones; the planner on every small cluster |
 //! | `name_services.rs` | capped DNS answers, and addresses that have gone to another fleet |
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
 //! | `older_clusters.rs` | a new cluster and the leases of an older one |
@@ -51,6 +52,7 @@ mod small_sizes;
 mod unlisted;
 mod votes_at_stops;
 mod wrong_clocks;
+mod zones;
 
 /// The bugs that have a story here.
 pub(crate) const BUGS: [InjectedBug; 13] = [
@@ -90,7 +92,7 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::FormsWithoutEvidence => memory.run(small_sizes::hide_the_only_voter),
         InjectedBug::JoinsStranger => memory.run(name_services::meet_strangers),
         InjectedBug::HintsCountAsComplete => memory.run_with_hints(hints::split_in_halves),
-        InjectedBug::FounderLosesVote => short_histories::two_founders_are_away(seed).run(disks.bug),
+        InjectedBug::FounderLosesVote => disks.run(mixed_storage::cut_off_a_founder_in_memory),
         InjectedBug::StopsMoveMajorityToMemory => short_histories::servers_stop_in_order(seed).run(disks.bug),
         _ => unreachable!("{bug:?} has no story"),
     }
@@ -111,7 +113,8 @@ fn bugs_of_a_fleet_are_found() {
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
             InjectedBug::JoinsStranger => "has joined the strangers",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
-            InjectedBug::FounderLosesVote | InjectedBug::StopsMoveMajorityToMemory => "all agents get leases",
+            InjectedBug::FounderLosesVote => "the voters have changed",
+            InjectedBug::StopsMoveMajorityToMemory => "all agents get leases",
             _ => "two holders",
         };
         let report = run_story_of(0, bug, true).err().unwrap_or_default();

@@ -39,7 +39,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     refuse_eventlet()
     check_name(given.get("name"))
     conversions: list[tuple[str, Callable[[Any], object]]] = [
-        ("name lan expect profile learner_only leave_on_stop voters_max voters_min", lambda value: value),
+        ("name lan expect profile learner_only zone leave_on_stop voters_max voters_min", lambda value: value),
         ("cluster_name", checked_cluster_name),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
@@ -132,6 +132,7 @@ class Agent(Cluster):
     - `ttl`: the default ttl of this agent's leases, in seconds.
     - `memory_ttl_max`: as `ttl_max`, but the limit holds only without data directories. The default is 10 seconds.
     - `learner_only`: whether the agent never votes.
+    - `zone`: the agent's machine, rack or site. The votes spread over the zones. The default is its address's host.
     - `voters_max`: the largest number of voters.
     - `voters_min`: with data directories, so many voters stay when agents stop or die. Any majority of them can restart
       the cluster, and fewer grant nothing.
@@ -168,6 +169,7 @@ class Agent(Cluster):
         ttl: Duration | None = None,
         memory_ttl_max: Duration | None = None,
         learner_only: bool = False,
+        zone: str | None = None,
         voters_max: int | None = None,
         voters_min: int | None = None,
         dead_after: Duration | None = None,

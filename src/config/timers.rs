@@ -55,7 +55,7 @@
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a relay is looked for | when one of the above suspects a peer; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
-//! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover.rs` |
+//! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover/reasons.rs` |
 //! | a slow leader whose links flap hands over | when 33 of 64 probes have had no answer for 3 s + R | `raft/elections/peers.rs` |
 //! | a learner replaces a silent voter; the voters shrink | 3.3 s + R; 30 s | `agent/membership/planner.rs` |
 //! | a silent connection is closed; connecting; a handshake | 3 s; 3 s; 6 s | `transport/tcp.rs` |

@@ -4,7 +4,7 @@
 //!
 //! | place | when | lease id |
 //! | --- | --- | --- |
-//! | `src/agent/requests/leader_route.rs`, `src/client/failover.rs` | within the timeout of one request: an answer is late, or a copy has failed for a reason that may pass | the same |
+//! | `src/agent/requests/leader_route.rs`, `src/client/failover/sending.rs` | within the timeout of one request: an answer is late, or a copy has failed for a reason that may pass | the same |
 //! | [`decide`] | that request has ended without an outcome for the acquire | the same |
 //! | `src/lease/acquisition.rs` | the queue has finished, and the id is of no use: for example it has ended, was for an old cluster, or an overload has kept out every copy | a new one |
 //!

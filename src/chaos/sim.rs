@@ -11,11 +11,14 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::run::{Abort, Outcome};
 pub use self::{
     clients::{ClientTask, ClientTaskEnded},
     program::note,
     remote::{Remote, RemoteError},
+};
+pub(super) use self::{
+    requests::is_note_of_loss,
+    run::{Abort, Outcome},
 };
 use super::{
     builder::SimBuilder,

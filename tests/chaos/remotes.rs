@@ -143,6 +143,21 @@ fn request_without_an_answer_runs_before_or_after_its_error_and_the_report_has_i
 }
 
 #[test]
+fn report_shows_a_lost_request_after_many_others() {
+    let script = |sim: Sim| async move {
+        let service = sim.remote("the counter", Arc::default());
+        sim.nemesis(NemesisOp::Cut { from: 0, to: 1 });
+        let lost = sim.spawn_on(0, add(&sim.remote_on(1))).await.unwrap();
+        for _ in 0..10 {
+            sim.spawn_on(0, add(&service)).await.unwrap().unwrap();
+        }
+        lost.unwrap();
+    };
+    let text = Sim::builder().agents(2).workload(script).run().unwrap_err().to_string();
+    assert!(text.contains("`add 1` is lost on its way to agent 1"), "{text}");
+}
+
+#[test]
 fn call_after_the_run_is_refused() {
     let script = |sim: Sim| async move { sim.remote("counter", Arc::default()) };
     let service = Sim::builder().start_no_agents().run(script).unwrap().value;

@@ -91,7 +91,7 @@ fn a_restarted_agent_says_that_it_catches_up() {
             let wait = starting.waiting_for().unwrap();
             assert!(wait.starts_with("catching up") && !wait.contains("majority"), "{wait}");
             assert!(starting.status().behind > 0);
-            sim.ready(late).await;
+            assert_eq!(sim.ready(late).await.waiting_for(), None);
         };
         Sim::builder().seed(1).agents(3).snapshot_after(snapshot_after, 5).run(script).unwrap();
     }

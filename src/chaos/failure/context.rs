@@ -10,6 +10,7 @@ use super::Failure;
 use crate::{
     chaos::{
         history::{History, LoggedChange, RecordedNote},
+        sim::is_note_of_loss,
         trace::TraceEvent,
     },
     rpc::ChangeKind,
@@ -130,6 +131,10 @@ fn note_events(history: &History, moment: Duration) -> Vec<(Duration, String)> {
     for author in notes.range(recent).map(|note| note.agent).collect::<BTreeSet<_>>() {
         shown.extend((0..after).rev().filter(|index| notes[*index].agent == author).take(NOTES_PER_AUTHOR));
     }
+
+    // A loss does its damage only after a timeout, when routine requests have long displaced it.
+    shown.extend((0..after).rev().filter(|index| is_note_of_loss(&notes[*index].text)).take(BEFORE));
+
     let event = |note: &RecordedNote| {
         (note.at, format!("{}: {}  ({})", note.author(), one_line(&note.text), note.place()))
     };

@@ -21,6 +21,14 @@ use crate::{
 /// A caller notices a silent loss after this time, as by an unanswered ping.
 const SILENCE: Duration = Duration::from_secs(3);
 
+const REQUEST_LOST: &str = "is lost on its way to";
+const ANSWER_LOST: &str = "has run, but its answer is lost";
+
+/// Whether this note says that a request or its answer was lost.
+pub(in crate::chaos) fn is_note_of_loss(text: &str) -> bool {
+    text.contains(REQUEST_LOST) || text.ends_with(ANSWER_LOST)
+}
+
 /// Makes the handler of a request that has arrived. `None` if nothing serves it.
 type Accept = Box<dyn FnOnce(&Sim) -> Option<BoxFuture<'static, ()>>>;
 
@@ -105,14 +113,14 @@ impl Exchange {
         if let Some(hold) = &mut hold {
             hold.released().await;
         } else if let Err(loss) = network.carry(self.from, *to).await {
-            return self.fail(loss, &format!("is lost on its way to {receiver}")).await;
+            return self.fail(loss, &format!("{REQUEST_LOST} {receiver}")).await;
         }
 
         let outcome = self.handle(accept, self.sim.now() - sent_at).await;
         drop(hold);
 
         match network.carry(*to, self.from).await.err().or(lost_answer) {
-            Some(loss) if outcome.is_ok() => self.fail(loss, "has run, but its answer is lost").await,
+            Some(loss) if outcome.is_ok() => self.fail(loss, ANSWER_LOST).await,
             Some(loss) => self.fail(loss, "gets no answer").await,
             None => outcome,
         }

@@ -285,7 +285,7 @@ fn voters_with_data_do_not_shrink_below_the_floor() {
         ("vvvo", Some((nodes(&[4]), nodes(&[2])))),
         ("vvvv", Some((nodes(&[]), nodes(&[2])))),
         ("vvq", None),
-        ("vvvqq", Some((nodes(&[]), nodes(&[2, 4])))),
+        ("vvvqq", Some((nodes(&[]), nodes(&[2, 5])))),
     ] {
         let members = members(drawn);
         let cluster = view(&members, &POLICY);

@@ -37,7 +37,7 @@ impl ClusterView<'_> {
     /// than `voters_min` would remain; or because the disks need it for their majority.
     pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
         let change = self.without_voter(node, voters_min)?;
-        if change.demote.iter().any(|voter| self.is_living_founder(voter)) {
+        if change.demote.iter().any(|voter| *voter != node && self.is_living_founder(voter)) {
             return None;
         }
 

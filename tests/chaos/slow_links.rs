@@ -77,13 +77,20 @@ fn a_restarted_agent_says_that_it_catches_up() {
             sim.nemesis(NemesisOp::Crash(late));
             let agent = sim.ready(leader).await;
             let mut leases = Vec::new();
-            for number in 0..100 {
+            for number in 0..250 {
                 let request = agent.lease(&number.to_string()).ttl(600 * S).metadata(vec![0; METADATA_BYTES]);
                 leases.push(request.acquire().await.unwrap());
             }
 
-            let conditions = LinkConditions { bytes_per_second: Some(60_000), ..LinkConditions::default() };
-            sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: late, conditions });
+            let conditions = LinkConditions { bytes_per_second: Some(125_000), ..LinkConditions::default() };
+            // From every agent, or one would relay the log.
+            for from in 0..3 {
+                sim.nemesis(NemesisOp::LinkConditionsBetween {
+                    from,
+                    to: late,
+                    conditions: conditions.clone(),
+                });
+            }
             sim.nemesis(NemesisOp::Restart(late));
             sim.sleep(5 * S).await;
 

@@ -89,7 +89,7 @@ impl Sim {
         remote
     }
 
-    /// A new port of your program in the process of this agent, whose [name](crate::Agent::name) is `agent-0`, `agent-1` and so on.
+    /// A new port of your program in the process of this agent, whose name is `agent-0`, `agent-1` and so on.
     /// It refuses requests until you call [`serve`](Remote::serve).
     ///
     /// ```no_run

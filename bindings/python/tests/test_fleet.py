@@ -212,7 +212,7 @@ resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 with pytest.raises(leasehold.Error):
     agent.lock("x", blocking_timeout=0.1).__enter__()
 assert agent.stopped() == agent.stopped(0) == asyncio.run(agent.astopped())
-with pytest.raises(leasehold.Rejected, match="has stopped: its storage failed: cannot write to ./"):
+with pytest.raises(leasehold.Rejected, match="(?s)has stopped: its storage failed.*{tmp_path.name}"):
     agent.ready()
 print(agent.stopped(0))
 """

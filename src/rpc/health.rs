@@ -20,7 +20,7 @@ pub struct ClusterHealth {
     /// How many of those have caught up with the leader's log.
     pub caught_up_voters: usize,
     /// The number of voters that the settings imply: the larger of `expect` and `voters_min`, at most `voters_max`, and rounded down to
-    /// an odd number. `None` if neither is set.
+    /// an odd number. In a mixed fleet, the majority of the data directories can lower it. `None` if neither is set.
     pub expected_voters: Option<usize>,
     /// Whether a change of the voters is under way or may be due: also while the leader is new, a member stops, or the asked agent starts.
     pub is_changing: bool,

@@ -151,7 +151,7 @@ pub(crate) enum ChangeReason {
     RemoveExtraVoters,
     /// A learner replaces a healthy voter, on the way to a majority with data directories.
     RestoreDiskMajority,
-    /// The same on the way to a quorum that outlasts each zone.
+    /// The same on the way to a quorum that outlasts each zone. Or the voters shrink for that.
     SpreadOverZones,
     /// A learner has been silent for too long.
     RemoveLostLearner,
@@ -214,6 +214,7 @@ impl ClusterView<'_> {
             .or_else(|| self.remove_extra_voters())
             // A healthy voter is replaced last, because the steps above may already put the votes where they survive.
             .or_else(|| self.replace_healthy_voter())
+            .or_else(|| self.shrink_for_zones())
             // No quorum depends on a learner.
             .or_else(|| self.remove_lost_learner())
     }

@@ -120,10 +120,10 @@ impl Cluster {
         self.goals(self.voters).1 && !self.goals(voters).1
     }
 
-    /// The best that as many voters can reach, if only living learners get votes.
-    fn best_goals(&self) -> Option<(bool, bool)> {
+    /// The best that this many voters can reach, if only living learners get votes.
+    fn best_goals(&self, count: u32) -> Option<(bool, bool)> {
         let eligible = self.voters | self.up & self.members;
-        let is_choice = |set: &Set| set & !eligible == 0 && set.count_ones() == self.voters.count_ones();
+        let is_choice = |set: &Set| set & !eligible == 0 && set.count_ones() == count;
         (0..=eligible).filter(is_choice).map(|set| self.goals(set)).max()
     }
 
@@ -154,7 +154,8 @@ impl Cluster {
             require(remove & self.disks == 0, "the last three disks stay members");
         }
 
-        let leader = if demote & 1 << self.leader == 0 { self.leader } else { promote.trailing_zeros() };
+        let leader =
+            if demote & 1 << self.leader == 0 { self.leader } else { (voters & self.up).trailing_zeros() };
         Self { members: self.members & !remove, disks: self.disks & !remove, voters, leader, ..*self }
     }
 
@@ -168,8 +169,9 @@ impl Cluster {
         if let Some(change) = self.ask(|view| view.next_change()) {
             assert!(changes_left > 0, "the changes don't end: {self:?}");
             let next = self.after(&change, true);
-            if self.voters & !next.voters & self.up != 0 && !change.promote.is_empty() {
-                let has_gain = self.best_goals() > Some(self.goals(self.voters));
+            let has_too_many = self.voters.count_ones() as usize > self.voters_max;
+            if self.voters & !next.voters & self.up != 0 && !(has_too_many && change.promote.is_empty()) {
+                let has_gain = self.best_goals(next.voters.count_ones()) > Some(self.goals(self.voters));
                 assert!(has_gain, "a healthy voter is replaced in vain: {change:?} in {self:?}");
             }
             next.check_changes(checked, changes_left - 1);
@@ -183,7 +185,14 @@ impl Cluster {
         if !is_majority(self.up, self.voters) {
             return;
         }
-        assert_eq!(Some(self.goals(self.voters)), self.best_goals(), "the votes could sit better: {self:?}");
+        let count = self.voters.count_ones();
+        let goals = self.goals(self.voters);
+        assert_eq!(Some(goals), self.best_goals(count), "the votes could sit better: {self:?}");
+
+        if count == 5 && self.members & !self.up == 0 && !goals.1 {
+            let is_better = |(on_disks, is_spread)| is_spread && on_disks >= goals.0;
+            assert!(!self.best_goals(3).is_some_and(is_better), "fewer votes would spread: {self:?}");
+        }
 
         // Only the rule for disks leaves a living learner without the vote of a dead member, or without a free one that crowds no zone.
         let is_forbidden =

@@ -121,3 +121,27 @@ fn voters_stop_changing_although_a_zone_fails_again_and_again() {
         });
     }
 }
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn uneven_zones_get_their_spread_back_later_after_each_failure() {
+    for storage in [Storage::Disks, Storage::Memory] {
+        tell(storage, async |fleet| {
+            "abcaa".chars().enumerate().for_each(|(agent, zone)| set_zone(fleet, agent, zone, 5));
+            fleet.start(0..5);
+            await_verdict(fleet, Some(true)).await;
+            fleet.keep_listed((0..5).collect());
+
+            for _ in 0..3 {
+                fleet.apply(NemesisOp::PowerLoss(2));
+                fleet.sleep(2 * DEAD_AFTER).await;
+                fleet.start([2]);
+                fleet.sleep(2 * DEAD_AFTER - S).await;
+            }
+            assert_eq!(fleet.voters(1).len(), 5);
+
+            await_verdict(fleet, Some(true)).await;
+            assert_eq!(fleet.voters(1).len(), 3);
+        });
+    }
+}

@@ -40,6 +40,17 @@ impl MembershipManager {
             let cluster = view.cluster_view(self);
             let awaited = view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_disk(node));
             health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_disk(seat)));
+
+            // Otherwise operators would wait for voters that no further agent in memory can add.
+            if let Some(allowed) = cluster.voters_max_for_disks()
+                && let Some(expected) = self.settings.expected_voters().filter(|expected| allowed < *expected)
+            {
+                health.expected_voters = Some(allowed);
+                health.warnings.push(format!(
+                    "the cluster keeps {allowed} voters instead of {expected}, because most of them need data directories; give more \
+                     agents one (AgentBuilder::data_dir)"
+                ));
+            }
         }
     }
 

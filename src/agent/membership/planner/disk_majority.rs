@@ -56,6 +56,13 @@ impl ClusterView<'_> {
         (voters.len() / 2 + 1).saturating_sub(on_disks)
     }
 
+    /// The number of voters beyond which the rule allows no growth. `None` if it sets no limit.
+    pub(crate) fn voters_max_for_disks(&self) -> Option<usize> {
+        let disks = self.count_disks();
+        let applies = self.has_memory && disks >= ENOUGH_DISKS && self.missing_disks(&self.voters()) == 0;
+        applies.then(|| 2 * disks - 1)
+    }
+
     /// Such a disk is never forgotten, because the voters could then grow into memory.
     pub(super) fn is_among_last_disks(&self, node: &NodeId) -> bool {
         self.has_memory && self.counts_as_disk(node) && self.count_disks() <= ENOUGH_DISKS

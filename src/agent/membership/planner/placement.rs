@@ -3,8 +3,8 @@
 //! 1. Most voters have data directories.
 //! 2. No zone has so many votes that its loss ends the quorum.
 //!
-//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of the second goal, but
-//! they never shrink for it.
+//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of the second goal, and
+//! they shrink if only fewer of them can reach it.
 //!
 //! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches a goal which the present ones miss.
 //! So with one or two zones, no vote moves for their sake. No other target with as many disks keeps more of the present voters, and each
@@ -156,9 +156,9 @@ impl ClusterView<'_> {
         }
 
         let has_disk_majority = |target: &BTreeSet<NodeId>| self.missing_disks(target) == 0;
-        let spread = self.voters_with_most_disks(voters, zone_votes_max(voters.len()));
+        let spread = self.voters_with_most_disks(voters, voters.len(), zone_votes_max(voters.len()));
         if lacks_disks {
-            let anywhere = self.voters_with_most_disks(voters, voters.len());
+            let anywhere = self.voters_with_most_disks(voters, voters.len(), voters.len());
             if let Some(target) = spread.clone().into_iter().chain(anywhere).find(has_disk_majority) {
                 return Some((target, ChangeReason::RestoreDiskMajority));
             }
@@ -171,9 +171,52 @@ impl ClusterView<'_> {
         Some((spread, ChangeReason::SpreadOverZones))
     }
 
-    /// Chooses as many members from these voters and the proven learners, with at most `per_zone` in each zone. `None` if that is
+    /// Reaches the second goal with fewer voters. It is one change, because a set on the way would grow again.
+    pub(super) fn shrink_for_zones(&self) -> Option<MembershipChange> {
+        let voters = self.voters();
+        if voters.len().is_multiple_of(2) || self.rank(&voters).excess_votes == 0 {
+            return None;
+        }
+
+        // A member that is new or away may soon allow the spread without fewer voters.
+        let mut eligible = self.members.iter().filter(|(_, member)| member.is_voter || member.may_vote);
+        if !eligible.all(|(node, _)| self.is_steady(node)) {
+            return None;
+        }
+
+        let is_enough = |count: &usize| {
+            count + 2 > self.policy.voters_wanted && self.policy.voters_min.is_none_or(|min| *count >= min)
+        };
+        (3..voters.len()).step_by(2).rev().filter(is_enough).find_map(|count| {
+            let spread = self.voters_with_most_disks(&voters, count, zone_votes_max(count))?;
+
+            // The first goal would undo such a spread.
+            let anywhere = self.voters_with_most_disks(&voters, count, count)?;
+            if self.missing_disks(&spread) > 0 && self.missing_disks(&anywhere) == 0 {
+                return None;
+            }
+
+            let demote = &voters - &spread;
+            if demote.iter().any(|voter| self.is_living_founder(voter)) {
+                return None;
+            }
+            self.change_voters(&spread - &voters, demote, ChangeReason::SpreadOverZones)
+        })
+    }
+
+    fn is_steady(&self, node: &NodeId) -> bool {
+        let is_proven = self.members.get(node).is_some_and(|member| member.is_proven && member.caught_up);
+        self.may_vote(node) && self.is_reachable(node) && (is_proven || *node == self.leader)
+    }
+
+    /// Chooses `count` members from these voters and the proven learners, with at most `per_zone` in each zone. `None` if that is
     /// impossible. With only such limits, the greedy choice is the best one.
-    fn voters_with_most_disks(&self, voters: &BTreeSet<NodeId>, per_zone: usize) -> Option<BTreeSet<NodeId>> {
+    fn voters_with_most_disks(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        count: usize,
+        per_zone: usize,
+    ) -> Option<BTreeSet<NodeId>> {
         let is_proven = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_proven);
         let must_stay =
             |node: &NodeId| voters.contains(node) && self.kind(node) == Some(MemberKind::FounderInMemory);
@@ -199,7 +242,7 @@ impl ClusterView<'_> {
                 return None;
             }
 
-            if chosen.len() == voters.len() {
+            if chosen.len() == count {
                 return Some(chosen);
             }
         }

@@ -141,6 +141,7 @@ fn voters_outgrow_only_fewer_than_three_disks() {
         let members = with_kinds(members("vvvooO"), kinds);
         assert_eq!(next_change_of(&members, &POLICY).is_some(), grows, "{kinds}");
         assert_eq!(view(&members, &POLICY).is_awaited_disk(&node(6)), !grows, "{kinds}");
+        assert_eq!(view(&members, &POLICY).voters_max_for_disks(), (!grows).then_some(5), "{kinds}");
     }
 }
 
@@ -176,6 +177,23 @@ fn voters_grow_into_one_zone_only_for_a_setting_or_a_founder() {
     for (kinds, voters_wanted, grows) in [("mmmmm", 3, false), ("mmmmm", 5, true), ("mmmmf", 3, true)] {
         let members = with_zones(with_kinds(members("vvvoo"), kinds), "abcaa");
         assert_eq!(next_change_of(&members, &MembershipPolicy { voters_wanted, ..POLICY }).is_some(), grows);
+    }
+}
+
+#[test]
+fn voters_shrink_for_zones_only_if_all_are_steady_and_nothing_needs_them() {
+    for (drawn, kinds, voters_wanted, expected) in [
+        ("vvvvv", "mmmmm", 3, Some(nodes(&[4, 5]))),
+        ("vvvvv", "mmmmm", 4, Some(nodes(&[4, 5]))),
+        ("vvvvv", "mmmmm", 5, None),
+        ("vvvvv", "fmmmf", 3, None),
+        ("vvvvv", "DDdDD", 3, None),
+        ("vvvvv", "DmmDD", 3, None),
+        ("vvvvvO", "mmmmmm", 3, None),
+    ] {
+        let members = with_zones(with_kinds(members(drawn), kinds), "abcaab");
+        let change = next_change_of(&members, &MembershipPolicy { voters_wanted, ..POLICY });
+        assert_eq!(change.map(|change| change.demote), expected, "{drawn} {kinds} {voters_wanted}");
     }
 }
 
@@ -253,7 +271,8 @@ proptest! {
                 prop_assert!(change.demote.iter().all(|voter| members[voter].kind != MemberKind::FounderInMemory));
             }
             if change.demote.contains(&leader) {
-                leader = *change.promote.first().unwrap();
+                let staying = &voters(&members) - &change.demote;
+                leader = *change.promote.first().or(staying.first()).unwrap();
             }
             apply(&mut members, &change);
             let new = voters(&members);
